@@ -6,7 +6,7 @@ The slots of a group go through these steps together. Each step is one pipeline 
    to the target for keys that it no longer has.
 2. MIGRATE of the keys in rounds (:mod:`.batches`), until the source has none.
 3. NODE on the target, which takes the slots with a greater config epoch, then on the source, then
-   on all other masters.
+   on all other masters. Gossip has to precede these requests (:mod:`.handover`).
 
 An interruption between any two steps loses no data, and a second run completes the move. Different
 sources work at the same time. A source works on one group at a time, since MIGRATE blocks it.
@@ -33,6 +33,7 @@ from sentrio.cluster.operator.tool.batches import (
     make_batches,
 )
 from sentrio.cluster.operator.tool.connection import Address, Connection, ErrorReply, Reply, Word
+from sentrio.cluster.operator.tool.diagnosis import blocking, diagnose
 from sentrio.cluster.operator.tool.display import Display, Meter
 from sentrio.cluster.operator.tool.disturbances import (
     BUSY_KEY,
@@ -45,6 +46,7 @@ from sentrio.cluster.operator.tool.disturbances import (
 )
 from sentrio.cluster.operator.tool.errors import Failed, Unreachable
 from sentrio.cluster.operator.tool.fleet import Fleet
+from sentrio.cluster.operator.tool.handover import await_claim, await_epoch
 from sentrio.cluster.operator.tool.move_options import OWNER, STRAY, MoveOptions
 from sentrio.cluster.operator.tool.planning import Move, cut_groups, gather, remaining
 from sentrio.cluster.operator.tool.topology import Member, Topology
@@ -116,6 +118,7 @@ class Mover:
         self._fleet = fleet
         self._atomic = atomic
         self._sizers: dict[Address, Sizer] = {}  # by source
+        self._late: set[str] = set()  # IDs of masters for whose gossip no further group waits
         self._topology = topology
         self._options = options
         self._display = display
@@ -191,8 +194,11 @@ class Mover:
             await self._set_slots(to, slots, "IMPORTING", source.id)
             await self._set_slots(from_, slots, "MIGRATING", target.id)
             await self._move_keys(source, target, slots, trusted)
+            await await_epoch(from_, to, self._options.patience)
             await self._set_slots(to, slots, "NODE", target.id)
-            # If gossip was faster, a source without slots has already become a replica.
+            others = self._list_masters({target.id, *self._late})
+            self._late |= await await_claim(fleet, others, target.id, slots)
+            # A source without slots may have become a replica by now.
             with contextlib.suppress(Disturbed):
                 await self._set_slots(from_, slots, "NODE", target.id)
         await self.announce(dict.fromkeys(slots, target.id), {source.id, target.id})
@@ -206,8 +212,10 @@ class Mover:
         requests: list[list[Word]] = [
             ["CLUSTER", "SETSLOT", slot, "NODE", node_id] for slot, node_id in owners.items()
         ]
-        others = [master for master in self._topology.masters() if master.id not in besides]
-        await self._fleet.ask_all(others, requests)
+        await self._fleet.ask_all(self._list_masters(besides), requests)
+
+    def _list_masters(self, besides: set[str]) -> list[Member]:
+        return [master for master in self._topology.masters() if master.id not in besides]
 
     async def _set_slots(self, node: Connection, slots: Sequence[int], *state: str) -> None:
         """Send CLUSTER SETSLOT for each of these slots. Raises Failed, Disturbed."""
@@ -496,7 +504,11 @@ async def await_agreement(fleet: Fleet, slots: set[int], limit: float = 30.0) ->
     def settled(topology: Topology) -> bool:
         return topology.agreed() and not slots & set(topology.open_slots())
 
-    return await fleet.wait_for(settled, "The nodes did not agree on the slots", limit)
+    try:
+        return await fleet.wait_for(settled, "The nodes did not agree on the slots", limit)
+    except Failed as error:
+        found = [finding.text for finding in blocking(diagnose(await fleet.survey()))]
+        raise Failed(". ".join([str(error), *found[:3], "Run `sentrio cluster fix`."])) from None
 
 
 async def _count(fleet: Fleet, topology: Topology, moves: Sequence[Move]) -> int:

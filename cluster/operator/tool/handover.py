@@ -1,0 +1,90 @@
+"""Keeps the tool from overtaking gossip when slots change their owner by CLUSTER SETSLOT.
+
+A node of Redis deletes the keys of a slot as soon as another node's claim to it wins. Packets of
+the former owner may still be under way, and there are two ways in which they win:
+
+- The new owner has not heard of the former one's config epoch, and so takes no greater one.
+- Redis 7.0.15 marks a slot as free for any claim when a packet of its owner lacks it, as all do
+  that predate SETSLOT. The mark stays, even when the node imports the slot much later
+  (``findings/returning-slot-loses-its-keys.sh``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.tool.connection import Connection, parse_info
+from sentrio.cluster.operator.tool.disturbances import Pause
+from sentrio.cluster.operator.tool.errors import Unreachable
+from sentrio.cluster.operator.tool.fleet import POLL_INTERVAL, Fleet
+from sentrio.cluster.operator.tool.topology import Member
+from sentrio.node.protocol.cluster_nodes import NotClusterNodes, parse_nodes
+
+GOSSIP_LIMIT: Final = 5.0
+"""Seconds in which a node should have received a claim, which the new owner sends at once."""
+FIRST_INTERVAL: Final = 0.001
+
+
+async def await_epoch(source: Connection, target: Connection, patience: float) -> None:
+    """Wait until SETSLOT NODE will leave the target with a greater config epoch than the source.
+
+    Raises Failed after ``patience`` seconds, and Unreachable.
+    """
+    pause = Pause(patience)
+    while True:
+        rival, _ = await _read_epochs(source)
+        own, greatest = await _read_epochs(target)
+        # Of two masters with the same epoch, either may be about to take a new one.
+        if not rival or (greatest >= rival and own != rival):
+            return
+        pause.reason = (
+            f"{target.address} has not learned the config epoch of {source.address}. Check that "
+            "the nodes can reach each other's bus ports."
+        )
+        await pause.wait()
+
+
+async def _read_epochs(node: Connection) -> tuple[int, int]:
+    """Return a master's config epoch, and the greatest epoch that it knows."""
+    fields = parse_info((await node.pipeline([["CLUSTER", "INFO"]]))[0])
+    return int(fields.get("cluster_my_epoch", 0)), int(fields.get("cluster_current_epoch", 0))
+
+
+async def await_claim(
+    fleet: Fleet, members: Iterable[Member], owner: str, slots: Collection[int]
+) -> set[str]:
+    """Wait until these nodes have learned the new owner of the slots by gossip.
+
+    Return the IDs of those that have not within :data:`GOSSIP_LIMIT`, or that do not answer.
+    """
+    late: set[str] = set()
+
+    async def watch(member: Member) -> None:
+        interval = FIRST_INTERVAL
+        try:
+            while not await _has_learned(fleet, member, owner, slots):
+                await trio.sleep(interval)
+                interval = min(2 * interval, POLL_INTERVAL)
+        except (Unreachable, NotClusterNodes):
+            return
+        late.remove(member.id)
+
+    with trio.move_on_after(GOSSIP_LIMIT):
+        async with trio.open_nursery() as nursery:
+            for member in members:
+                late.add(member.id)
+                nursery.start_soon(watch, member)
+    return late
+
+
+async def _has_learned(fleet: Fleet, member: Member, owner: str, slots: Collection[int]) -> bool:
+    (reply,) = await fleet.pipeline(member.address, [["CLUSTER", "NODES"]])
+    if not isinstance(reply, bytes):
+        raise NotClusterNodes(str(reply))
+    own, lines = parse_nodes(reply.decode(errors="replace"))
+    owned = next((line.slots for line in lines if line.id == owner), 0)
+    importing = dict(own.importing)  # gossip does not change these
+    return all(owned >> slot & 1 or slot in importing for slot in slots)

@@ -1,0 +1,92 @@
+"""`sentrio cluster reshard` key by key, while gossip is slower than the tool."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+import pytest
+
+from sentrio.cluster.machine.message import PONG
+from sentrio.cluster.operator.tool import handover
+from sentrio.cluster.operator.tool.connection import Connection, Word
+from tests.clusters import run_tool
+from tests.conftest import require_oracle
+from tests.formations import OURS, REAL, Cluster, ClusterNode
+from tests.pace import patience
+from tests.tags import tags_of
+
+KEY = b"{%b}" % tags_of([0])[0]
+
+
+@pytest.fixture(params=[REAL, OURS])
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """The source of slot 0, the target with the greatest epoch, and a replica of the source."""
+    with Cluster(
+        [request.param] * 3, require_oracle(), ("--cluster-node-timeout", "8000")
+    ) as nodes:
+        nodes.form(2, {2: 0})
+        nodes[1].do("CLUSTER", "BUMPEPOCH")
+        nodes.await_agreement()
+        nodes[0].do("SET", KEY, "value")
+        yield nodes
+
+
+def reshard(
+    cluster: Cluster,
+    monkeypatch: pytest.MonkeyPatch,
+    steps: dict[tuple[ClusterNode, str], Callable[[], object]],
+) -> None:
+    """Move slot 0, and check the result.
+
+    Each of the ``steps`` runs before the tool sends SETSLOT with that state to that node.
+    """
+    source, target, _ = cluster.nodes
+    pipeline = Connection.pipeline
+
+    async def watched(self: Connection, requests: Iterable[Sequence[Word]], **options: Any) -> Any:
+        requests = list(requests)
+        for words in requests:
+            if "SETSLOT" in words:
+                steps.pop((cluster.by_port(self.address.port), str(words[3])), lambda: None)()
+        return await pipeline(self, requests, **options)
+
+    monkeypatch.setattr(Connection, "pipeline", watched)
+    words = ["--to", target.id, "--slots", "0-0", "--key-by-key", "--yes"]
+    outcome = run_tool("reshard", f"127.0.0.1:{source.port}", *words)
+    assert target.ask("GET", KEY) == b"value"
+    assert outcome.code == 0, outcome
+    assert not steps
+
+
+def test_target_has_not_heard_of_the_epoch(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Redis's target would keep its epoch, lose the slot again, and delete the key."""
+    source, _, replica = cluster.nodes
+
+    def outrank() -> None:
+        source.do("CLUSTER", "BUMPEPOCH")
+        source.do("SPUBLISH", KEY, "a packet with the new epoch, for the replica alone")
+        cluster.wait(lambda: replica.rows()[source.id].epoch == source.myself().epoch, "the epoch")
+
+    reshard(cluster, monkeypatch, {(source, "MIGRATING"): outrank})
+
+
+@pytest.mark.parametrize("cluster", [REAL], indirect=True)
+def test_source_hears_the_claim_before_the_tool(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise Redis 7.0.15 may delete the slot's keys when they come back."""
+    source, target, _ = cluster.nodes
+    monkeypatch.setattr(handover, "GOSSIP_LIMIT", patience(30))
+    seen: list[str] = []
+
+    def miss_broadcast() -> None:
+        source.do("DEBUG", "DROP-CLUSTER-PACKET-FILTER", PONG)
+
+    def look() -> None:
+        seen.extend(source.rows()[target.id].slots)
+
+    reshard(cluster, monkeypatch, {(target, "NODE"): miss_broadcast, (source, "NODE"): look})
+    assert "0" in seen
