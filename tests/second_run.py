@@ -4,6 +4,8 @@ With ``--flaky FILE``, each failed test runs once more at the end, alone, in a n
 passes then, it is *flaky*: it is listed with its first failure in a section of that name and in the
 file, and does not fail the run. More than :data:`MOST_FLAKY` flaky tests do. All failures count the
 same: assertions, fixtures, time limits, crashed workers.
+
+A failed test may have damaged the servers that its file shares. So the tests after it get new ones.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ MOST_REPEATED = 20
 # Seconds for all repeated tests together.
 LIMIT = 600.0
 OUTPUT_TAIL = 5000
+HAS_FAILED = pytest.StashKey[bool]()
 
 
 def run_alone(config: pytest.Config, test: str, limit: float) -> tuple[bool, str]:
@@ -165,10 +168,23 @@ def drop_unnumbered_lines(error: BaseException | None) -> None:
         error = error.__cause__ or error.__context__
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     if call.excinfo is not None:
         drop_unnumbered_lines(call.excinfo.value)
+    report = yield
+    if report.failed:
+        item.stash[HAS_FAILED] = True
+    return report
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown(item: pytest.Item) -> None:
+    if HAS_FAILED in item.stash:
+        # pytest has no public way to end all fixtures but those of the session.
+        item.session._setupstate.teardown_exact(cast(pytest.Item, item.session))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

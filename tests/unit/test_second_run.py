@@ -73,6 +73,31 @@ def test_sound():
     assert "c[d] e was too slow" in (runs.path / "flaky.txt").read_text()
 
 
+@pytest.mark.parametrize("workers", [0, 1])
+def test_failed_test_leaves_nothing_to_its_neighbours(runs: pytest.Pytester, workers: int) -> None:
+    result = run(
+        runs,
+        """
+@pytest.fixture(scope="module")
+def shared():
+    return []
+
+def test_flaky(shared):
+    shared.append("damage")
+    fail_first("one")
+
+def test_next(shared):
+    assert not shared
+    shared.append("work")
+
+def test_last(shared):
+    assert shared == ["work"]
+""",
+        workers,
+    )
+    assert closing(result) == "2 passed, 1 flaky"
+
+
 def test_broken_test_fails_the_run(runs: pytest.Pytester) -> None:
     result = run(
         runs,
