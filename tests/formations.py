@@ -295,3 +295,22 @@ def connected(*nodes: ClusterNode) -> Iterator[list[Client]]:
     """Open a connection to each node."""
     with contextlib.ExitStack() as stack:
         yield [stack.enter_context(node.connect()) for node in nodes]
+
+
+def list_keys(client: Client) -> list[bytes]:
+    """Return the keys of the client's database, as soon as the node is not loading.
+
+    Asserts that DBSIZE counts the same keys, in a transaction, since a replica's data may change.
+    """
+    replies: list[Reply] = []
+
+    def is_answered() -> bool:
+        replies[:] = client.pipeline([[b"MULTI"], [b"KEYS", b"*"], [b"DBSIZE"], [b"EXEC"]])
+        return not any(isinstance(each, Error) and b"LOADING" in each.text for each in replies)
+
+    wait_until(is_answered, "the end of loading")
+    assert isinstance(replies[-1], list), replies
+    keys, count = replies[-1]
+    assert isinstance(keys, list)
+    assert count == len(keys)
+    return [key for key in keys if isinstance(key, bytes)]

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.conftest import require_program, require_valkey
-from tests.formations import OURS, REAL, Cluster, ClusterNode
+from tests.formations import OURS, REAL, Cluster, ClusterNode, list_keys
 from tests.pace import patience
 from tests.replicas import wait_until
 from tests.wire import OK, Client, Error
@@ -45,10 +45,7 @@ def read_all(node: ClusterNode) -> dict[tuple[int, bytes], object]:
         client("READONLY")
         for db in range(DATABASES):
             client("SELECT", db)
-            keys = client("KEYS", "*")
-            assert isinstance(keys, list)
-            for key in keys:
-                assert isinstance(key, bytes)
+            for key in list_keys(client):
                 found[db, key] = client("GET", key)
     return found
 

@@ -261,12 +261,13 @@ def test_links_show_what_waits(mixed: Cluster, sender: int) -> None:
     other.process_stopped(True)
     try:
         with node.connect() as client:
-            # The system's buffers take the first 3 to 10 MB.
+            # The system's buffers take the first 3 to 10 MB, and may take more at any time.
+            size = 0
             for _ in range(60):
                 client("PUBLISH", "large", b"x" * 500_000)
-                if waiting()[name] > 4_000_000:
+                if (size := waiting()[name]) > 4_000_000:
                     break
-            assert 4_000_000 < waiting()[name] < 20_000_000
+            assert 4_000_000 < size < 20_000_000
     finally:
         other.process_stopped(False)
         node.do("CONFIG", "SET", "cluster-node-timeout", NODE_TIMEOUT)

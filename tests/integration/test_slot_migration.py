@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.conftest import require_valkey
-from tests.formations import OURS, REAL, Cluster, ClusterNode
+from tests.formations import OURS, REAL, Cluster, ClusterNode, list_keys
 from tests.wire import OK, Client, Error
 
 DATABASES = 2
@@ -76,12 +76,8 @@ def read_all(node: ClusterNode) -> dict[tuple[int, bytes], object]:
         for db in range(DATABASES):
             if client("SELECT", db) != OK:
                 break
-            keys = client("KEYS", "*")
-            assert isinstance(keys, list)
-            for key in keys:
-                assert isinstance(key, bytes)
+            for key in list_keys(client):
                 found[db, key] = client("DEBUG", "DIGEST-VALUE", key)
-            assert client("DBSIZE") == len(keys)
     return found
 
 
