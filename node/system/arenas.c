@@ -14,58 +14,65 @@
 
 #ifdef HAS_HUGE_PAGES
 
+#define MOST_PARTS 8 /* arenas in a huge page */
+
 static PyObjectArenaAllocator before;
-static char *begin, *end; /* the part of the range that was used at some time */
 static size_t size_before; /* of the arenas from elsewhere */
 static size_t arena_size;
 
-/* Parts of the range that are free. */
-static void **spare;
-static size_t spares, room;
+static char *begin;
+static size_t pages; /* of the range that were used at some time */
+/* For each of them, a bit for each arena that is free. */
+static unsigned char spare[RANGE / HUGE];
+static size_t lowest; /* no page below this one has a free arena */
 
+static unsigned char
+all_parts(void)
+{
+    return (unsigned char)((1u << HUGE / arena_size) - 1);
+}
+
+/* Return the first free arena, so that one huge page is filled before the next is touched. */
 static void *
 allocate(void *context, size_t size)
 {
-    if (size_before < FEW || (arena_size && size != arena_size) || HUGE % size) {
+    if (size_before < FEW || (arena_size && size != arena_size) || HUGE % size
+        || HUGE / size > MOST_PARTS) {
         void *arena = before.alloc(before.ctx, size);
         size_before += arena == NULL ? 0 : size;
         return arena;
     }
     arena_size = size;
-    if (!spares) {
-        if (room < HUGE / size) {
-            void **larger = PyMem_RawRealloc(spare, HUGE / size * sizeof *spare);
-            if (larger == NULL)
-                return NULL;
-            spare = larger;
-            room = HUGE / size;
-        }
-        if (end + HUGE > begin + RANGE || !commit_range(end, HUGE))
+    while (lowest < pages && !spare[lowest])
+        lowest++;
+    char *page = begin + lowest * HUGE;
+    if (lowest == pages) {
+        if (pages == RANGE / HUGE || !commit_range(page, HUGE))
             return before.alloc(before.ctx, size);
-        for (size_t at = HUGE; at; at -= size)
-            spare[spares++] = end + at - size;
-        end += HUGE;
+        spare[pages++] = all_parts();
     }
-    return spare[--spares];
+    int part = __builtin_ctz(spare[lowest]);
+    spare[lowest] &= ~(1u << part);
+    return page + part * size;
 }
 
 static void
 release(void *context, void *arena, size_t size)
 {
-    if ((char *)arena < begin || (char *)arena >= end) {
+    size_t offset = (uintptr_t)arena - (uintptr_t)begin, page = offset / HUGE;
+    if (page >= pages) {
         size_before -= Py_MIN(size, size_before); /* Some are older than the range. */
         before.free(before.ctx, arena, size);
         return;
     }
-    madvise(arena, size, MADV_DONTNEED);
-    if (spares == room) {
-        void **larger = PyMem_RawRealloc(spare, 2 * room * sizeof *spare);
-        if (larger == NULL)
-            return; /* Only its addresses are lost. */
-        spare = larger;
-        room *= 2;
-    }
-    spare[spares++] = arena;
+    spare[page] |= 1u << offset % HUGE / size;
+    lowest = Py_MIN(lowest, page);
+    /* A huge page that is freed in parts leaves a table of small pages, with which it would be filled
+       again. Since 6.14, Linux drops the table if it is told to free the whole. */
+    if (spare[page] == all_parts())
+        madvise(begin + page * HUGE, HUGE, MADV_DONTNEED);
+    else
+        madvise(arena, size, MADV_DONTNEED);
 }
 
 #endif
@@ -76,7 +83,7 @@ use_huge_pages(PyObject *module, PyObject *nothing)
 #ifdef HAS_HUGE_PAGES
     if (begin != NULL)
         Py_RETURN_TRUE;
-    begin = end = reserve_range(RANGE);
+    begin = reserve_range(RANGE);
     if (begin == NULL)
         Py_RETURN_FALSE;
     PyObject_GetArenaAllocator(&before);

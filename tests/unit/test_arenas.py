@@ -49,14 +49,44 @@ many = [bytes(400) for _ in range(100_000)]
 assert is_huge(id(many[-1]))
 """
 
+REUSING_PROGRAM = """
+import mmap
+from sentrio.node.system import arenas
+
+def measure_huge():
+    with open("/proc/self/smaps_rollup") as file:
+        return next(int(line.split()[1]) for line in file if line.startswith("AnonHugePages"))
+
+def is_refilled():
+    with mmap.mmap(-1, 64 << 20, mmap.MAP_PRIVATE) as area:
+        area.madvise(mmap.MADV_NOHUGEPAGE)
+        area[::1 << 20] = bytes(64)
+        area.madvise(mmap.MADV_DONTNEED)
+        area.madvise(mmap.MADV_HUGEPAGE)
+        before = measure_huge()
+        area[::1 << 20] = bytes(64)
+        return measure_huge() > before + 50_000
+
+if not arenas.use_huge_pages() or not is_refilled():
+    raise SystemExit(77)
+sizes = []
+for _ in range(2):
+    data = [bytes(400) for _ in range(200_000)]
+    sizes.append(measure_huge())
+    del data
+assert sizes[1] > sizes[0] / 2, sizes
+"""
+
 
 @pytest.mark.skipif(
     importlib.util.find_spec("sentrio.node.system.arenas") is None,
     reason="needs the compiled module: pip install .",
 )
-@pytest.mark.parametrize("program", [PROGRAM, SMALL_PROGRAM], ids=["objects", "small"])
+@pytest.mark.parametrize(
+    "program", [PROGRAM, SMALL_PROGRAM, REUSING_PROGRAM], ids=["objects", "small", "reused"]
+)
 def test_objects_come_and_go(program: str, tmp_path: Path) -> None:
-    """A small process stays in small pages, also after older objects were freed."""
+    """Also after objects were freed, a small process has small pages, and a large one huge ones."""
     done = subprocess.run(
         [sys.executable, "-c", program],
         cwd=tmp_path,  # not in the checkout, whose modules would be imported
