@@ -41,14 +41,17 @@ from sentrio.node.system.log import ROLE_MASTER, ROLE_REPLICA, ROLE_SENTINEL, Lo
 from sentrio.node.system.network import Network, SystemNetwork
 from sentrio.node.system.scheduling import take_short_slices
 from sentrio.node.system.usage import (
+    find_code,
     keep_free_memory,
     release_code,
     release_memory,
+    resident_memory,
     use_huge_pages,
 )
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
 SETTLING: Final = 10.0
+SMALL_SERVER: Final = 64 << 20  # bytes of resident memory
 """Seconds until a new server has usually joined its cluster, or found its master."""
 
 # Process titles of forked children, as `ps` shows them.
@@ -341,10 +344,20 @@ async def run_server(
 
 
 async def release_settled() -> None:
-    """Release the code and memory that starting and joining a cluster or a master have needed."""
+    """Release the code and memory that starting and joining a cluster or a master have needed.
+
+    A server with much data keeps them: it would gain little, and both the search for code and that
+    for free memory would stop it for a time that grows with the data.
+    """
     await trio.sleep(SETTLING)
+    if resident_memory() > SMALL_SERVER:
+        return
     linecache.clearcache()  # attrs stores the source of what it generates there
-    release_code()
+    mappings = set()
+    for mapping in find_code():
+        mappings.add(mapping)
+        await trio.lowlevel.checkpoint()
+    release_code(mappings)
     release_memory()
 
 

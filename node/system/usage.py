@@ -9,7 +9,7 @@ import os
 import resource
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Set
 from pathlib import Path
 from typing import Final
 
@@ -80,27 +80,37 @@ def _libc_function(name: str) -> Callable[..., int] | None:
     return function
 
 
-def release_code() -> None:
-    """Unmap the pages of programs and libraries, where Linux says which they are.
+def find_code() -> Iterator[bytes]:
+    """Yield the mappings of programs and libraries, as lines of /proc/self/maps, on Linux.
+
+    This takes some milliseconds, so the caller can do other work in between.
+    """
+    mapping = b""
+    with contextlib.suppress(OSError), Path("/proc/self/smaps").open("rb") as rows:
+        # A mapping's first line has its addresses, its permissions and its file.
+        for row in rows:
+            words = row.split(maxsplit=5)
+            if not words[0].endswith(b":"):
+                is_code = len(words) > 5 and words[5].startswith(b"/") and b"w" not in words[1]
+                mapping = row if is_code else b""
+            elif words[0] == b"Anonymous:" and mapping and words[1] == b"0":
+                # Pages that have been changed, such as tables of addresses, would be lost.
+                yield mapping
+
+
+def release_code(mappings: Set[bytes]) -> None:
+    """Unmap the pages of those mappings of :func:`find_code` that still exist.
 
     Most of them were only needed to start the process, but would count as its memory. Pages that
     are used again are mapped again, without a copy, while the system has them.
     """
-    advise = _libc_function("madvise") if sys.platform == "linux" else None
+    advise = _libc_function("madvise") if mappings else None
     if advise is None:
         return
-    start = size = 0  # of the current mapping, if it is part of a file
-    # A mapping's first line has its addresses, its permissions and its file.
-    for row in Path("/proc/self/smaps").read_text(encoding="utf-8", errors="replace").splitlines():
-        words = row.split(maxsplit=5)
-        if words[0][-1] != ":":
-            first, _, end = words[0].partition("-")
-            start = int(first, 16)
-            is_code = len(words) > 5 and words[5].startswith("/") and "w" not in words[1]
-            size = int(end, 16) - start if is_code else 0
-        elif words[0] == "Anonymous:" and size and words[1] == "0":
-            # Pages that have been changed, such as tables of addresses, would be lost.
-            advise(ctypes.c_void_p(start), ctypes.c_size_t(size), _MADV_DONTNEED)
+    with contextlib.suppress(OSError):
+        for row in mappings & set(Path("/proc/self/maps").read_bytes().splitlines(keepends=True)):
+            start, end = (int(word, 16) for word in row.partition(b" ")[0].split(b"-"))
+            advise(ctypes.c_void_p(start), ctypes.c_size_t(end - start), _MADV_DONTNEED)
 
 
 def keep_free_memory() -> None:
