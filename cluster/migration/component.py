@@ -49,6 +49,8 @@ if TYPE_CHECKING:
 
 # How often to look whether the child has exited once it has written everything.
 EXIT_SECONDS: Final = 0.001
+# How long clients are served before a fork. After a checkpoint, trio may run the hub last.
+RESPITE_SECONDS: Final = 0.001
 # Bytes of changes that are queued at once for a target that has just got its snapshot.
 PORTION: Final = 1 << 20
 
@@ -196,9 +198,8 @@ class SlotMigration(Component, MovesOutside):
         self._note_urgency()
         replica = Replica(session)
         replica.state = AWAITING
-        slots = list(iterate_slots(move.slots))
-        log = SlotLog(self.engine, self._router, frozenset(slots), lambda: _wake(session))
-        stream = SlotSnapshot(self._server, self._child, slots)
+        log = SlotLog(self.engine, self._router, move.slots, lambda: _wake(session))
+        stream = SlotSnapshot(self._server, self._child, move.slots)
         self._exports[move] = Export(move, replica, log, stream)
         self._moves.accepted(move, self._cluster.now())
         self._cluster.settle()
@@ -241,14 +242,15 @@ class SlotMigration(Component, MovesOutside):
     # The source: the keys, and their changes.
 
     def begin_snapshot(self, move: SlotMove) -> None:
-        export = self._exports[move]
-        export.keys = self._cluster.contents.count(export.stream.slots)
-        self._waiting.append(move)
-        self._begin(self._start_soon)
+        self._begin(self._start_soon, self._exports[move])
 
-    async def _start_soon(self) -> None:
-        """Fork in a step of its own, since that takes a while: clients are served before."""
-        self._start_snapshot()
+    async def _start_soon(self, export: Export) -> None:
+        """Count the keys, and fork. Both take a while, so clients are served in between."""
+        export.keys = self._cluster.contents.count(list(iterate_slots(export.move.slots)))
+        await trio.sleep(RESPITE_SECONDS)
+        if export.move in self._exports:
+            self._waiting.append(export.move)
+            self._start_snapshot()
 
     def _start_snapshot(self) -> None:
         """Fork a child for the first waiting move, if there is no child yet."""

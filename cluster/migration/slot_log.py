@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.cluster.machine.state import slot_bitmap
 from sentrio.cluster.routing import Router
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
@@ -20,7 +21,7 @@ FLUSHES: Final = frozenset((b"flushall", b"flushdb"))
 
 
 class SlotLog:
-    """Collects the changes of ``slots`` from :meth:`begin` to :meth:`end`.
+    """Collects the changes of ``slots``, as bits, from :meth:`begin` to :meth:`end`.
 
     ``wake`` is called with the first change of a batch, so that the hub runs its barriers.
     """
@@ -28,12 +29,12 @@ class SlotLog:
     __slots__ = ("flushed", "_engine", "_router", "_slots", "_wake", "_fresh", "_db", "_sent_db")
 
     def __init__(
-        self, engine: Engine, router: Router, slots: frozenset[int], wake: Callable[[], None]
+        self, engine: Engine, router: Router, slots: int, wake: Callable[[], None]
     ) -> None:
         self.flushed = False  # all data were deleted, by FLUSHALL or FLUSHDB
         self._engine = engine
         self._router = router
-        self._slots = slots
+        self._slots = slot_bitmap(slots)
         self._wake = wake
         self._fresh: list[bytes] = []  # what the log has passed on since the last take()
         self._db = b""  # the database that the log has selected
@@ -69,9 +70,12 @@ class SlotLog:
                 self._db = argv[1]
             elif command.name in FLUSHES:
                 self.flushed = True
-            elif self._router.find_slot(command, argv) in self._slots:
+            elif self._has(self._router.find_slot(command, argv)):
                 if self._db != self._sent_db:
                     parts.append(encode_request([b"SELECT", self._db]))
                     self._sent_db = self._db
                 parts.append(encode_request(argv))
         return b"".join(parts)
+
+    def _has(self, slot: int) -> bool:
+        return slot >= 0 and self._slots[slot >> 3] >> (slot & 7) & 1 != 0

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.slot_keys import slot_index
 from sentrio.node.persistence.child import Child
 from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.persistence.progress import Progress
+from sentrio.node.protocol.cluster_nodes import iterate_slots
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.child_stream import ChildStream
 
@@ -20,15 +20,15 @@ PORTION: Final = 256
 
 
 class SlotSnapshot(ChildStream):
-    """The keys of ``slots``, on their way to another node."""
+    """The keys of ``slots``, as bits, on their way to another node."""
 
-    __slots__ = ("slots", "_server", "_child")
+    __slots__ = ("_slots", "_server", "_child")
 
-    def __init__(self, server: Server, child: Child, slots: Sequence[int]) -> None:
+    def __init__(self, server: Server, child: Child, slots: int) -> None:
         super().__init__(server.files)
         self._server = server
         self._child = child
-        self.slots = slots
+        self._slots = slots
 
     def work(self) -> None:
         """Write all keys. Runs in the child, and raises OSError."""
@@ -41,7 +41,7 @@ class SlotSnapshot(ChildStream):
                 continue
             index = slot_index(db)
             selected = False
-            for slot in self.slots:
+            for slot in iterate_slots(self._slots):
                 entries = index.entries(slot)
                 if entries and not selected:
                     writer.request(encode_request([b"SELECT", b"%d" % db.index]))

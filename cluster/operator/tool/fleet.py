@@ -29,8 +29,11 @@ from sentrio.node.system.network import Connector
 POLL_INTERVAL: Final = 0.1
 FIRST_INTERVAL: Final = 0.01
 """Seconds until the tool asks the nodes again. The intervals then grow up to the other one."""
-STATS_PORTION: Final = 1024
-"""Slots in one request for their numbers of keys. It has to divide their total."""
+STATS_PORTION: Final = 128
+"""Slots in one request for their numbers of keys, for which other clients of the node wait.
+
+It has to divide their total.
+"""
 KEY_COUNT: Final = b"key-count"
 ABSENCE_LIMIT: Final = 2.0
 """Seconds to wait for a node that other nodes report as failed."""
