@@ -44,7 +44,9 @@ METHOD = (
     "`python -m bench` measures our node and redis-server with redis-benchmark, both without "
     "persistence. The servers take turns for {rounds} rounds of about {seconds:g} s each, with "
     "100,000 possible keys. Each round starts new processes and warms them up, because one process "
-    "may be a fifth slower than the next for its whole lifetime. Figures are medians. The ratio is "
+    "may be a fifth slower than the next for its whole lifetime. Within a round, the servers "
+    "alternate about every 0.15 s (1 s with 500 clients), because the machine's speed varies, too. "
+    "Figures are medians of the rounds. The ratio is "
     "ours / Redis. CPU is the server's processor time per request. Memory is the growth in "
     "resident memory of a new process."
 )
@@ -478,7 +480,8 @@ def _measure_speed(
                     continue
                 if workload.settings is not None and setting.name not in workload.settings:
                     continue
-                found = compare(*contenders, workload, setting, rounds, seconds)
+                slices = setting.count_slices(seconds)
+                found = compare(*contenders, workload, setting, rounds, seconds, slices)
                 report.comparisons.append(found)
                 progress.print(f"{setting.name}, {workload.name}: {found.ratio:.2f}")
 

@@ -1,8 +1,9 @@
 """Throughput, latency and processor time, measured with redis-benchmark.
 
-The two servers take turns, round by round, so that other load on the machine affects both. The
-number of requests in a round is chosen to reach the requested duration. redis-benchmark and the
-server each use one core: on a machine with a single core the figures mean little.
+The two servers take turns, so that other load on the machine affects both. The speed of a shared
+machine may halve within a second, so a round can be cut into slices, which alternate. The number
+of requests in a round is chosen to reach the requested duration. redis-benchmark and the server
+each use one core: on a machine with a single core the figures mean little.
 """
 
 from __future__ import annotations
@@ -26,6 +27,9 @@ MOST_PRELOADED: Final = 1_000_000
 CALIBRATION: Final = 5_000
 LARGE_SIZE: Final = 65_536
 LARGE_KEYS: Final = 1_000
+# The length of a slice, and the least for each client, which has to connect again for each.
+SLICE_SECONDS: Final = 0.15
+CLIENT_SECONDS: Final = 0.002
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +44,10 @@ class Setting:
     def with_name(self, name: str, target: float) -> Setting:
         """Return a copy with another name and target."""
         return Setting(name, self.clients, self.pipeline, target)
+
+    def count_slices(self, seconds: float) -> int:
+        """Return into how many slices a round of that length can be cut."""
+        return max(1, round(seconds / max(SLICE_SECONDS, self.clients * CLIENT_SECONDS)))
 
 
 SETTINGS: Final = (
@@ -157,6 +165,16 @@ class Figures:
         )
 
     @staticmethod
+    def join(slices: Sequence[Figures]) -> Figures:
+        """Return the figures of a round whose slices had equal numbers of requests."""
+        return Figures(
+            rate=statistics.harmonic_mean([one.rate for one in slices]),
+            p50=statistics.median(one.p50 for one in slices),
+            p99=statistics.fmean(one.p99 for one in slices),
+            cpu=statistics.fmean(one.cpu for one in slices),
+        )
+
+    @staticmethod
     def median(rounds: Iterable[Figures]) -> Figures:
         """Return the median of each figure separately."""
         columns = zip(*[(one.rate, one.p50, one.p99, one.cpu) for one in rounds], strict=True)
@@ -217,11 +235,19 @@ class Contender:
 
     def run(self, workload: Workload, setting: Setting, count: int) -> Figures:
         """Run one round on an empty server."""
+        return self.send(workload, setting, self.prepare(workload, count))
+
+    def prepare(self, workload: Workload, count: int) -> int:
+        """Replace the data by the workload's. Return for how many of the requests they suffice."""
         with self.server.connect(timeout=120.0) as client:
             must(client("FLUSHALL"))
             settle(client)
             if workload.preload is not None:
                 count = min(count, workload.preload(client, count))
+        return count
+
+    def send(self, workload: Workload, setting: Setting, count: int) -> Figures:
+        """Send ``count`` requests, and return their figures."""
         before = self._cpu()
         row = _benchmark(self.server.port, workload, setting, count, self.options)
         spent = self._cpu() - before
@@ -279,15 +305,23 @@ def measure(
     setting: Setting,
     rounds: int,
     seconds: float,
+    slices: int = 1,
 ) -> list[Figures]:
     """Measure servers in turns, with new processes in each round. Return the medians of each."""
     counts = [each.calibrate(workload, setting, seconds) for each in contenders]
     figures: list[list[Figures]] = [[] for _ in contenders]
     for _ in range(rounds):
-        for each, count, found in zip(contenders, counts, figures, strict=True):
+        turns: list[tuple[Contender, int]] = []
+        for each, count in zip(contenders, counts, strict=True):
             each.renew()
             each.run(workload, setting, count // 4)  # warm up and allocate memory
-            found.append(each.run(workload, setting, count))
+            turns.append((each, each.prepare(workload, count) // slices))
+        parts: dict[Contender, list[Figures]] = {each: [] for each in contenders}
+        for _ in range(slices):
+            for each, count in turns:
+                parts[each].append(each.send(workload, setting, count))
+        for each, found in zip(contenders, figures, strict=True):
+            found.append(Figures.join(parts[each]))
     return [Figures.median(found) for found in figures]
 
 
@@ -298,7 +332,8 @@ def compare(
     setting: Setting,
     rounds: int,
     seconds: float,
+    slices: int = 1,
 ) -> Comparison:
     """Measure both servers in turns. Return the medians."""
-    figures = measure((ours, theirs), workload, setting, rounds, seconds)
+    figures = measure((ours, theirs), workload, setting, rounds, seconds, slices)
     return Comparison(workload.name, setting, *figures)

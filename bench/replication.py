@@ -263,9 +263,9 @@ class Leader(Contender):
             for replica in self.replicas:
                 psutil.Process(replica.pid).nice(LAST)
 
-    def run(self, workload: Workload, setting: Setting, count: int) -> Figures:
+    def send(self, workload: Workload, setting: Setting, count: int) -> Figures:
         before = processor_seconds(self.replicas)
-        figures = super().run(workload, setting, count)
+        figures = super().send(workload, setting, count)
         with self.server.connect(timeout=PATIENCE) as client:
             if self.replicas and client("WAIT", len(self.replicas), 0) != len(self.replicas):
                 raise RuntimeError("a replica has disconnected")
