@@ -99,6 +99,7 @@ HOT = (
     "node/protocol/resp",
     "node/server/connection",
     "node/server/hub",
+    "node/server/output_limits",
     "node/services/invalidations",
     "node/services/tracked_keys",
     "node/system/tls_wire",

@@ -584,7 +584,7 @@ class RequestParser:
                 if self.error is None:
                     self.size = max(self.size, end)
                     if self._need - (end - at) >= LARGE_REST:
-                        start = data.index(b"\r", at) + 2
+                        start = _find_return(data, at) + 2
                         self.argument = make_argument(self._need - 2 - (start - at), data, start)
                     else:
                         self._held = [data[at:]]
@@ -612,12 +612,12 @@ class RequestParser:
             return self._parse_bulk(data, at)
         if data[at] != 42:  # *
             return self._parse_inline(data, at)
-        line_end = data.find(b"\r", at)
+        line_end = _find_return(data, at)
         if line_end < 0 or line_end + 1 >= len(data):
             if len(data) - at > INLINE_LIMIT:
                 self.error = b"Protocol error: too big mbulk count string"
             return -1
-        count = _parse_length(data[at + 1 : line_end])
+        count = _parse_length(data, at + 1, line_end)
         if count is None or count > COUNT_LIMIT:
             self.error = b"Protocol error: invalid multibulk length"
             return -1
@@ -628,7 +628,7 @@ class RequestParser:
         return line_end + 2
 
     def _parse_bulk(self, data: bytes, at: int) -> int:
-        line_end = data.find(b"\r", at)
+        line_end = _find_return(data, at)
         if line_end < 0 or line_end + 1 >= len(data):
             if len(data) - at > INLINE_LIMIT:
                 self.error = b"Protocol error: too big bulk count string"
@@ -636,7 +636,7 @@ class RequestParser:
         if data[at] != 36:  # $
             self.error = b"Protocol error: expected '$', got '%c'" % data[at]
             return -1
-        size = _parse_length(data[at + 1 : line_end])
+        size = _parse_length(data, at + 1, line_end)
         if size is None or size < 0 or size > self.bulk_limit:
             self.error = b"Protocol error: invalid bulk length"
             return -1
@@ -669,6 +669,7 @@ class RequestParser:
         return line_end + 1
 
 
+SHORT_NUMBER: Final = 10  # digits
 _BULK_SIZES: Final = [n + len(b"%d" % n) + 5 for n in range(CACHED_LENGTHS)]
 
 
@@ -684,8 +685,27 @@ def wire_size(requests: list[list[bytes]]) -> int:
         return size + sum(len(b"%d" % n) + 3 for n in counts)
 
 
-def _parse_length(text: bytes) -> int | None:
+def _find_return(data: bytes, start: i64) -> int:
+    """Return the position of the next CR, or -1. A loop is faster than a call if it is near."""
+    at = start
+    while at < len(data) and at <= start + SHORT_NUMBER:
+        if data[at] == 13:
+            return at
+        at += 1
+    return data.find(b"\r", at)
+
+
+def _parse_length(data: bytes, start: i64, end: i64) -> int | None:
     """Parse a count or length as Redis's ``string2ll`` does. Return None if it is invalid."""
+    if start < end <= start + SHORT_NUMBER and data[start] != 48:
+        number: i64 = 0
+        at = start
+        while at < end and 48 <= data[at] <= 57:
+            number = 10 * number + data[at] - 48
+            at += 1
+        if at == end:
+            return number
+    text = data[start:end]
     if not text or len(text) > 20:
         return None
     if text == b"0":

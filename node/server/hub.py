@@ -463,6 +463,9 @@ class Hub:
         if parser.size > READ_SIZE or session.query_size:
             self._check_query_limit(connection)
         self._mark(connection)
+        if size == FIRST_READ_SIZE and argument is None and parser.argument is not None:
+            if connection.wire.can_fill and not requests:
+                self._receive(connection)  # the rest has probably arrived with the beginning
 
     def _mark(self, connection: Connection) -> None:
         """Add the connection to ``pending``, so that this batch attends to it."""
@@ -713,7 +716,7 @@ class Hub:
         parts = session.out
         session.out = []
         session.is_bulky = False
-        size = sum(map(len, parts))
+        size = sum(len(part) for part in parts)
         if self.output_limits.is_flooded(session, size):
             self.drop(connection)
             return

@@ -58,7 +58,7 @@ class OutputLimits:
 
         It gets none of them, and its further requests are not executed.
         """
-        if self.is_flooded(session, sum(map(len, session.out))):
+        if self.find_hard(session) and self.is_flooded(session, sum(map(len, session.out))):
             session.out.clear()
             session.killed = True
 
