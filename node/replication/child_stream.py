@@ -5,15 +5,12 @@ The parent relays it at the pace of the slowest of them.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
-from sentrio.node.replication.feed import PORTION
 from sentrio.node.replication.replica import AWAITING, Replica
-
-if TYPE_CHECKING:
-    from sentrio.node.system.files import Files
+from sentrio.node.system.files import PIPE_SIZE, Files
 
 # Bytes that may be queued for one client before all others have to wait.
 WINDOW: Final = 1 << 20
@@ -83,7 +80,7 @@ class ChildStream:
         """
         total = 0
         window = min(WINDOW, limit // 2)
-        portion = min(PORTION, window)
+        portion = min(PIPE_SIZE, window)
         while self.replicas:
             await self._files.wait_readable(self._reading)
             data = self._files.read(self._reading, portion)

@@ -279,7 +279,8 @@ class Hub:
         """Serve clients until other tasks should run. Return whether no work is left."""
         engine = self.engine
         inlets = self.inlets
-        patience = 0 if self.urgent else PATIENCE
+        # A task that has woken the hub may have more to send, such as the rest of a snapshot.
+        patience = 0 if self.urgent or self._wake_sent else PATIENCE
         if self._paused_ns and engine.clock.monotonic_ns() - self._paused_ns > BUSY_NS:
             patience = min(patience, SHORT_PATIENCE)
         started = engine.clock.monotonic_ns()

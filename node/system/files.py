@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import stat
 import sys
@@ -18,6 +19,8 @@ from typing import Final
 import trio
 
 WRITE_SIZE: Final = 1 << 20
+# A busy server reads a pipe once in a turn, so the usual 64 kB would limit it to 32 MB/s.
+PIPE_SIZE: Final = 1 << 18
 
 
 class Files:
@@ -109,6 +112,9 @@ class Files:
         """Open a pipe. Return its reading end, which is non-blocking, and its writing end."""
         reading, writing = os.pipe()
         os.set_blocking(reading, False)
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):  # the user's pipes may have reached their limit
+                fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_SIZE)
         return reading, writing
 
     async def wait_readable(self, descriptor: int) -> None:

@@ -17,7 +17,7 @@ from sentrio.node.engine.engine import STAGE_ACL
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_REPLICA, Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.connection import Connection
-from sentrio.node.server.hub import READ_SIZE
+from sentrio.node.server.hub import PATIENCE, READ_SIZE
 from tests.inprocess import LocalServer
 from tests.pace import patience
 from tests.served import Faulty, receive, serving
@@ -115,6 +115,31 @@ def test_pauses_while_other_tasks_are_idle(
                 hub.serve()
                 counts.append(statistics.executed - before)
         assert least <= median(counts) <= most
+
+
+def test_output_of_a_task_is_not_followed_by_a_wait() -> None:
+    """The task may have more, as the one that relays a snapshot has."""
+    with LocalServer() as local:
+        hub = local.server.hub
+        timeouts: list[int] = []
+
+        def poll(timeout: int) -> list[tuple[int, int]]:
+            timeouts.append(timeout)
+            return hub.poller.poll(0)
+
+        hub._poll = poll
+        client, served = socket.socketpair()
+        served.setblocking(False)
+        connection = hub.adopt(served, b"")
+        assert connection is not None
+        with client:
+            local.engine.begin_batch()
+            connection.session.send(b"portion")
+            hub.serve()
+            assert (client.recv(100), max(timeouts)) == (b"portion", 0)
+            client.sendall(b"PING\r\n")
+            hub.serve()
+            assert (client.recv(100), timeouts[-1]) == (b"+PONG\r\n", PATIENCE)
 
 
 async def test_a_half_closed_connection_gets_its_replies(tmp_path: Path) -> None:
