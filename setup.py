@@ -31,6 +31,7 @@ CORE = [
     "sentrio/cluster/machine/state.py",
     "sentrio/cluster/router/dispatcher.py",
     "sentrio/cluster/router/guard.py",
+    "sentrio/cluster/router/precedence.py",
     "sentrio/cluster/router/scripting.py",
     "sentrio/cluster/router/upstream.py",
     "sentrio/cluster/routing.py",

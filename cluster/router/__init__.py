@@ -2,6 +2,7 @@
 
 - `relay.py` is the component that a server gets. It connects the parts below.
 - `guard.py` takes each request over from the engine, and decides what becomes of it.
+- `precedence.py` tells which requests must wait for earlier ones of their client.
 - `dispatcher.py` sends requests to the owners of their slots, and follows the slots.
 - `upstream.py` is a connection to a node, which clients share.
 - `splitting.py` takes requests apart that concern several nodes, and merges the replies.

@@ -4,9 +4,9 @@ Redirections never reach a client. A request is sent again if it surely was not 
 MOVED, ASK and TRYAGAIN, and if the connection broke before it was sent. Of requests that may have
 been executed, only those are repeated that change nothing.
 
-**Order.** The requests of one client for one slot are executed in the order in which it sent them.
+**Order.** The requests of one client for one key are executed in the order in which it sent them.
 One connection keeps the order by itself. When a slot gets another owner, its requests are held
-until the old owner has answered those that it got.
+until the old owner has answered those that it got. For TRYAGAIN, see :mod:`.precedence`.
 """
 
 from __future__ import annotations
@@ -228,6 +228,9 @@ class Dispatcher:
             else:
                 self._is_late(request)
                 self.send(pool, request)
+        elif words[0] == b"TRYAGAIN" or (words[0] == b"ASK" and _is_watch(request)):
+            # EXEC goes to the owner, which would know nothing of a watch at the importing node.
+            self.delay(pool, request, UNBOUND)
         elif words[0] == b"ASK":
             asking = self.make(ASKING, request.slot, True)
             asking.receiver = IGNORE
@@ -318,6 +321,10 @@ class Dispatcher:
                 elif upstream.sock is not None and now - upstream.heard_ns > FAREWELL_NS:
                     upstream.fail()
         self.flush()
+
+
+def _is_watch(request: Request) -> bool:
+    return len(request.argv) > 0 and request.argv[0].lower() == b"watch"
 
 
 def _get_serial(request: Request) -> int:

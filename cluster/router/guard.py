@@ -11,6 +11,7 @@ from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import IGNORE, Dispatcher
+from sentrio.cluster.router.precedence import claim_keys
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool, Request, Target
 from sentrio.cluster.routing import CHANNELS, CROSS_SLOT, FIRST, NO_KEYS, find_kind
 from sentrio.node.engine.blocking import Wait
@@ -55,6 +56,7 @@ class Client(Promises):
     ear         connections for invalidations that another client gets. None: there are none.
     preface     a request about the next one, which must be sent with it. Empty: there is none.
     permitted   the request that a node has allowed this server to execute
+    claimed     keys for which its later requests may have to wait (:mod:`.precedence`)
     """
 
     __slots__ = (
@@ -71,6 +73,7 @@ class Client(Promises):
         "ear",
         "preface",
         "permitted",
+        "claimed",
     )
 
     def __init__(self, session: Session, dispatcher: Dispatcher) -> None:
@@ -88,6 +91,7 @@ class Client(Promises):
         self.ear: Pool | None = None
         self.preface: list[bytes] = []
         self.permitted: list[bytes] = []
+        self.claimed: dict[bytes, bool] = {}
 
     @property
     def identity(self) -> Identity:
@@ -146,6 +150,7 @@ class Guard:
             kind == FIRST
             and not session.gate
             and client.is_settled
+            and len(client.claimed) == 0
             and client.count < MOST_PROMISES
             and session.out_size < MOST_UNREAD
         ):
@@ -189,6 +194,10 @@ class Guard:
             client.is_settled = not client.preface
         if kind == HERE:
             return self.prove(client, command, argv)
+        if not client.count:
+            client.claimed.clear()
+        if not claim_keys(client.claimed, session, command, argv):
+            return self.wait_even(client, command, argv)
         if kind == SPECIAL:
             return self.handlers.get(command.name, self.wait)(client, command, argv)
         slot = self.find_slot(command, argv)

@@ -141,6 +141,9 @@ class Transactions:
         if session.queue_failed or not (queue or client.watched):
             self._end_watches(client)
             return None
+        if client.watched and client.claimed and client.count:
+            # The WATCH may have to be sent again.
+            return self._guard.wait_even(client, command, argv)
         session.discard_transaction()
         for queued in queue:
             container = queued.command.container or queued.command

@@ -43,11 +43,11 @@ def test_planned_changes_cause_no_error(
 ) -> None:
     """Move slots, and let replicas take over, while clients work."""
     with Crowd(router.port, use) as crowd:
-        for _ in range(2):
+        for how in ([], ["--key-by-key"]):
             source, target = list_masters(cluster)[:2]
             outcome = run_tool(
                 *("reshard", f"127.0.0.1:{source.port}", "--from", source.id),
-                *("--to", target.id, "--slots", "1000", "--yes"),
+                *("--to", target.id, "--slots", "1000", "--yes", *how),
             )
             assert outcome.code == 0, outcome
             crowd.go_on()

@@ -1,0 +1,128 @@
+"""Plain clients of a router, while a slot moves key by key: ASK and TRYAGAIN."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from sentrio.cluster.machine.slots import key_slot
+from tests.conftest import require_oracle
+from tests.formations import OURS, REAL, Cluster, parse_fields
+from tests.routers import Entrance, Router
+from tests.servers import free_port
+from tests.wire import NULL_ARRAY, OK, QUEUED, Client, Error, Reply, encode
+
+SLOT = key_slot(b"t")
+SCRIPT = "redis.call('mset',KEYS[1],2,KEYS[2],2)return(0)"
+
+HalfMoved = tuple[Client, Callable[[], None]]
+
+
+@pytest.fixture(scope="module", params=["process", "port of a node", "in front of Redis"])
+def routed(request: pytest.FixtureRequest) -> Iterator[tuple[Cluster, Entrance]]:
+    """Two masters and a router. The slot moves to and fro, so a node's port is on either side."""
+    port = free_port()
+    kind = REAL if request.param == "in front of Redis" else OURS
+    is_port = request.param == "port of a node"
+    with Cluster([kind], require_oracle()) as cluster:
+        cluster.add(kind, *(["--router-port", str(port)] if is_port else []))
+        with Router(cluster.form(2).nodes) as router:
+            yield cluster, Entrance(port if is_port else router.port)
+
+
+@pytest.fixture
+def half_moved(routed: tuple[Cluster, Entrance]) -> Iterator[HalfMoved]:
+    """A client, and a function that completes the move once a node has refused a request.
+
+    The keys {t}moved and {t}left are 1.
+    """
+    cluster, entrance = routed
+    source = cluster.master_of(SLOT)
+    (target,) = (node for node in cluster.nodes if node is not source)
+    source.do("MSET", "{t}moved", 1, "{t}left", 1)
+    source.do("CONFIG", "RESETSTAT")
+    target.do("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.id)
+    source.do("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.id)
+    source.do("MIGRATE", target.ip, target.port, "{t}moved", 0, 60_000)
+
+    def complete() -> None:
+        cluster.wait(lambda: parse_fields(source.do("INFO", "errorstats")), "a refusal")
+        source.do("MIGRATE", target.ip, target.port, "{t}left", 0, 60_000)
+        target.do("CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
+        cluster.await_agreement()
+        source.do("CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
+
+    with entrance.connect() as client:
+        yield client, complete
+
+
+def send(client: Client, requests: str) -> None:
+    """Send requests, separated by semicolons, in one piece."""
+    client.send_raw(b"".join(encode(each.split()) for each in requests.split(";")))
+
+
+def test_single_keys_are_served_on_both_sides(half_moved: HalfMoved) -> None:
+    client, complete = half_moved
+    send(client, "INCR {t}moved; INCR {t}left; MULTI; INCR {t}moved; EXEC; GET {t}moved")
+    assert [client.read() for _ in range(6)] == [2, 2, OK, QUEUED, [3], b"3"]
+    complete()
+
+
+@pytest.mark.parametrize(
+    ("requests", "replies"),
+    [
+        ("MSET {t}moved 2 {t}left 2; GET {t}left; INCR {t}moved", [OK, b"2", 3]),
+        ("MGET {t}moved {t}left; INCR {t}left", [[b"1", b"1"], 2]),
+        ("MSET {t}moved 2 other 2 {t}left 2; MGET other {t}left", [OK, [b"2", b"2"]]),
+        (f"EVAL {SCRIPT} 2 {{t}}moved {{t}}left; INCR {{t}}left", [0, 3]),
+        ("MULTI; INCR {t}moved; INCR {t}left; EXEC; INCR {t}left", [OK, QUEUED, QUEUED, [2, 2], 3]),
+        ("DEL {t}moved {t}left; MULTI; INCR {t}left; EXEC", [2, OK, QUEUED, [1]]),
+    ],
+    ids=["write", "read", "split", "script", "transaction", "before a transaction"],
+)
+def test_several_keys_are_not_overtaken(
+    half_moved: HalfMoved, requests: str, replies: list[Reply]
+) -> None:
+    """The first request has to wait until its keys are on one node, and the others need not."""
+    client, complete = half_moved
+    send(client, requests)
+    complete()
+    assert [client.read() for _ in replies] == replies
+
+
+def test_exec_does_not_overtake_its_watch(half_moved: HalfMoved) -> None:
+    """The watch would outlast it, and the next transaction would fail."""
+    client, complete = half_moved
+    send(client, "WATCH {t}moved {t}left; MULTI; PING; EXEC")
+    complete()
+    assert [client.read() for _ in range(4)][:3] == [OK, OK, QUEUED]
+    send(client, "INCR {t}left; WATCH {t}moved; MULTI; INCR {t}moved; EXEC")
+    assert [client.read() for _ in range(5)] == [2, OK, OK, QUEUED, [2]]
+
+
+def test_a_moved_key_is_watched_where_exec_runs(half_moved: HalfMoved) -> None:
+    """The source would execute the transaction, although the key has changed at the target."""
+    client, complete = half_moved
+    send(client, "WATCH {t}moved; INCR {t}moved; MULTI; INCR {t}left; EXEC; GET {t}left")
+    complete()
+    assert [client.read() for _ in range(6)] == [OK, 2, OK, QUEUED, NULL_ARRAY, b"1"]
+
+
+def test_requests_that_wait_outlast_their_client(half_moved: HalfMoved) -> None:
+    client, complete = half_moved
+    send(client, "MSET {t}moved 2 {t}left 2; INCR {t}left; MGET {t}moved {t}left; INCR {t}left")
+    client.socket.shutdown(socket.SHUT_WR)
+    complete()
+    assert [client.read() for _ in range(4)] == [OK, 3, [b"2", b"3"], 4]
+
+
+def test_patience_ends_with_clusterdown(
+    routed: tuple[Cluster, Entrance], half_moved: HalfMoved
+) -> None:
+    with Router(routed[0].nodes, "--router-patience", "100") as hasty, hasty.connect() as client:
+        routed[0].wait(lambda: client("GET", "{t}left") == b"1", "the router's topology")
+        for request in ("MGET {t}moved {t}left", "WATCH {t}moved"):
+            assert client(*request.split()) == Error(b"CLUSTERDOWN Hash slot not served")
+    half_moved[1]()
