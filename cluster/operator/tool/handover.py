@@ -16,8 +16,8 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Connection, parse_info
-from sentrio.cluster.operator.tool.disturbances import Pause
+from sentrio.cluster.operator.tool.connection import Connection, ErrorReply, parse_info
+from sentrio.cluster.operator.tool.disturbances import Disturbed, Pause
 from sentrio.cluster.operator.tool.errors import Unreachable
 from sentrio.cluster.operator.tool.fleet import POLL_INTERVAL, Fleet
 from sentrio.cluster.operator.tool.topology import Member
@@ -31,7 +31,7 @@ FIRST_INTERVAL: Final = 0.001
 async def await_epoch(source: Connection, target: Connection, patience: float) -> None:
     """Wait until SETSLOT NODE will leave the target with a greater config epoch than the source.
 
-    Raises Failed after ``patience`` seconds, and Unreachable.
+    Raises Failed after ``patience`` seconds, Disturbed, and Unreachable.
     """
     pause = Pause(patience)
     while True:
@@ -49,7 +49,10 @@ async def await_epoch(source: Connection, target: Connection, patience: float) -
 
 async def _read_epochs(node: Connection) -> tuple[int, int]:
     """Return a master's config epoch, and the greatest epoch that it knows."""
-    fields = parse_info((await node.pipeline([["CLUSTER", "INFO"]]))[0])
+    try:
+        fields = parse_info(await node.call("CLUSTER", "INFO"))
+    except ErrorReply as error:
+        raise Disturbed(f"{node.address}: CLUSTER INFO: {error.text}") from None
     return int(fields.get("cluster_my_epoch", 0)), int(fields.get("cluster_current_epoch", 0))
 
 

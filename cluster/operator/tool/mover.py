@@ -118,7 +118,7 @@ class Mover:
         self._fleet = fleet
         self._atomic = atomic
         self._sizers: dict[Address, Sizer] = {}  # by source
-        self._late: set[str] = set()  # IDs of masters for whose gossip no further group waits
+        self._late: set[str] = set()  # IDs of masters that are awaited again only as sources
         self._topology = topology
         self._options = options
         self._display = display
@@ -196,7 +196,7 @@ class Mover:
             await self._move_keys(source, target, slots, trusted)
             await await_epoch(from_, to, self._options.patience)
             await self._set_slots(to, slots, "NODE", target.id)
-            others = self._list_masters({target.id, *self._late})
+            others = self._list_masters({target.id, *self._late} - {source.id})
             self._late |= await await_claim(fleet, others, target.id, slots)
             # A source without slots may have become a replica by now.
             with contextlib.suppress(Disturbed):
