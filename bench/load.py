@@ -311,15 +311,15 @@ def measure(
     counts = [each.calibrate(workload, setting, seconds) for each in contenders]
     figures: list[list[Figures]] = [[] for _ in contenders]
     for _ in range(rounds):
-        turns: list[tuple[Contender, int]] = []
-        for each, count in zip(contenders, counts, strict=True):
-            each.renew()
-            each.run(workload, setting, count // 4)  # warm up and allocate memory
-            turns.append((each, each.prepare(workload, count) // slices))
         parts: dict[Contender, list[Figures]] = {each: [] for each in contenders}
+        shares: dict[Contender, int] = {}
         for _ in range(slices):
-            for each, count in turns:
-                parts[each].append(each.send(workload, setting, count))
+            for each, count in zip(contenders, counts, strict=True):
+                if each not in shares:  # not earlier: a router and its node have the same data
+                    each.renew()
+                    each.run(workload, setting, count // 4)  # warm up and allocate memory
+                    shares[each] = each.prepare(workload, count) // slices
+                parts[each].append(each.send(workload, setting, shares[each]))
         for each, found in zip(contenders, figures, strict=True):
             found.append(Figures.join(parts[each]))
     return [Figures.median(found) for found in figures]
