@@ -454,3 +454,17 @@ def test_endless_script_is_killed() -> None:
             error = client("EVAL", "while true do end", 0)
             assert isinstance(error, Error)
             assert error.text.startswith(b"ERR Script killed by user")
+
+
+@pytest.mark.parametrize("kind", ["ours", "redis"])
+def test_clients_are_told_host_names_on_request(kind: str) -> None:
+    command = sentinel_command() if kind == "ours" else require_oracle_sentinel()
+    with Server(require_oracle()) as master:
+        statements = ["resolve-hostnames yes", f"monitor {NAME} localhost {master.port} 1"]
+        with Sentinel(command, statements) as sentinel, sentinel.connect() as client:
+            port = b"%d" % master.port
+            question = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)
+            addresses = ([b"127.0.0.1", port], [b"::1", port])
+            wait_until(lambda: client(*question) in addresses, "the master's address")
+            assert client("SENTINEL", "CONFIG", "SET", "announce-hostnames", "yes") == OK
+            assert client(*question) == [b"localhost", port]

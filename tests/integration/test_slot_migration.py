@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.conftest import require_valkey
-from tests.formations import OURS, REAL, Cluster, ClusterNode, list_keys
+from tests.formations import OURS, REAL, Cluster, ClusterNode, list_keys, parse_fields
 from tests.wire import OK, Client, Error
 
 DATABASES = 2
@@ -313,3 +313,21 @@ def test_blocked_clients_are_redirected(pair: Cluster) -> None:
         pair.wait(lambda: b"blocked_clients:1" in source.do("INFO", "clients"), "the wait")  # type: ignore[operator]
         assert migrate(pair, source, target, str(slot), str(slot)) == b"success"
         assert client.read() == Error(b"MOVED %d 127.0.0.1:%d" % (slot, target.port))
+
+
+def test_big_keys_move_in_small_commands(pair: Cluster) -> None:
+    """The target serves its clients between them."""
+    source, target, _ = pair.nodes
+    slot = source.do("CLUSTER", "KEYSLOT", "b")
+    count = 50_000
+    words = [b"%d" % (number // 2) for number in range(2 * count)]
+    for command in ("RPUSH", "SADD", "ZADD", "HMSET"):
+        source.do(command, "{b}" + command, *words)
+    big = {key: digest for key, digest in read_all(source).items() if b"{b}" in key[1]}
+    assert len(big) == 4
+    assert migrate(pair, source, target, str(slot), str(slot)) == b"success"
+    assert big.items() <= read_all(target).items()
+    fields = parse_fields(target.do("INFO", "commandstats"))
+    for command in ("rpush", "sadd", "zadd", "hmset"):
+        calls = fields["cmdstat_" + command].removeprefix("calls=").partition(",")[0]
+        assert int(calls) > count / 100

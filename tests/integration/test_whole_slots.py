@@ -256,6 +256,10 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
     by_keys = run_tool(*words, "keys", "--dry-run", "--json")
     assert by_keys.code == 0, by_keys
     assert sum(step["slots_count"] for step in by_keys.document["plan"]) == 4
+    # Nothing but keys is measured yet.
+    assert (
+        run_tool(*words, "load", "--dry-run", "--json").document["plan"] == by_keys.document["plan"]
+    )
     refused = run_tool(*words, "cpu", "--yes")
     assert refused.code == 4
     assert "Set cluster-slot-stats-enabled" in refused.stdout
@@ -284,3 +288,16 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
     owners = [{key_slot(key) in node.view().me.slots for key in hot} for node in masters]
     assert [True in found for found in owners] == [True] * 3
     assert contents(kind, masters) == data
+
+
+def test_a_removed_master_hands_its_slots_over_whole() -> None:
+    with nodes_running(node_command(), 3, "--cluster-databases", "16") as nodes:
+        assert run_tool("create", *(node.at for node in nodes), "--yes").code == 0
+        leaving, *heirs = nodes
+        slots = leaving.view().me.slots
+        data = fill("ours", leaving, [min(slots), max(slots)])
+        outcome = run_tool("del-node", heirs[0].at, leaving.id, "--empty", "--yes")
+        assert outcome.code == 0, outcome
+        assert contents("ours", heirs) == data
+        jobs = [job for heir in heirs for job in VALKEY.parse(heir(*VALKEY.listing))]
+        assert {slot for job in jobs if job.has_succeeded for slot in job.slots} == slots

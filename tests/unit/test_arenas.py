@@ -74,6 +74,8 @@ for _ in range(2):
     data = [bytes(400) for _ in range(200_000)]
     sizes.append(measure_huge())
     del data
+if not is_refilled():
+    raise SystemExit(77)  # the system has run out of them
 assert sizes[1] > sizes[0] / 2, sizes
 """
 
