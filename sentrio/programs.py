@@ -51,8 +51,9 @@ from sentrio.node.system.usage import (
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
 SETTLING: Final = 10.0
-SMALL_SERVER: Final = 64 << 20  # bytes of resident memory
 """Seconds until a new server has usually joined its cluster, or found its master."""
+SMALL_SERVER: Final = 64 << 20
+"""Bytes of resident memory up to which a server releases what only its start needed."""
 
 # Process titles of forked children, as `ps` shows them.
 _CHILD_TITLES = {
