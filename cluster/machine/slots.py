@@ -9,49 +9,27 @@ from __future__ import annotations
 
 import re
 from binascii import crc_hqx
+from collections.abc import Callable
 from typing import Final
 
 from sentrio.node.protocol.cluster_nodes import SLOTS
-from sentrio.node.protocol.resp import encode
+from sentrio.node.protocol.resp import choose_version, encode
 
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
 
 
-class _Last:
-    """The last result of :func:`key_slot`: a key, its beginning up to the end of its hash tag, and
-    its slot.
-
-    The beginning is empty if there is no tag. All three are one value, because several nodes may
-    run in threads of one process.
-    """
-
-    __slots__ = ("result",)
-
-    def __init__(self) -> None:
-        self.result: tuple[bytes, bytes, int] = (b"", b"", 0)
-
-
-# The router and the index of slots look up the same key object one after the other, and keys that
-# are used together mostly begin with the same hash tag.
-_LAST: Final = _Last()
-
-
-def key_slot(key: bytes) -> int:
-    """Return the slot of a key."""
-    known, head, slot = _LAST.result
-    if key is known or (head and key.startswith(head)):
-        return slot
-    hashed = key
-    head = b""
+def compute_slot(key: bytes) -> int:
+    """Do the work of `key_slot`, without scanner.c."""
     opening = key.find(b"{")
     if opening >= 0:
         closing = key.find(b"}", opening + 1)
         if closing > opening + 1:
-            hashed = key[opening + 1 : closing]
-            head = key[: closing + 1]
-    slot = crc_hqx(hashed, 0) & (SLOTS - 1)
-    _LAST.result = (key, head, slot)
-    return slot
+            key = key[opening + 1 : closing]
+    return crc_hqx(key, 0) & (SLOTS - 1)
+
+
+key_slot: Final[Callable[[bytes], int]] = choose_version("key_slot", compute_slot)
+"""Return the slot of a key."""
 
 
 def pattern_slot(pattern: bytes) -> int | None:

@@ -1,7 +1,7 @@
 """Connections to nodes, each of which carries the requests of many clients.
 
-Requests are queued, and sent together at the end of the hub's batch. Replies come in the order of
-the requests, and are passed on as they are.
+Requests are queued, and sent together at the end of the hub's batch, or earlier if they are many.
+Replies come in the order of the requests, and are passed on as they are.
 """
 
 from __future__ import annotations
@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from librt.strings import BytesWriter
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.protocol.replies import ERROR, PUSH, NotReplies, ReplySplitter
-from sentrio.node.protocol.resp import encode_request, write_request
+from sentrio.node.protocol.resp import encode_request
 from sentrio.node.system.poller import READABLE, WRITABLE
 
 if TYPE_CHECKING:
@@ -24,12 +23,17 @@ if TYPE_CHECKING:
     from sentrio.node.system.wire import Wire
 
 READ_SIZE: Final = 64 * 1024
+# So many requests are sent before the end of the batch, so that the node need not wait for it.
+PORTION: Final = 128
 # How many answered requests are removed from a list at once.
 MOST_ANSWERED: Final = 1024
 # Errors that mean that a request was not executed, but can be: elsewhere, or later.
 NOT_EXECUTED: Final = (
     *(b"-MOVED ", b"-ASK ", b"-TRYAGAIN ", b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN "),
     b"-UNBLOCKED ",  # a master has become a replica while the client was blocked
+    # A master has become a replica, which does not redirect requests without keys.
+    *(b"-READONLY You can't write against", b"-READONLY Can not run script with write flag"),
+    *(b"-ERR WAIT cannot be used with replica", b"-ERR WAITAOF cannot be used with replica"),
 )
 
 
@@ -150,6 +154,10 @@ class Request:
         self.receiver: Receiver | None = None
         self.portion: Portion | None = None
         self.index = 0
+
+    def encode(self) -> bytes:
+        """Return what is sent."""
+        return encode_request(self.argv) if self.group is None else self.group.encode()
 
     def answer(self, wire: bytes) -> None:
         """Pass the reply on."""
@@ -281,7 +289,6 @@ class Upstream:
         "_wire",
         "_fd",
         "_marked",
-        "_outbox",
         "_unsent",
         "_splitter",
     )
@@ -302,7 +309,6 @@ class Upstream:
         self._wire: Wire | None = None
         self._fd = -1
         self._marked = False  # the dispatcher will call `flush`
-        self._outbox = BytesWriter()  # the encoded requests of `queue`
         self._unsent = b""  # what the socket has not accepted yet
         self._splitter = ReplySplitter()
 
@@ -326,14 +332,11 @@ class Upstream:
         return sent
 
     def post(self, request: Request) -> None:
-        """Queue a request. It is sent with the others of the batch."""
+        """Queue a request. It is sent with others, at the end of the batch or before."""
         self.queue.append(request)
-        group = request.group
-        if group is None:
-            write_request(self._outbox, request.argv)
-        else:
-            self._outbox.write(group.encode())
-        if not self._marked:
+        if len(self.queue) == PORTION:
+            self.flush()
+        elif not self._marked:
             self._marked = True
             self.dispatcher.marked.append(self)
 
@@ -356,10 +359,9 @@ class Upstream:
             return
         if self._answered == len(self._sent):
             self.heard_ns = self.dispatcher.engine.ended_ns
+        data = b"".join([request.encode() for request in self.queue])
         self._sent.extend(self.queue)
         self.queue.clear()
-        data = self._outbox.getvalue()
-        self._outbox = BytesWriter()
         try:
             sent = wire.send(data)
         except (BlockingIOError, InterruptedError):

@@ -578,6 +578,8 @@ table_expect(KeyTable *self, PyObject *const *arguments, Py_ssize_t count)
         PyErr_SetString(PyExc_TypeError, "expected a list of requests and a position");
         return NULL;
     }
+    if (self->count == 0)
+        Py_RETURN_NONE; /* as always in a router */
     Entry **slots[AT_ONCE];
     int found = 0;
     Py_ssize_t end = Py_MIN(PyList_GET_SIZE(arguments[0]), from + AT_ONCE);

@@ -62,9 +62,11 @@ class ReplySplitter:
             kind: i64 = data[at]
             start: i64 = at + 1
             if kind == 43 or kind == 45 or kind == 44 or kind == 40:  # + - , (
-                line: i64 = data.find(b"\n", start)
-                if line < 0:
-                    break
+                line: i64 = start + 3  # after OK. No shorter line can have a line feed there.
+                if line >= end or data[line] != 10:
+                    line = data.find(b"\n", start)
+                    if line < 0:
+                        break
                 at = line + 1
                 missing -= 1
                 continue

@@ -171,7 +171,6 @@ _INTEGERS: Final = [b":%d\r\n" % n for n in range(CACHED_LENGTHS)]
 # The parts of larger numbers: all but the last three digits, and these.
 _LEADING_DIGITS: Final = [b":%d" % n for n in range(1000)]
 _LAST_DIGITS: Final = [b"%03d\r\n" % n for n in range(1000)]
-_ARRAY_HEADS: Final = [b"*%d\r\n" % n for n in range(CACHED_LENGTHS)]
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
@@ -291,22 +290,9 @@ def encode_error(text: bytes) -> bytes:
     return b"-" + text + CRLF
 
 
-def encode_request(argv: list[bytes]) -> bytes:
-    """Encode a request, for a server or the command log, as an array of bulk strings."""
-    out = BytesWriter()
-    write_request(out, argv)
-    return out.getvalue()
-
-
-def write_request(out: BytesWriter, argv: list[bytes]) -> None:
-    """Append an encoded request to ``out``."""
-    count: i64 = len(argv)
-    out.write(_ARRAY_HEADS[count] if count < CACHED_LENGTHS else b"*%d\r\n" % count)
-    for word in argv:
-        size: i64 = len(word)
-        out.write(BULK_HEADS[size] if size < CACHED_LENGTHS else b"$%d\r\n" % size)
-        out.write(word)
-        out.write(CRLF)
+def join_request(argv: list[bytes]) -> bytes:
+    """Do the work of `encode_request`, without scanner.c."""
+    return b"".join([b"*%d\r\n" % len(argv), *[b"$%d\r\n%b\r\n" % (len(w), w) for w in argv]])
 
 
 def scan_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]]) -> int:
@@ -398,7 +384,7 @@ class PlainArgument:
         return b"".join(self._pieces)[: -len(CRLF)]
 
 
-def _choose(name: str, plain: object) -> Any:
+def choose_version(name: str, plain: object) -> Any:
     """Return what scanner.c calls ``name``, or its version in Python if there is no compiler."""
     try:
         return getattr(import_module("sentrio.node.protocol.scanner"), name)
@@ -406,9 +392,16 @@ def _choose(name: str, plain: object) -> Any:
         return plain
 
 
-make_argument: Final[Callable[[int, bytes, int], Argument]] = _choose("Argument", PlainArgument)
+encode_request: Final[Callable[[list[bytes]], bytes]] = choose_version(
+    "encode_request", join_request
+)
+"""Encode a request, for a server or the command log, as an array of bulk strings."""
 
-take_requests: Final[Callable[[bytes, int, list[list[bytes]]], int]] = _choose(
+make_argument: Final[Callable[[int, bytes, int], Argument]] = choose_version(
+    "Argument", PlainArgument
+)
+
+take_requests: Final[Callable[[bytes, int, list[list[bytes]]], int]] = choose_version(
     "take_requests", scan_requests
 )
 """Append the complete multi-bulk requests at the start of data to a list.
@@ -418,7 +411,7 @@ first byte that was not parsed: the start of a request that is incomplete, empty
 form."""
 
 take_placed_requests: Final[Callable[[bytes, int, list[list[bytes]], list[int], int], int]] = (
-    _choose("take_placed_requests", scan_placed_requests)
+    choose_version("take_placed_requests", scan_placed_requests)
 )
 """Do the same as `take_requests`, and append the end of each request to a further list.
 

@@ -1,11 +1,13 @@
-/* Splits what clients send into requests (resp.py has a version in Python).
+/* The work on the bytes of every request: splitting what clients send, encoding a request again for the
+   command log or another server, and finding the slot of its key.
 
-   scanner.pyi describes the interface. */
+   scanner.pyi describes the interface, and names the versions in Python. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 
 #include <stddef.h>
+#include <stdint.h>
 #include <string.h>
 #include <structmember.h>
 
@@ -90,6 +92,7 @@ read_request(const unsigned char *data, Py_ssize_t *at, Py_ssize_t end, Py_ssize
         PyList_SET_ITEM(argv, i, word);
         next = start + size + 2;
     }
+    PyObject_GC_UnTrack(argv); /* Bytes form no cycles, and a router holds many requests. */
     *at = next;
     return argv;
 }
@@ -128,6 +131,108 @@ take_requests(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
             break;
     }
     return PyErr_Occurred() ? NULL : PyLong_FromSsize_t(at);
+}
+
+/* Encoding. */
+
+/* Return the size of a line with a mark and this number. */
+static inline Py_ssize_t
+measure_head(size_t number)
+{
+    Py_ssize_t size = 4;
+    for (; number > 9; number /= 10)
+        size++;
+    return size;
+}
+
+/* Write such a line, and return its end. */
+static inline char *
+write_head(char *to, char mark, size_t number)
+{
+    char *end = to + measure_head(number);
+    *to = mark;
+    for (char *digit = end - 3; digit > to; digit--, number /= 10)
+        *digit = (char)('0' + number % 10);
+    memcpy(end - 2, "\r\n", 2);
+    return end;
+}
+
+static PyObject *
+encode_request(PyObject *module, PyObject *argv)
+{
+    if (!PyList_Check(argv)) {
+        PyErr_SetString(PyExc_TypeError, "encode_request takes a list");
+        return NULL;
+    }
+    Py_ssize_t count = PyList_GET_SIZE(argv), size = measure_head(count);
+    for (Py_ssize_t i = 0; i < count; i++) {
+        PyObject *word = PyList_GET_ITEM(argv, i);
+        if (!PyBytes_Check(word) && !PyByteArray_Check(word)) {
+            PyErr_SetString(PyExc_TypeError, "encode_request: expected bytes");
+            return NULL;
+        }
+        if (__builtin_add_overflow(size, measure_head(Py_SIZE(word)) + Py_SIZE(word) + 2, &size))
+            return PyErr_NoMemory();
+    }
+    PyObject *wire = PyBytes_FromStringAndSize(NULL, size);
+    if (wire == NULL)
+        return NULL;
+    char *to = write_head(PyBytes_AS_STRING(wire), '*', count);
+    for (Py_ssize_t i = 0; i < count; i++) {
+        PyObject *word = PyList_GET_ITEM(argv, i);
+        size = Py_SIZE(word);
+        to = write_head(to, '$', size);
+        memcpy(to, PyBytes_Check(word) ? PyBytes_AS_STRING(word) : PyByteArray_AS_STRING(word), size);
+        memcpy(to + size, "\r\n", 2);
+        to += size + 2;
+    }
+    return wire;
+}
+
+/* Slots. */
+
+#define SLOTS 16384
+#define POLYNOMIAL 0x1021 /* of CRC16 (XMODEM) */
+
+/* crcs[n][byte] is the CRC of a byte with n zeros after it. So four bytes are looked up at once, where
+   each would otherwise wait for the one before. */
+static uint16_t crcs[4][256];
+
+static void
+compute_crcs(void)
+{
+    for (unsigned byte = 0; byte < 256; byte++) {
+        uint16_t crc = (uint16_t)(byte << 8);
+        for (int zeros = 0; zeros < 4; zeros++) {
+            for (int bit = 0; bit < 8; bit++)
+                crc = (uint16_t)(crc & 0x8000 ? crc << 1 ^ POLYNOMIAL : crc << 1);
+            crcs[zeros][byte] = crc;
+        }
+    }
+}
+
+static PyObject *
+key_slot(PyObject *module, PyObject *key)
+{
+    if (!PyBytes_Check(key)) {
+        PyErr_SetString(PyExc_TypeError, "key_slot takes bytes");
+        return NULL;
+    }
+    const unsigned char *at = (const unsigned char *)PyBytes_AS_STRING(key);
+    const unsigned char *end = at + PyBytes_GET_SIZE(key);
+    const unsigned char *opening = memchr(at, '{', end - at);
+    const unsigned char *closing = opening == NULL ? NULL : memchr(opening, '}', end - opening);
+    if (closing != NULL && closing > opening + 1) {
+        at = opening + 1;
+        end = closing;
+    }
+    uint16_t crc = 0;
+    for (; end - at >= 4; at += 4)
+        crc = crcs[3][at[0] ^ crc >> 8] ^ crcs[2][at[1] ^ (crc & 0xFF)] ^ crcs[1][at[2]]
+              ^ crcs[0][at[3]];
+    for (; at < end; at++)
+        crc = (uint16_t)(crc << 8 ^ crcs[0][*at ^ crc >> 8]);
+    return PyLong_FromLong(crc % SLOTS);
 }
 
 /* A large argument that arrives in pieces. They are written to the bytes object that it becomes. */
@@ -276,6 +381,8 @@ static PyTypeObject argument_type = {
 static PyMethodDef functions[] = {
     {"take_requests", (PyCFunction)(void (*)(void))take_requests, METH_FASTCALL, NULL},
     {"take_placed_requests", (PyCFunction)(void (*)(void))take_requests, METH_FASTCALL, NULL},
+    {"encode_request", encode_request, METH_O, NULL},
+    {"key_slot", key_slot, METH_O, NULL},
     {NULL, NULL, 0, NULL},
 };
 
@@ -289,6 +396,7 @@ static struct PyModuleDef definition = {
 PyMODINIT_FUNC
 PyInit_scanner(void)
 {
+    compute_crcs();
     if (PyType_Ready(&argument_type) < 0)
         return NULL;
     PyObject *module = PyModule_Create(&definition);

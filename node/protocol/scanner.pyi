@@ -28,3 +28,9 @@ def take_placed_requests(
     data: bytes, bulk_limit: int, requests: list[list[bytes]], ends: list[int], offset: int, /
 ) -> int:
     """See `take_placed_requests` in node/protocol/resp.py."""
+
+def encode_request(argv: list[bytes], /) -> bytes:
+    """See `encode_request` in node/protocol/resp.py."""
+
+def key_slot(key: bytes, /) -> int:
+    """See `key_slot` in cluster/machine/slots.py."""

@@ -17,6 +17,7 @@ from sentrio.node.protocol.resp import (
     Verbatim,
     encode,
     encode_request,
+    join_request,
 )
 from sentrio.node.protocol.words import split_words
 
@@ -257,3 +258,12 @@ def test_integers_of_any_length() -> None:
         for number in (10**digits - 1, 10**digits, 10**digits + 1, 2047, 2048, 1000 * digits + 7):
             assert encode(number, 2) == encode(number, 3) == b":%d\r\n" % number
             assert encode(-number, 2) == b":%d\r\n" % -number
+
+
+@pytest.mark.parametrize("size", [0, 1, 9, 10, 99, 100, 999, 1000, 100_000])
+def test_requests_are_encoded_with_numbers_of_any_length(size: int) -> None:
+    long = b"*2\r\n$1\r\na\r\n$%d\r\n%b\r\n" % (size, b"\0" * size)
+    many = b"*%d\r\n" % size + b"$0\r\n\r\n" * size
+    for version in (encode_request, join_request):
+        assert version([b"a", b"\0" * size]) == long
+        assert version([b""] * size) == many

@@ -13,7 +13,7 @@ from crcmod.predefined import mkPredefinedCrcFun
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sentrio.cluster.machine.slots import key_slot, pattern_slot, slot_tag
+from sentrio.cluster.machine.slots import compute_slot, key_slot, pattern_slot, slot_tag
 from sentrio.cluster.slot_keys import SlotIndex, slot_index
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table, share_tables
@@ -45,8 +45,7 @@ crc16 = mkPredefinedCrcFun("xmodem")
     ],
 )
 def test_slot_of_a_key(key: bytes, hashed: bytes) -> None:
-    for _ in range(2):
-        assert key_slot(key) == crc16(hashed) % 16384
+    assert key_slot(key) == compute_slot(key) == crc16(hashed) % 16384
     assert key_slot(b"123456789") == 0x31C3
 
 
@@ -56,19 +55,16 @@ def tag_of(key: bytes) -> bytes:
     return key if match is None else match[1]
 
 
-@given(
-    st.lists(
-        st.one_of(
-            st.binary(max_size=20),
-            st.lists(st.sampled_from(b"{}ab"), max_size=7).map(bytes),
-        ),
-        min_size=1,
-        max_size=8,
-    )
-)
-def test_slots_do_not_depend_on_what_was_asked_before(keys: list[bytes]) -> None:
-    for key in (*keys, *keys):
-        assert key_slot(key) == crc16(tag_of(key)) % 16384
+@given(st.binary(max_size=70) | st.lists(st.sampled_from(b"{}ab"), max_size=9).map(bytes))
+def test_slots_are_those_of_the_specification(key: bytes) -> None:
+    assert key_slot(key) == compute_slot(key) == crc16(tag_of(key)) % 16384
+
+
+def test_each_byte_counts_at_each_place() -> None:
+    for key in (
+        bytes([*b"." * at, byte, *b"." * (8 - at)]) for at in range(9) for byte in range(256)
+    ):
+        assert key_slot(key) == crc16(key) % 16384
 
 
 def test_each_slot_has_a_short_tag() -> None:
