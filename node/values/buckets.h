@@ -11,6 +11,9 @@
 #define LOAD 8   /* A bucket is split when the average is above this, */
 #define SPARSE 2 /* and two are merged when it is below this. */
 #define LEAST 8  /* the smallest capacity for several buckets */
+/* Buckets move to other blocks as they grow and are split, and the allocator cannot fill all the holes that
+   they leave. With 0.5 to 3 million elements, the process grows by 6 to 20% more than the blocks take. */
+#define HOLES 10 /* So many bytes of several buckets count as one more. */
 #define INLINE static inline __attribute__((always_inline))
 
 typedef struct {
@@ -27,6 +30,7 @@ typedef struct {
     Py_ssize_t capacity; /* of the array of buckets */
     Py_ssize_t count;    /* entries */
     uint32_t peak;       /* No bucket has more entries. */
+    Py_ssize_t bytes;    /* of all buckets */
 } Spread;
 
 /* Most collections are small, so this object is, too. */
@@ -97,6 +101,18 @@ block_size(const Bucket *bucket)
     return bucket == NULL ? 0 : round_up(sizeof(Bucket) + bucket->size);
 }
 
+/* Account for buckets that have grown by so many bytes, with the holes between them. */
+static void
+charge(Buckets *self, Py_ssize_t bytes)
+{
+    Spread *spread = self->spread;
+    self->room += bytes;
+    if (spread != NULL) {
+        self->room += (spread->bytes + bytes) / HOLES - spread->bytes / HOLES;
+        spread->bytes += bytes;
+    }
+}
+
 /* Let a bucket have `size` bytes. Return 0 if there is no memory for more; the bucket is as before
    then. */
 static int
@@ -112,7 +128,7 @@ resize(Buckets *self, Py_ssize_t at, size_t size)
             fresh->count = 0;
         if (fresh != NULL)
             *place = bucket = fresh;
-        self->room += weigh(after) - (before ? weigh(before) : 0);
+        charge(self, weigh(after) - weigh(before));
     }
     bucket->size = size;
     return 1;
@@ -123,7 +139,7 @@ drop_bucket(Buckets *self, Py_ssize_t at)
 {
     Bucket **bucket = find_bucket(self, at);
     if (*bucket != NULL) {
-        self->room -= weigh(block_size(*bucket));
+        charge(self, -weigh(block_size(*bucket)));
         PyMem_Free(*bucket);
         *bucket = NULL;
     }
@@ -210,10 +226,12 @@ extend(Buckets *self)
         spread->capacity = LEAST;
         spread->size = spread->mask = 1;
         spread->count = get_count(self);
+        spread->bytes = weigh(block_size(self->only));
         spread->buckets[0] = self->only;
         self->only = NULL;
         self->spread = spread;
         self->room += weigh(sizeof *spread) + weigh(LEAST * sizeof(Bucket *));
+        self->room += spread->bytes / HOLES;
     } else if (spread->size == spread->capacity && !resize_array(self)) {
         return 0;
     }
@@ -232,6 +250,7 @@ shorten(Buckets *self)
     if (spread->size == 1) {
         self->only = spread->buckets[0];
         self->room -= weigh(sizeof *spread) + weigh(spread->capacity * sizeof(Bucket *));
+        self->room -= spread->bytes / HOLES;
         PyMem_Free(spread->buckets);
         PyMem_Free(spread);
         self->spread = NULL;

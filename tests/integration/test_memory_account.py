@@ -95,6 +95,13 @@ def large_collections() -> Requests:
         yield [b"ZADD", b"zset", *scored]
 
 
+def large_hash() -> Requests:
+    """A million fields. Just before a power of two, most blocks that held them have been split."""
+    for n in range(0, 1_000_000, 100):
+        pairs = [(b"field:%08d" % m, b"value:%08d" % m) for m in range(n, n + 100)]
+        yield [b"HSET", b"hash", *[word for pair in pairs for word in pair]]
+
+
 def passing_members() -> Requests:
     """Sets and hashes, large ones and small ones, whose members and fields are replaced."""
     rng = random.Random(4)
@@ -140,6 +147,7 @@ MIXES: Final[dict[str, Callable[[], Requests]]] = {
     "small collections": small_collections,
     "tiny collections": tiny_collections,
     "large collections": large_collections,
+    "large hash": large_hash,
     "members that come and go": passing_members,
 }
 
