@@ -123,6 +123,10 @@ class ClusterNode(Server):
     def is_master(self) -> bool:
         return "master" in self.myself().flags
 
+    def count_blocked(self) -> int:
+        """Return how many clients wait in a blocking command, or for the end of a pause."""
+        return int(parse_fields(self.do("INFO", "clients"))["blocked_clients"])
+
     def process_stopped(self, stopped: bool) -> None:
         """Suspend the process (SIGSTOP), or resume it."""
         os.kill(self.pid, signal.SIGSTOP if stopped else signal.SIGCONT)

@@ -73,6 +73,7 @@ class Directory:
             while True:
                 self._doubted = trio.Event()
                 await self._survey()
+                self._dispatcher.end_survey()
                 await trio.sleep(RETRY_SECONDS)
                 with trio.move_on_after(REFRESH_SECONDS):
                     await self._doubted.wait()

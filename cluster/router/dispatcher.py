@@ -36,6 +36,8 @@ RETRY_NS: Final = 10_000_000
 PAUSE_NS: Final = 5_000_000_000
 # A node that has lost its slots has this long to answer what it got before.
 FAREWELL_NS: Final = 1_000_000_000
+# For this long after the nodes were asked, requests for all masters rely on their answer.
+FRESH_NS: Final = 100_000_000
 
 UNBOUND: Final = b"-CLUSTERDOWN Hash slot not served\r\n"
 UNCERTAIN: Final = (
@@ -65,6 +67,8 @@ class Dispatcher:
         "on_masters",
         "_serial",
         "_delayed",
+        "_surveyed_ns",
+        "_inquirers",
     )
 
     def __init__(self, engine: Engine, hub: Hub) -> None:
@@ -84,6 +88,8 @@ class Dispatcher:
         self.on_masters: Callable[[], None] = _ignore  # there are masters that are new
         self._serial = 0  # that of the last request
         self._delayed: list[Hold] = []  # holds that end at a time
+        self._surveyed_ns = -FRESH_NS  # when the nodes were last asked who owns the slots
+        self._inquirers: list[Callable[[], None]] = []  # called when they have been asked again
         hub.barriers.append(self.flush)
 
     # Connections.
@@ -299,6 +305,24 @@ class Dispatcher:
         if not known.issuperset(owners):
             self.on_masters()
         self.flush()
+
+    @property
+    def is_informed(self) -> bool:
+        """True if the nodes have just been asked who owns the slots."""
+        return self.engine.ended_ns - self._surveyed_ns < FRESH_NS
+
+    def survey(self, then: Callable[[], None]) -> None:
+        """Ask the nodes who owns the slots. Then call a function, even if none has answered."""
+        self._inquirers.append(then)
+        self.doubt()
+
+    def end_survey(self) -> None:
+        """Note that the nodes have been asked."""
+        self._surveyed_ns = self.engine.clock.monotonic_ns()
+        inquirers = self._inquirers
+        self._inquirers = []
+        for then in inquirers:
+            then()
 
     def masters(self) -> list[tuple[int, Target]]:
         """Return the owners of slots in order, each with its first slot."""

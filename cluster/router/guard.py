@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.router.dispatcher import IGNORE, Dispatcher
+from sentrio.cluster.router.dispatcher import Dispatcher
 from sentrio.cluster.router.precedence import claim_keys
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool, Request, Target
 from sentrio.cluster.routing import CHANNELS, CROSS_SLOT, FIRST, NO_KEYS, find_kind
@@ -18,7 +18,7 @@ from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, READONLY, Command
 from sentrio.node.engine.engine import SUBSCRIBED_ALLOWED, UNQUEUED
 from sentrio.node.engine.promises import Promises
-from sentrio.node.engine.session import GATE_MULTI, GATE_REPLY, GATE_SUBSCRIBED, Session
+from sentrio.node.engine.session import GATE_MULTI, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
@@ -56,6 +56,8 @@ class Client(Promises):
     ear         connections for invalidations that another client gets. None: there are none.
     preface     a request about the next one, which must be sent with it. Empty: there is none.
     permitted   the request that a node has allowed this server to execute
+    is_fenced   Its next request waits for all replies (:meth:`Guard.fence`).
+    surveyed    the request for which the nodes were last asked who the masters are
     claimed     keys for which its later requests may have to wait (:mod:`.precedence`)
     """
 
@@ -73,6 +75,8 @@ class Client(Promises):
         "ear",
         "preface",
         "permitted",
+        "is_fenced",
+        "surveyed",
         "claimed",
     )
 
@@ -91,6 +95,8 @@ class Client(Promises):
         self.ear: Pool | None = None
         self.preface: list[bytes] = []
         self.permitted: list[bytes] = []
+        self.is_fenced = False
+        self.surveyed: list[bytes] = []
         self.claimed: dict[bytes, bool] = {}
 
     @property
@@ -181,8 +187,9 @@ class Guard:
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
             if command.name not in SUBSCRIBED_ALLOWED:
                 return None
-        if client.count >= MOST_PROMISES:
+        if client.count >= MOST_PROMISES or (client.is_fenced and client.count):
             return self.wait_even(client, command, argv)
+        client.is_fenced = False
         if session.out_size >= MOST_UNREAD:
             return self._wait_drained(client, command, argv)
         if not client.is_settled:
@@ -262,13 +269,8 @@ class Guard:
         dispatcher.send(client.pool, request)
 
     def promise(self, client: Client, request: Request) -> None:
-        """Promise the request's reply to the client, unless the client wants none."""
-        session = client.session
-        if session.gate & GATE_REPLY and session.reply_mode:
-            request.receiver = IGNORE
-        else:
-            request.portion = client.add()
-            request.index = len(session.out) - 1
+        """Promise the request's reply to the client."""
+        request.portion, request.index = client.add()
 
     def ask(
         self,
@@ -325,6 +327,26 @@ class Guard:
         """Begin with the request again when all earlier ones have been answered."""
         client.on_even = _Resumption(client, self.block(client, command, argv)).resume
         return NO_REPLY
+
+    def fence(
+        self, client: Client, command: Command, argv: list[bytes], is_new: bool = True
+    ) -> bool:
+        """Return whether a request for all masters can be sent. If not, it begins again later.
+
+        It concerns all keys, so it waits for the client's earlier requests, and later ones wait for
+        it. No node redirects it. So if it ``is_new``, and not the next step of a scan, it also
+        waits until the masters are known.
+        """
+        if client.count:
+            self.wait_even(client, command, argv)
+            return False
+        if is_new and client.surveyed is not argv and not self.dispatcher.is_informed:
+            client.surveyed = argv
+            self.dispatcher.survey(_Resumption(client, self.block(client, command, argv)).resume)
+            return False
+        client.is_fenced = True
+        client.is_settled = False  # keeps the next request off the short way
+        return True
 
     def _wait_drained(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Begin with the request again when the client has read its replies."""

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
+from sentrio.cluster.router.splitting import Merge, Parts, Splitting, take_first
 from sentrio.cluster.router.upstream import Callback, Identity
 from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
@@ -31,7 +32,6 @@ from sentrio.node.scripting.runner import Run, Runner, Script, explain_failure
 from sentrio.node.scripting.scripts import LEAST_MEMORY, NO_SCRIPT
 
 if TYPE_CHECKING:
-    from sentrio.cluster.router.splitting import Splitting
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.lua.interpreter import Interpreter
 
@@ -228,12 +228,17 @@ class RemoteRunner(Runner):
     def _execute_remotely(self, client: Client, command: Command, argv: list[bytes]) -> bytes:
         safe = bool(command.flags & READONLY)
         slot = self._guard.find_slot(command, argv)
-        if slot != SEVERAL:
+        parts: Parts = []
+        merge: Merge = take_first
+        if slot == SEVERAL:
+            divided = self._splitting.divide(command, argv)
+            if divided is None:
+                return encode(CROSS_SLOT, 2)
+            parts, merge = divided
+        elif self._splitting.concerns_all(command):
+            parts, merge = self._splitting.spread(command, argv)
+        if not parts:
             return self._ask(argv, client.home if slot == NONE else slot, safe)
-        divided = self._splitting.divide(command, argv)
-        if divided is None:
-            return encode(CROSS_SLOT, 2)
-        parts, merge = divided
         replies = [self._ask(words, where, safe) for where, words in parts]
         return next((reply for reply in replies if reply[0] == ERROR), None) or merge(replies)
 

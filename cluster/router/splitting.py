@@ -23,10 +23,14 @@ from sentrio.node.protocol.resp import NO_REPLY, Reply, encode
 
 # Merges the encoded replies of all parts, none of which is an error.
 Merge = Callable[[list[bytes]], bytes]
+# Requests, each with the slot whose owner executes it.
+Parts = list[tuple[int, list[bytes]]]
 
 NULLS: Final = (b"$-1\r\n", b"_\r\n")
 ALL_NODES: Final = "request_policy:all_nodes"
+ALL_SHARDS: Final = "request_policy:all_shards"
 SLOT_BITS: Final = 14
+LONGEST_CURSOR: Final = 100  # digits; Python refuses to convert thousands
 
 
 class Gathering:
@@ -68,31 +72,18 @@ class Splitting:
         self._guard = guard
         self._dispatcher = guard.dispatcher
         guard.split = self.split
-        guard.handlers[b"scan"] = self.scan
-        guard.handlers[b"randomkey"] = self.choose_key
-        guard.handlers[b"info"] = self.inform
-        for name in (b"pubsub|channels", b"pubsub|shardchannels"):
-            guard.handlers[name] = self.unite
-        for name in (b"pubsub|numsub", b"pubsub|shardnumsub"):
-            guard.handlers[name] = self.add_up
-        guard.handlers[b"pubsub|numpat"] = self.sum_up
+        guard.handlers |= dict.fromkeys((b"scan", *SPECIAL_MERGES), self._broadcast)
 
     def split(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Route a request whose keys are in several slots, or that concerns all nodes."""
-        tips = command.spec.tips
-        if "request_policy:multi_shard" in tips:
+        if "request_policy:multi_shard" in command.spec.tips:
             return self._split_keys(client, command, argv)
-        if not any(tip.startswith("request_policy:all") for tip in tips):
-            substitute = self.substitutes.get(command.name)
-            if substitute is None or not self.enabled:
-                return CROSS_SLOT
-            return substitute(client, command, argv)
-        policy = ""
-        for tip in tips:
-            if tip.startswith("response_policy:"):
-                policy = tip.partition(":")[2]
-        tolerant = policy == "one_succeeded"
-        return self.broadcast(client, command, argv, MERGES.get(policy, concatenate), tolerant)
+        if self.concerns_all(command):
+            return self._broadcast(client, command, argv)
+        substitute = self.substitutes.get(command.name)
+        if substitute is None or not self.enabled:
+            return CROSS_SLOT
+        return substitute(client, command, argv)
 
     # Requests with keys.
 
@@ -104,9 +95,7 @@ class Splitting:
         self.scatter(client, parts, merge, bool(command.flags & READONLY))
         return NO_REPLY
 
-    def divide(
-        self, command: Command, argv: list[bytes]
-    ) -> tuple[list[tuple[int, list[bytes]]], Merge] | None:
+    def divide(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge] | None:
         """Return a request for each slot, and how to merge their replies. None: impossible.
 
         Each request has the keys in its slot, with the arguments that follow a key.
@@ -124,10 +113,7 @@ class Splitting:
         slots: dict[int, list[int]] = {}
         for number, at in enumerate(positions):
             slots.setdefault(key_slot(argv[at]), []).append(number)
-        merge: Merge = _Scatter(list(slots.values())).merge
-        for tip in tips:
-            if tip.startswith("response_policy:"):
-                merge = MERGES[tip.partition(":")[2]]
+        merge = _find_merge(command, _Scatter(list(slots.values())).merge)
         parts = []
         for slot, numbers in slots.items():
             words = _begin(spec, argv, len(numbers))
@@ -139,7 +125,7 @@ class Splitting:
     def scatter(
         self,
         client: Client,
-        parts: list[tuple[int, list[bytes]]],
+        parts: Parts,
         merge: Merge,
         safe: bool,
         tolerant: bool = False,
@@ -169,61 +155,54 @@ class Splitting:
 
     # Requests to all masters.
 
-    def broadcast(
-        self,
-        client: Client,
-        command: Command,
-        argv: list[bytes],
-        merge: Merge,
-        tolerant: bool = False,
-    ) -> Reply:
-        """Send the same request to all masters that own slots, or to all nodes."""
-        dispatcher = self._dispatcher
-        masters = dispatcher.masters()
-        if not masters:
+    def concerns_all(self, command: Command) -> bool:
+        """Return whether a command needs all masters, or with SCAN one after the other."""
+        if command.name in self._guard.local:
+            return False
+        if command.name == b"scan" or command.name in SPECIAL_MERGES:
+            return True
+        return ALL_SHARDS in command.spec.tips or ALL_NODES in command.spec.tips
+
+    def _broadcast(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Send a request to all masters that own slots, or to all nodes."""
+        is_continued = command.name == b"scan" and argv[1] != b"0"
+        if not self._guard.fence(client, command, argv, not is_continued):
+            return NO_REPLY
+        parts, merge = self.spread(command, argv)
+        if not parts:
             self._guard.forward(client, command, argv, NONE)
             return NO_REPLY
-        parts = [(slot, argv) for slot, _ in masters]
-        replicas = dispatcher.replicas if ALL_NODES in command.spec.tips else []
+        tips = command.spec.tips
+        tolerant = "response_policy:one_succeeded" in tips
+        replicas = self._dispatcher.replicas if ALL_NODES in tips else []
         self.scatter(client, parts, merge, bool(command.flags & READONLY), tolerant, replicas)
         return NO_REPLY
 
-    def unite(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Return the elements that any master's reply has, once each."""
-        return self.broadcast(client, command, argv, unite)
+    def spread(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge]:
+        """Return a request for each master, with its first slot, and how to merge their replies.
 
-    def add_up(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Return names with numbers, each the sum of all masters' numbers."""
-        return self.broadcast(client, command, argv, add_up)
-
-    def sum_up(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Return the sum of all masters' replies."""
-        return self.broadcast(client, command, argv, sum_up)
-
-    def choose_key(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Return a key that one of the masters has chosen."""
-        return self.broadcast(client, command, argv, choose_any)
-
-    def inform(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Return the INFO of the whole cluster, as if it were one server."""
-        return self.broadcast(client, command, argv, merge_information)
-
-    def scan(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Scan one master after the other.
-
-        The lowest bits of the cursor are the first slot of the master whose turn it is.
+        SCAN goes to one master after the other. The lowest bits of its cursor are the first slot of
+        the one whose turn it is. Without any parts, one node has to report the error.
         """
-        if not argv[1].isdigit():
-            self._guard.forward(client, command, argv, NONE)
-            return NO_REPLY
+        firsts = [slot for slot, _ in self._dispatcher.masters()]
+        if command.name != b"scan":
+            merge = SPECIAL_MERGES.get(command.name) or _find_merge(command, concatenate)
+            return [(slot, argv) for slot in firsts], merge
+        if not argv[1].isdigit() or len(argv[1]) > LONGEST_CURSOR:
+            return [], take_first
         cursor = int(argv[1])
-        masters = self._dispatcher.masters()
         slot = cursor & ((1 << SLOT_BITS) - 1)
-        following = [first for first, _ in masters if first > slot]
+        following = next((first for first in firsts if first > slot), 0)
         words = [argv[0], b"%d" % (cursor >> SLOT_BITS), *argv[2:]]
-        merge = _Cursor(slot, following[0] if following else 0).merge
-        self.scatter(client, [(slot, words)], merge, True)
-        return NO_REPLY
+        return [(slot, words)], _Cursor(slot, following).merge
+
+
+def _find_merge(command: Command, default: Merge) -> Merge:
+    """Return how the command's tips say that replies are merged."""
+    for tip in command.spec.tips:
+        if tip.startswith("response_policy:"):
+            return MERGES.get(tip.partition(":")[2], default)
+    return default
 
 
 def _begin(spec: KeySpec, argv: list[bytes], count: int) -> list[bytes]:
@@ -412,3 +391,15 @@ def _merge_field(name: bytes, values: list[bytes]) -> bytes:
             counts[b"avg_ttl"] //= len(values)
         return b",".join([b"%b=%d" % entry for entry in counts.items()])
     return values[0]
+
+
+# Commands whose tips do not say how to merge their replies.
+SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
+    b"info": merge_information,
+    b"randomkey": choose_any,
+    b"pubsub|channels": unite,
+    b"pubsub|shardchannels": unite,
+    b"pubsub|numsub": add_up,
+    b"pubsub|shardnumsub": add_up,
+    b"pubsub|numpat": sum_up,
+}

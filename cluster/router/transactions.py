@@ -2,7 +2,7 @@
 
 The engine queues the commands of a transaction, and EXEC sends them to the owner of their slot in
 one piece. If they are in several slots, it sends a transaction for each of them. Each of these is
-atomic, but not the whole.
+atomic, but not the whole. A command for all masters, such as FLUSHALL, is in one piece of each.
 
 WATCH needs a connection of its own, since a node watches keys for a connection. While a client
 watches keys, all its requests take its own connections.
@@ -11,20 +11,21 @@ watches keys, all its requests take its own connections.
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import UNCERTAIN
 from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
 from sentrio.cluster.router.splitting import Merge, Splitting, read_items, take_first, write_items
-from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Group
+from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Group, Target
 from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, Encoded, Reply, encode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Queued
@@ -57,6 +58,35 @@ class Piece:
     def add(self, place: int, part: int, request: list[bytes]) -> None:
         self.places.append((place, part))
         self.requests.append(request)
+
+
+class _Cutter:
+    """The pieces of a transaction, in the order in which they are sent."""
+
+    def __init__(self, owners: Sequence[Target | None]) -> None:
+        self.pieces: list[Piece] = []
+        self._owners = owners
+        self._open: dict[int, Piece] = {}  # those that can take more commands, by slot
+
+    def find(self, slot: int) -> Piece:
+        """Return the piece for the next command in a slot."""
+        if slot not in self._open:
+            self._open[slot] = Piece(slot)
+            self.pieces.append(self._open[slot])
+        return self._open[slot]
+
+    def find_last(self, slot: int, coming: Iterable[int]) -> Piece:
+        """Return the piece for a command about all keys of the slot's owner.
+
+        That is the owner's last piece, or that of the next of the ``coming`` slots that it owns.
+        Its earlier pieces take no more commands, since these would overtake this one.
+        """
+        owner = self._owners[slot]
+        owned = [each for each in self._open if self._owners[each] is owner]
+        for earlier in owned[:-1]:
+            del self._open[earlier]
+        later = (each for each in coming if each >= 0 and self._owners[each] is owner)
+        return self.find(owned[-1] if owned else next(later, slot))
 
 
 class Transactions:
@@ -144,6 +174,9 @@ class Transactions:
         if client.watched and client.claimed and client.count:
             # The WATCH may have to be sent again.
             return self._guard.wait_even(client, command, argv)
+        if any(self._spreads(queued) for queued in queue):
+            if not self._guard.fence(client, command, argv):
+                return NO_REPLY
         session.discard_transaction()
         for queued in queue:
             container = queued.command.container or queued.command
@@ -170,14 +203,25 @@ class Transactions:
         self._return(client)
         return NO_REPLY
 
+    def _spreads(self, queued: Queued) -> bool:
+        return self._splitting.enabled and self._splitting.concerns_all(queued.command)
+
     def _cut(self, client: Client, queue: Sequence[Queued]) -> Joint | None:
         """Cut a transaction into pieces, or return None if it must not be cut."""
-        pieces: dict[int, Piece] = {}
+        cutter = _Cutter(self._dispatcher.owners)
         merges: dict[int, Merge] = {}
         slots = [self._guard.find_slot(queued.command, queued.argv) for queued in queue]
-        # Commands without keys are executed with those of the first slot.
+        # Other commands without keys are executed with those of the first slot.
         first = next((slot for slot in slots if slot >= 0), next(iter(client.watched), client.home))
         for place, (slot, queued) in enumerate(zip(slots, queue, strict=True)):
+            if self._spreads(queued):
+                parts, merge = self._splitting.spread(queued.command, queued.argv)
+                if parts:
+                    merges[place] = merge
+                    for number, (where, words) in enumerate(parts):
+                        coming = islice(slots, place, None)
+                        cutter.find_last(where, coming).add(place, number, words)
+                    continue
             parts = [(first if slot == NONE else slot, queued.argv)]
             if slot == SEVERAL:
                 divided = self._splitting.divide(queued.command, queued.argv)
@@ -185,11 +229,11 @@ class Transactions:
                     return None
                 parts, merges[place] = divided
             for number, (where, words) in enumerate(parts):
-                pieces.setdefault(where, Piece(where)).add(place, number, words)
-        if len(pieces) > 1 and not self._splitting.enabled:
+                cutter.find(where).add(place, number, words)
+        if len(cutter.pieces) > 1 and not self._splitting.enabled:
             return None
         null = encode(NULL_ARRAY, client.session.protocol)
-        return Joint(list(pieces.values()), merges, len(queue), null)
+        return Joint(cutter.pieces, merges, len(queue), null)
 
     def send_piece(self, client: Client, joint: Joint, number: int, watched: bool) -> None:
         """Send one piece. If ``watched``, only the connection that watches keys can execute it."""

@@ -145,8 +145,8 @@ class Waiting:
         Its earlier writes went over shared ones, which must not block. There the router asks again
         and again whether all writes have arrived, also those of others.
         """
-        if client.count:
-            return self._guard.wait_even(client, command, argv)
+        if not self._guard.fence(client, command, argv):
+            return NO_REPLY
         masters = self._dispatcher.masters()
         if not masters or not all(word.isdigit() for word in argv[1:]):
             self._guard.forward(client, command, argv, NONE)

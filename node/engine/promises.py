@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
 if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
+
+UNWANTED: Final = -1  # the index of a reply that the client has turned off
 
 
 @mypyc_attr(acyclic=True)
@@ -29,8 +31,9 @@ class Portion:
         self.missing = 0
 
     def give(self, index: int, wire: bytes) -> None:
-        """Give the promised reply at ``index``. Empty: the request has no reply."""
-        self.replies[index] = wire
+        """Give the promised reply at ``index``, or discard it if that is UNWANTED."""
+        if index != UNWANTED:
+            self.replies[index] = wire
         self.missing -= 1
         promises = self.promises
         promises.count -= 1
@@ -56,16 +59,23 @@ class Promises:
         # The portion whose replies are ``session.out``, if anything was promised in it.
         self._current: Portion | None = None
 
-    def add(self) -> Portion:
-        """Promise the next reply. It is the last one of the returned portion."""
-        out = self.session.out
+    def add(self) -> tuple[Portion, int]:
+        """Promise the next reply. Return its portion, and its index there.
+
+        A reply that the client has turned off (CLIENT REPLY) has the index UNWANTED. Later ones
+        wait for it all the same, since they tell the client that its requests have been executed.
+        """
+        session = self.session
+        out = session.out
         portion = self._current
         if portion is None:
             portion = self._current = Portion(self, out)
-        out.append(b"")
         portion.missing += 1
         self.count += 1
-        return portion
+        if session.reply_mode:
+            return portion, UNWANTED
+        out.append(b"")
+        return portion, len(out) - 1
 
     def abandon(self) -> None:
         """Forget all replies, because the client has disconnected."""

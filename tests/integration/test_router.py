@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.cluster.machine.slots import key_slot
 from tests.formations import OURS, Cluster, parse_fields
 from tests.replicas import wait_until
 from tests.routers import Entrance, Router
@@ -24,6 +25,7 @@ from tests.wire import (
     Push,
     Reply,
     Simple,
+    encode,
 )
 
 
@@ -223,6 +225,34 @@ def test_blocking_commands(router: Entrance, client: Client) -> None:
     wait_until(none_waits, "the end of BLPOP at the node")
     assert client("RPUSH", "queue", "kept") == 1
     assert client("LLEN", "queue") == 1
+
+
+@pytest.mark.parametrize("mode", ["OFF", "SKIP"])
+def test_requests_without_replies_are_not_overtaken(
+    cluster: Cluster, client: Client, mode: str
+) -> None:
+    """After HELLO, a client's requests take another connection, which does not wait."""
+    owner = cluster.master_of(key_slot(b"b"))
+    owner.do("CLIENT", "PAUSE", 600_000, "WRITE")
+    try:
+        requests = (f"CLIENT REPLY {mode}", "SET b 1", "CLIENT REPLY ON", "HELLO 3", "GET b")
+        client.send_raw(b"".join(encode(each.split()) for each in requests))
+        cluster.wait(owner.count_blocked, "the paused write")
+        assert not client.has_input(0.1)
+    finally:
+        owner.do("CLIENT", "UNPAUSE")
+    assert client.read() == OK
+    assert isinstance(client.read(), Map)
+    assert client.read() == b"1"
+
+
+def test_requests_without_replies_outlast_their_client(router: Entrance, client: Client) -> None:
+    """A client that watches keys has connections of its own, which end with it."""
+    with router.connect() as leaving:
+        assert leaving("WATCH", "a") == OK
+        increments = [encode(["INCR", key]) for key in KEYS] * 200
+        leaving.send_raw(b"".join([encode(["CLIENT", "REPLY", "OFF"]), *increments]))
+    wait_until(lambda: client("MGET", *KEYS) == [b"200"] * len(KEYS), "all increments")
 
 
 def test_waiting_for_replicas(client: Client) -> None:

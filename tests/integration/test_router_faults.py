@@ -8,18 +8,26 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.router.dispatcher import FRESH_NS
 from tests.clusters import run_tool
 from tests.formations import OURS, Cluster, ClusterNode
 from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
 from tests.routers import Entrance, Router
 from tests.servers import free_port
-from tests.wire import OK, Error
+from tests.wire import OK, Error, encode
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
+def port() -> int:
+    """Return the port at which the last node is a router."""
+    return free_port()
+
+
+@pytest.fixture(scope="module")
+def cluster(port: int) -> Iterator[Cluster]:
     """Three masters with a replica each."""
-    with Cluster([OURS] * 6) as formed:
+    with Cluster([OURS] * 5) as formed:
+        formed.add(OURS, "--router-port", str(port), "--router-patience", "60000")
         yield formed.form(3, {3: 0, 4: 1, 5: 2})
 
 
@@ -34,6 +42,35 @@ def list_masters(cluster: Cluster) -> list[ClusterNode]:
     return [node for node in cluster.nodes if node.is_master]
 
 
+def find_replica(cluster: Cluster, master: ClusterNode) -> ClusterNode:
+    return next(node for node in cluster.nodes if node.myself().master == master.id)
+
+
+def promote(cluster: Cluster, replica: ClusterNode) -> None:
+    cluster.await_synchronized(replica)
+    replica.do("CLUSTER", "FAILOVER")
+    cluster.wait(lambda: replica.is_master, "the failover")
+    cluster.await_agreement()
+
+
+def move_slots(source: ClusterNode, target: ClusterNode, *options: str) -> None:
+    outcome = run_tool(
+        *("reshard", f"127.0.0.1:{source.port}", "--from", source.id),
+        *("--to", target.id, "--slots", "1000", "--yes", *options),
+    )
+    assert outcome.code == 0, outcome
+
+
+def kill_and_restart(cluster: Cluster, victim: ClusterNode, crowd: Crowd) -> None:
+    victim.kill()
+    crowd.go_on()
+    victim.launch()
+    victim.await_ready()
+    cluster.await_agreement()
+    cluster.await_synchronized(victim)
+    crowd.go_on()
+
+
 programs = pytest.mark.parametrize("use", [use_redis_py, use_redis_cli])
 
 
@@ -45,16 +82,9 @@ def test_planned_changes_cause_no_error(
     with Crowd(router.port, use) as crowd:
         for how in ([], ["--key-by-key"]):
             source, target = list_masters(cluster)[:2]
-            outcome = run_tool(
-                *("reshard", f"127.0.0.1:{source.port}", "--from", source.id),
-                *("--to", target.id, "--slots", "1000", "--yes", *how),
-            )
-            assert outcome.code == 0, outcome
+            move_slots(source, target, *how)
             crowd.go_on()
-            replica = next(node for node in cluster.nodes if not node.is_master)
-            replica.do("CLUSTER", "FAILOVER")
-            cluster.wait(lambda replica=replica: replica.is_master, "the failover")
-            cluster.await_agreement()
+            promote(cluster, next(node for node in cluster.nodes if not node.is_master))
             crowd.go_on()
         assert crowd.uncertain == 0
 
@@ -65,14 +95,53 @@ def test_a_killed_master_costs_only_the_writes_in_flight(
 ) -> None:
     with Crowd(router.port, use) as crowd:
         for _ in range(2):
-            victim = list_masters(cluster)[0]
-            victim.kill()
+            kill_and_restart(cluster, list_masters(cluster)[0], crowd)
+
+
+def test_the_port_of_a_node_outlasts_moves_and_kills(cluster: Cluster, port: int) -> None:
+    """The node itself is a replica, a master that gives and takes slots, and a replica again."""
+    host = cluster.nodes[-1]
+    with Crowd(port) as crowd:
+        if not host.is_master:
+            promote(cluster, host)
             crowd.go_on()
-            victim.launch()
-            victim.await_ready()
-            cluster.await_agreement()
-            cluster.await_synchronized(victim)
+        other = next(node for node in list_masters(cluster) if node is not host)
+        for source, target, how in ((host, other, []), (other, host, ["--key-by-key"])):
+            move_slots(source, target, *how)
             crowd.go_on()
+        promote(cluster, find_replica(cluster, host))
+        crowd.go_on()
+        assert crowd.uncertain == 0
+        kill_and_restart(cluster, other, crowd)
+
+
+def test_requests_for_all_masters_follow_a_failover(cluster: Cluster, router: Router) -> None:
+    """A replica refuses FLUSHALL instead of redirecting it. SET must not overtake it then."""
+    master = cluster.master_of(key_slot(b"a"))
+    replica = find_replica(cluster, master)
+    with router.connect() as client:
+        assert client("MSET", "a", 1, "b", 1, "c", 1) == OK
+        master.do("CLIENT", "PAUSE", 600_000, "WRITE")
+        client.send_raw(encode(["FLUSHALL"]) + encode(["SET", "a", "2"]))
+        cluster.wait(master.count_blocked, "the paused FLUSHALL")
+        promote(cluster, replica)
+        master.do("CLIENT", "UNPAUSE")
+        assert [client.read(), client.read(), client("KEYS", "*")] == [OK, OK, [b"a"]]
+
+
+def test_an_idle_router_asks_a_new_master_too() -> None:
+    with (
+        Cluster([OURS] * 2) as cluster,
+        Router(cluster.form(1).nodes) as router,
+        router.connect() as client,
+    ):
+        client.send_all([b"SET", b"%d" % number, b""] for number in range(1000))
+        move_slots(cluster[0], cluster[1])
+        cluster.await_agreement()
+        time.sleep(FRESH_NS / 1e9)  # for which the router may rely on what it knows
+        assert client("DBSIZE") == 1000
+        assert client("FLUSHALL") == OK
+        assert [node.do("DBSIZE") for node in cluster.nodes] == [0, 0]
 
 
 def test_a_frozen_master_is_left(cluster: Cluster, router: Router) -> None:

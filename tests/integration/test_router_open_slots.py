@@ -79,8 +79,9 @@ def test_single_keys_are_served_on_both_sides(half_moved: HalfMoved) -> None:
         (f"EVAL {SCRIPT} 2 {{t}}moved {{t}}left; INCR {{t}}left", [0, 3]),
         ("MULTI; INCR {t}moved; INCR {t}left; EXEC; INCR {t}left", [OK, QUEUED, QUEUED, [2, 2], 3]),
         ("DEL {t}moved {t}left; MULTI; INCR {t}left; EXEC", [2, OK, QUEUED, [1]]),
+        ("CLIENT REPLY SKIP; MSET {t}moved 2 {t}left 2; INCR {t}left", [3]),
     ],
-    ids=["write", "read", "split", "script", "transaction", "before a transaction"],
+    ids=["write", "read", "split", "script", "transaction", "before a transaction", "no replies"],
 )
 def test_several_keys_are_not_overtaken(
     half_moved: HalfMoved, requests: str, replies: list[Reply]
