@@ -47,7 +47,7 @@ METHOD = (
     "may be a fifth slower than the next for its whole lifetime. Within a round, the servers "
     "alternate about every 0.15 s (1 s with 500 clients), because the machine's speed varies, too. "
     "Figures are medians of the rounds. The ratio is "
-    "ours / Redis. CPU is the server's processor time per request. Memory is the growth in "
+    "ours / theirs. CPU is the server's processor time per request. Memory is the growth in "
     "resident memory of a new process."
 )
 DURABILITY_METHOD = (
@@ -55,7 +55,8 @@ DURABILITY_METHOD = (
     "the append-only file or with snapshots. It measures the duration of BGSAVE and BGREWRITEAOF "
     "({rounds} times, medians), and takes the duration of loading from the servers' logs. During a "
     "BGSAVE while 8 clients send SETs, it measures the growth in proportional set size (PSS) of "
-    "parent and child, and the longest time that another client waits for a reply to PING. SET "
+    "parent and child (median of {rounds} new processes), and the longest time that another "
+    "client waits for a reply to PING. SET "
     "with the append-only file is measured with redis-benchmark in {rounds} rounds of about "
     "{seconds:g} s each, with new processes that are warmed up."
 )
@@ -138,7 +139,8 @@ TLS_METHOD = (
 ROUTER_METHOD = (
     "`python -m bench --router` measures a router in front of a node that owns all slots, beside "
     "the same node without it, with redis-benchmark, in {rounds} rounds of about {seconds:g} s "
-    "each; medians. `Redis` stands for the node here. All processes share the machine's cores, so "
+    "each, within which the two alternate about every 0.15 s; medians. `Redis` stands for the node "
+    "here. All processes share the machine's cores, so "
     "on two cores redis-benchmark, the router and the node compete for them."
 )
 
@@ -195,7 +197,9 @@ RIVALS: Final = {"redis-8": newest_command, "valkey-9": valkey_command}
     help="Compare with this server instead, found by NEWEST_REDIS_SERVER and VALKEY_SERVER. May be "
     "repeated.",
 )
-@click.option("--rounds", default=3, show_default=True, type=click.IntRange(1))
+@click.option(
+    "--rounds", type=click.IntRange(1), help="Rounds of each figure.  [default: 3; --against: 5]"
+)
 @click.option("--seconds", default=2.5, show_default=True, help="Approximate length of a round.")
 @click.option(
     "--command", "commands", multiple=True, help="Measure only this command. May be repeated."
@@ -268,7 +272,7 @@ def main(
     server: str | None,
     oracle: str | None,
     rivals: tuple[str, ...],
-    rounds: int,
+    rounds: int | None,
     seconds: float,
     commands: tuple[str, ...],
     settings: tuple[str, ...],
@@ -299,6 +303,8 @@ def main(
     """Compare our node with redis-server."""
     ours = shlex.split(server) if server else node_command()
     peers = _find_peers(oracle, rivals)
+    if rounds is None:
+        rounds = 5 if rivals else 3
     if quick:
         rounds, seconds, keys = 1, 0.3, keys // 10
     unknown = {name.upper() for name in commands} - {each.name.upper() for each in WORKLOADS}
@@ -331,8 +337,6 @@ def main(
     method = "\n\n".join(methods).format(
         rounds=rounds, seconds=seconds, keys=moved, few=moved // KEY_BY_KEY, each=KEYS_EACH
     )
-    if rivals:
-        method += " The columns named Redis have the figures of the server in the heading."
     newer = shlex.split(newest) if newest else newest_command()
     if data_types and newer is None:
         raise click.ClickException("--types needs a Redis 8 server: name it with --newest.")
@@ -349,10 +353,10 @@ def main(
             others.append(valkey)
         title = titles[0] if len(titles) == 1 else "Benchmarks"
         machine = describe(ours, *others)
-        if len(peers) > 1:
-            name, _, version, *_ = machine["theirs"].split()
-            title = f"Beside {name} {version.removeprefix('v=')}"
         report = Report(title, machine, method)
+        if rivals:
+            report.peer, _, version, *_ = machine["theirs"].split()
+            report.title = f"Beside {report.peer} {version.removeprefix('v=')}"
         if speed:
             _measure_speed(
                 report, progress, ours, theirs, rounds, seconds, commands, settings, bool(rivals)
@@ -361,8 +365,8 @@ def main(
             count = 100_000 if quick else 1_000_000
             for shape in SHAPES:
                 progress.print(f"memory: {count:,} × {shape.name}")
-                report.weights.append(weigh(ours, theirs, shape, count))
-            report.idle.append(weigh_empty(ours, theirs))
+                report.weights.append(weigh(ours, theirs, shape, count, rounds))
+            report.idle.append(weigh_empty(ours, theirs, rounds))
         if has_files:
             progress.print("durability")
             report.durability = examine_files(ours, theirs, moved, rounds)
@@ -424,9 +428,10 @@ def main(
         found = [report.as_dict() for report in reports]
         json_file.write_text(json.dumps(found if len(found) > 1 else found[0], indent=2) + "\n")
     if markdown_file:
-        page = [report.markdown(level=min(len(reports), 2)) for report in reports]
-        if len(page) > 1:
-            page.insert(0, "# Benchmarks beside other servers\n")
+        page = [reports[0].markdown()]
+        if len(reports) > 1:
+            page = [f"# Benchmarks beside other servers\n\n{method}\n"]
+            page += [report.markdown(is_chapter=True) for report in reports]
         markdown_file.write_text("\n".join(page))
 
 

@@ -82,7 +82,7 @@ def examine_files(ours: list[str], theirs: list[str], keys: int, rounds: int) ->
         pair = [_log(command, requests(count), rounds) for command in (ours, theirs)]
         duels.append(_duel(f"start from the log of {what}", "s", pair, "load", SLOWER))
         duels.append(_duel(f"BGREWRITEAOF of {what}", "s", pair, "rewrite", SLOWER_REWRITE))
-    pair = [_under_writes(command, keys) for command in (ours, theirs)]
+    pair = [_under_writes(command, keys, rounds) for command in (ours, theirs)]
     duels.append(_duel("more memory during BGSAVE under writes", "MiB", pair, "memory", LARGER))
     stall = _duel("longest wait during BGSAVE", "ms", pair, "stall", STALL_LIMIT)
     duels.append(replace(stall, absolute=True))
@@ -143,7 +143,14 @@ def _load(server: Server, rounds: int) -> float:
     return statistics.median(found)
 
 
-def _under_writes(command: list[str], keys: int) -> dict[str, float]:
+def _under_writes(command: list[str], keys: int, rounds: int) -> dict[str, float]:
+    """Return the median growth during a BGSAVE, and the longest wait of all rounds."""
+    memories, stalls = zip(*[_save_under_writes(command, keys) for _ in range(rounds)], strict=True)
+    return {"memory": statistics.median(memories), "stall": max(stalls)}
+
+
+def _save_under_writes(command: list[str], keys: int) -> tuple[float, float]:
+    """Return the growth of a new server during a BGSAVE in MiB, and the longest wait in ms."""
     with (
         Server(command, "--save", "", name="bench") as server,
         server.connect(timeout=PATIENCE) as client,
@@ -160,7 +167,7 @@ def _under_writes(command: list[str], keys: int) -> dict[str, float]:
                     info = client("INFO", "persistence")
                     if isinstance(info, bytes) and b"rdb_bgsave_in_progress:0" in info:
                         break
-        return {"memory": (most - before) / 2**20, "stall": pinger.longest}
+        return (most - before) / 2**20, pinger.longest
 
 
 def _begin(client: Client) -> None:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import asdict, dataclass
+from statistics import median
 from typing import Any, Final
 
 import psutil
 
 from bench.duel import Duel
+from bench.load import must
+from sentrio.node.protocol.resp import encode_request
 from tests.servers import Server
 from tests.wire import Client
 
@@ -139,13 +143,14 @@ class Weight:
         }
 
 
+def _make_requests(shape: Shape, count: int) -> Iterator[list[bytes]]:
+    for start in range(0, count, shape.at_once):
+        yield shape.request(start, min(start + shape.at_once, count))
+
+
 def fill(client: Client, shape: Shape, count: int) -> None:
     """Add ``count`` elements with pipelined commands."""
-    requests: Iterator[list[bytes]] = (
-        shape.request(start, min(start + shape.at_once, count))
-        for start in range(0, count, shape.at_once)
-    )
-    client.send_all(requests, COMMANDS_AT_ONCE)
+    client.send_all(_make_requests(shape, count), COMMANDS_AT_ONCE)
 
 
 def used_memory(client: Client) -> int:
@@ -158,28 +163,49 @@ def used_memory(client: Client) -> int:
     raise RuntimeError("INFO memory has no used_memory")
 
 
-def grow(command: list[str], shape: Shape, count: int) -> Growth:
-    """Start a server, add the elements, and return its growth."""
+def _encode_batches(shape: Shape, count: int) -> list[list[bytes]]:
+    """Return the encoded commands that add ``count`` elements, in batches for a pipeline."""
+    commands = list(map(encode_request, _make_requests(shape, count)))
+    return [
+        commands[at : at + COMMANDS_AT_ONCE] for at in range(0, len(commands), COMMANDS_AT_ONCE)
+    ]
+
+
+def _grow(command: list[str], batches: list[list[bytes]], count: int) -> Growth:
+    """Start a server, add ``count`` elements, and return its growth."""
     with Server(command, name="bench") as server, server.connect(timeout=300.0) as client:
         process = psutil.Process(server.pid)
         rss, used = process.memory_info().rss, used_memory(client)
-        fill(client, shape, count)
+        for batch in batches:
+            client.send_raw(b"".join(batch))
+            for _ in batch:
+                must(client.read())
         return Growth(
             rss=(process.memory_info().rss - rss) / count,
             used=(used_memory(client) - used) / count,
         )
 
 
-def weigh(ours: list[str], theirs: list[str], shape: Shape, count: int) -> Weight:
-    """Measure both servers one after the other."""
-    return Weight(shape.name, shape.target, grow(ours, shape, count), grow(theirs, shape, count))
-
-
-def weigh_empty(ours: list[str], theirs: list[str]) -> Duel:
-    """Return the resident memory of both servers without data."""
+def weigh(ours: list[str], theirs: list[str], shape: Shape, count: int, rounds: int) -> Weight:
+    """Measure both servers one after the other, with new processes. Return the medians."""
+    batches = _encode_batches(shape, count)
     pair = []
     for command in (ours, theirs):
-        with Server(command, name="bench") as server:
-            time.sleep(SETTLING_SECONDS)
-            pair.append(psutil.Process(server.pid).memory_info().rss / 2**20)
+        found = [_grow(command, batches, count) for _ in range(rounds)]
+        pair.append(Growth(median(each.rss for each in found), median(each.used for each in found)))
+    return Weight(shape.name, shape.target, *pair)
+
+
+def weigh_empty(ours: list[str], theirs: list[str], rounds: int) -> Duel:
+    """Return the resident memory of both servers without data: medians of as many processes."""
+    with ExitStack() as stack:
+        kinds = [
+            [stack.enter_context(Server(command, name="bench")) for _ in range(rounds)]
+            for command in (ours, theirs)
+        ]
+        time.sleep(SETTLING_SECONDS)
+        pair = [
+            median(psutil.Process(server.pid).memory_info().rss / 2**20 for server in servers)
+            for servers in kinds
+        ]
     return Duel("resident memory of an empty server", "MiB", pair[0], pair[1], EMPTY_TARGET)

@@ -95,7 +95,7 @@ def _synchronize(commands: Commands, keys: int, rounds: int) -> list[Duel]:
                 seconds.append(_follow(command, master, keys))
     *each, redis = (statistics.median(seconds) for seconds in found)
     what = f"full sync of {keys:,} small strings"
-    names = (what, f"{what}, our master, Redis's replica", f"{what}, Redis's master, our replica")
+    names = (what, f"{what}, our master, their replica", f"{what}, their master, our replica")
     return [Duel(name, "s", taken, redis, SLOWER) for name, taken in zip(names, each, strict=True)]
 
 

@@ -136,6 +136,7 @@ class Report:
         self.title = title
         self.machine = machine
         self.method = method
+        self.peer = "Redis"  # the heading of the columns with the other server's figures
         self.comparisons: list[Comparison] = []
         self.weights: list[Weight] = []
         self.findings: list[Finding] = []
@@ -172,7 +173,10 @@ class Report:
             )
         if self.findings:
             found.append(("Pauses", STALL_COLUMNS, stall_rows(self.findings)))
-        return found
+        return [
+            (title, [self.peer if name == "Redis" else name for name in columns], rows)
+            for title, columns, rows in found
+        ]
 
     def print(self, console: Console) -> None:
         """Print the tables to a terminal."""
@@ -186,18 +190,11 @@ class Report:
         misses = [row.count("miss") for _, _, rows in self.sections() for row in rows]
         return f"{sum(marks)} targets reached, {sum(misses)} missed"
 
-    def markdown(self, level: int = 1) -> str:
-        """Return the results in Markdown, with a heading of this level."""
-        mark = "#" * level
-        lines = [
-            f"{mark} {self.title}",
-            "",
-            self.method,
-            "",
-            self._machine_line(),
-            "",
-            self.summary() + ".",
-        ]
+    def markdown(self, is_chapter: bool = False) -> str:
+        """Return the results in Markdown: a page, or a chapter of one that tells the method."""
+        mark = "##" if is_chapter else "#"
+        lines = [f"{mark} {self.title}", "", *([] if is_chapter else [self.method, ""])]
+        lines += [self._machine_line(), "", self.summary() + "."]
         for title, columns, rows in self.sections():
             lines += ["", f"{mark}# {title}", ""]
             lines.append("| " + " | ".join(columns) + " |")

@@ -42,7 +42,8 @@ def examine_router(
         get = Workload("GET", ["-t", "get"], lambda client, count: _fill(router, count))
         for setting in (ALL_CLIENTS, PIPELINE, ONE_CLIENT):
             for workload in (SET, get):
-                found.append(compare(*contenders, workload, setting, rounds, seconds))
+                slices = setting.count_slices(seconds)
+                found.append(compare(*contenders, workload, setting, rounds, seconds, slices))
                 tell(f"{workload.name}, {setting.name}: {found[-1].ratio:.2f}")
     for each in found:
         if each.setting is ONE_CLIENT:

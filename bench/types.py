@@ -174,7 +174,7 @@ def examine_types(
                     beside = setting.with_name(f"{setting.name}, beside Redis 7.0", setting.target)
                 found.append(Comparison(workload.name, beside, figures[0], theirs))
                 tell(f"{beside.name}, {workload.name}: {found[-1].ratio:.2f}")
-    weights = [weigh(ours, newest, shape, count) for shape in SHAPES]
+    weights = [weigh(ours, newest, shape, count, rounds) for shape in SHAPES]
     return found, weights
 
 
