@@ -156,6 +156,14 @@ def check(count: int, port: int) -> None:
     assert lines == [str(number) for number in range(count)]
 
 
+def check_at_router(count: int) -> None:
+    """Check that a plain client on the host finds all keys at Redis's usual port."""
+    with redis.Redis(host="127.0.0.1") as client:
+        assert client.dbsize() == count
+        found = client.mget([f"key:{number}" for number in range(count)])
+    assert found == [b"%d" % number for number in range(count)]
+
+
 def check_from_container(stack: Stack, count: int) -> None:
     """Check the same with redis-py in a container."""
     program = (
@@ -178,6 +186,7 @@ def test_the_life_of_a_cluster(stack: Stack) -> None:
     write(0)
     check(KEYS, 7006)
     check_from_container(stack, KEYS)
+    check_at_router(KEYS)
 
     # A master is killed, the sentinels promote its replica, and the old master then follows that.
     victim = next(
@@ -190,6 +199,7 @@ def test_the_life_of_a_cluster(stack: Stack) -> None:
     )
     write(KEYS)
     check(2 * KEYS, 7001)
+    check_at_router(2 * KEYS)
     name = f"node-{victim.port - 7000}"
     stack.run("up", "-d", name)
     wait_until(
@@ -208,6 +218,7 @@ def test_the_life_of_a_cluster(stack: Stack) -> None:
         assert not set(before.values()) & {stack.address(name) for name in before}
         check(2 * KEYS, 7003)
         check_from_container(stack, 2 * KEYS)
+        check_at_router(2 * KEYS)
         assert all(row.connected for row in rows_of(7001).values())
     finally:
         subprocess.run(["docker", "network", "rm", f"{PROJECT}-squatter"], check=False)
