@@ -11,12 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.router.guard import NONE, Client, Guard
+from sentrio.cluster.router.guard import NONE, Client, Guard, Tracker
+from sentrio.cluster.router.splitting import Gathering, take_first
 from sentrio.cluster.router.upstream import Callback, Pool, Target
+from sentrio.node.commands.arguments import SYNTAX_ERROR
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply
 from sentrio.node.services.invalidations import MESSAGE
 from sentrio.node.services.tracking import NO_CLIENT
+from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
@@ -51,15 +54,15 @@ class Caching:
         if client.count:
             return self._guard.wait_even(client, command, argv)
         options = [word.upper() for word in argv[2:]]
-        if options[0] != b"ON":
+        if options[0] == b"OFF":
             self._end(client)
-            client.is_apart = client.is_settled = False
             return OK
+        if options[0] != b"ON":
+            return Error(SYNTAX_ERROR)
         target = session
         if b"REDIRECT" in options[:-1]:
             at = options.index(b"REDIRECT")
-            number = options[at + 1]
-            found = session.engine.sessions.get(int(number)) if number.isdigit() else None
+            found = session.engine.sessions.get(parse_integer(options[at + 1]) or 0)
             if found is None:
                 return Error(NO_CLIENT)
             target = found
@@ -67,52 +70,21 @@ class Caching:
         elif session.protocol != 3:
             return NEEDS_RESP3
         wait = self._guard.block(client, command, argv)
-        self._end(client)
+        self._guard.close_own(client)
+        client.tracker = _Tracker(self._guard, client, target, argv)
         own = self._guard.part(client)
-        if target is session:
-            own.extras = [argv]
-            own.on_push = session.send
-            own.on_loss = partial(session.send, EVERYTHING)
-        else:
-            identity = client.identity
-            identity.protocol = 3
-            ear = client.ear = self._dispatcher.open_pool(identity)
-            ear.on_push = partial(_tell, target)
-            ear.on_loss = partial(_restart, target, own)
-            own.prepare = partial(self._redirect, ear, argv)
         # With BCAST, each node reports changes from the start. Otherwise one may judge the options.
         slots = [slot for slot, _ in self._dispatcher.masters()] if b"BCAST" in options else []
-        for slot in slots[1:]:
-            self._guard.ask(own, [b"PING"], slot, _ignore)
-        first = slots[0] if slots else client.home
-        self._guard.ask(own, [b"PING"], first, partial(self._begin, client, wait))
+        slots = slots or [client.home]
+        gathering = Gathering(len(slots), take_first, partial(self._begin, client, wait))
+        for number, slot in enumerate(slots):
+            self._guard.ask(own, [b"PING"], slot, partial(gathering.take, number))
         return NO_REPLY
 
     def _end(self, client: Client) -> None:
-        """Close the connections whose reads were tracked."""
-        for pool in (client.own, client.ear):
-            if pool is not None:
-                self._dispatcher.close_pool(pool)
-        client.own = client.ear = None
-
-    async def _redirect(self, ear: Pool, argv: list[bytes], target: Target) -> list[bytes]:
-        """Return the request that makes a node send invalidations to its connection in ``ear``."""
-        answered = trio.Event()
-        replies: list[bytes] = []
-
-        def take(wire: bytes) -> None:
-            replies.append(wire)
-            answered.set()
-
-        request = self._dispatcher.make([b"CLIENT", b"ID"], 0, True)
-        request.bound = True
-        request.receiver = Callback(take)
-        ear.open(target).post(request)
-        self._dispatcher.flush()
-        await answered.wait()
-        if replies[0][0] == ERROR:
-            raise OSError(replies[0])
-        return [*argv, b"REDIRECT", replies[0][1:-2]]
+        if client.tracker is not None:
+            self._guard.close_own(client)
+            client.is_apart = False
 
     def _begin(self, client: Client, wait: Wait, wire: bytes) -> None:
         session = client.session
@@ -142,23 +114,93 @@ class Caching:
         return NO_REPLY
 
 
-def _tell(target: Session, wire: bytes) -> None:
-    """Send an invalidation to another client than the one that has read the keys."""
-    if target.engine.sessions.get(target.id) is not target:
-        return
-    if target.protocol == 3:
-        target.send(wire)
-    elif CHANNEL in target.channels and wire.startswith(HEAD):
-        keys = wire[len(HEAD) :]
-        target.send(MESSAGE + (b"$-1\r\n" if keys == b"_\r\n" else keys))
+class _Tracker(Tracker):
+    """The tracking of one client. ``target`` gets the invalidations.
 
+    If that is another client, the nodes send them to further connections, the *ear*.
+    """
 
-def _restart(target: Session, own: Pool) -> None:
-    """Track over new connections, because invalidations have nowhere to go."""
-    _tell(target, EVERYTHING)
-    for upstream in list(own.upstreams.values()):
-        upstream.fail()
+    def __init__(self, guard: Guard, client: Client, target: Session, argv: list[bytes]) -> None:
+        self._guard = guard
+        self._dispatcher = guard.dispatcher
+        self._client = client
+        self._target = target
+        self._argv = argv
+        self._is_broadcast = b"BCAST" in (word.upper() for word in argv)
+        self._recovered_ns = -1
+        self._ear: Pool | None = None
+        if target is not client.session:
+            identity = client.identity
+            identity.protocol = 3
+            self._ear = self._dispatcher.open_pool(identity)
+            self._ear.on_push = self._tell
+            self._ear.on_loss = self._restart
 
+    def attach(self, own: Pool) -> None:
+        if self._ear is None:
+            own.extras = [self._argv]
+            own.on_push = self._tell
+        else:
+            own.prepare = partial(self._redirect, self._ear)
 
-def _ignore(wire: bytes) -> None:
-    return None
+    def recover(self, is_loss: bool) -> None:
+        now = self._dispatcher.engine.ended_ns
+        if is_loss or now != self._recovered_ns:  # thousands of slots may move at once
+            self._recovered_ns = now
+            self._tell(EVERYTHING)
+            self.meet_masters()
+
+    def meet_masters(self) -> None:
+        """With BCAST, connect to all masters, since they report changes without being read."""
+        own = self._client.own
+        if own is not None and self._is_broadcast:
+            for slot, master in self._dispatcher.masters():
+                if master not in own.upstreams:
+                    self._guard.ask(own, [b"PING"], slot, self._resume)
+
+    def _resume(self, wire: bytes) -> None:
+        if wire.startswith(b"-CLUSTERDOWN"):
+            self.meet_masters()
+        else:
+            self._tell(EVERYTHING)  # for the time before the connection
+
+    def close(self) -> None:
+        if self._ear is not None:
+            self._dispatcher.close_pool(self._ear)
+
+    async def _redirect(self, ear: Pool, target: Target) -> list[bytes]:
+        """Return the request that makes a node send invalidations to its connection in ``ear``."""
+        answered = trio.Event()
+        replies: list[bytes] = []
+
+        def take(wire: bytes) -> None:
+            replies.append(wire)
+            answered.set()
+
+        request = self._dispatcher.make([b"CLIENT", b"ID"], 0, True)
+        request.bound = True
+        request.receiver = Callback(take)
+        ear.open(target).post(request)
+        self._dispatcher.flush()
+        await answered.wait()
+        if replies[0][0] == ERROR:
+            raise OSError(replies[0])
+        return [*self._argv, b"REDIRECT", replies[0][1:-2]]
+
+    def _tell(self, wire: bytes) -> None:
+        """Pass an invalidation on, in the form that the target can receive."""
+        target = self._target
+        if target.engine.sessions.get(target.id) is not target:
+            return
+        if target.protocol == 3:
+            target.send(wire)
+        elif CHANNEL in target.channels and wire.startswith(HEAD):
+            keys = wire[len(HEAD) :]
+            target.send(MESSAGE + (b"$-1\r\n" if keys == b"_\r\n" else keys))
+
+    def _restart(self) -> None:
+        """Track over new connections, because invalidations have nowhere to go."""
+        own = self._client.own
+        for upstream in [] if own is None else list(own.upstreams.values()):
+            upstream.fail()
+        self.recover(True)

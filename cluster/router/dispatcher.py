@@ -4,6 +4,10 @@ Redirections never reach a client. A request is sent again if it surely was not 
 MOVED, ASK and TRYAGAIN, and if the connection broke before it was sent. Of requests that may have
 been executed, only those are repeated that change nothing.
 
+**Scripts** can end with any error, also with one that looks like a redirection. So for them only
+the nodes' own texts count, and only addresses that the nodes have named before: a connection begins
+with a client's password.
+
 **Order.** The requests of one client for one key are executed in the order in which it sent them.
 One connection keeps the order by itself. When a slot gets another owner, its requests are held
 until the old owner has answered those that it got. For TRYAGAIN, see :mod:`.precedence`.
@@ -11,6 +15,8 @@ until the old owner has answered those that it got. For TRYAGAIN, see :mod:`.pre
 
 from __future__ import annotations
 
+import re
+import traceback
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
@@ -46,6 +52,18 @@ UNCERTAIN: Final = (
 )
 IGNORE: Final = Receiver()
 ASKING: Final = [b"ASKING"]
+
+REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")
+# Commands whose errors a client can choose.
+AUTHORS: Final = frozenset(
+    (b"eval", b"evalsha", b"eval_ro", b"evalsha_ro", b"fcall", b"fcall_ro", b"debug")
+)
+# How the nodes' errors in NOT_EXECUTED go on, where an application may use the same code.
+GENUINE: Final = re.compile(
+    rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed)"
+    rb"|CLUSTERDOWN (The cluster is down|Hash slot not served)"
+    rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"
+)
 
 
 class Dispatcher:
@@ -128,6 +146,11 @@ class Dispatcher:
             self.marked = []
             for upstream in marked:
                 upstream.flush()
+
+    def report_bug(self) -> None:
+        """Count and log the exception that is being handled."""
+        self.engine.statistics.unexpected += 1
+        self.engine.log.warning(f"Unexpected error in the router:\n{traceback.format_exc()}")
 
     # Requests.
 
@@ -222,11 +245,28 @@ class Dispatcher:
         """Send a request again that was not executed. Return False if the client gets the error."""
         if not wire.startswith(NOT_EXECUTED) or request.bound:
             return False
+        if wire.startswith((b"-MOVED ", b"-ASK ")):
+            return self._redirect(upstream, request, wire)
+        if _name(request) in AUTHORS and GENUINE.match(wire) is None:
+            return False
+        self.delay(upstream.pool, request, UNBOUND if wire.startswith(b"-TRYAGAIN ") else wire)
+        return True
+
+    def _redirect(self, upstream: Upstream, request: Request, wire: bytes) -> bool:
+        """Follow MOVED or ASK. Return False if the error is none of them."""
+        found = REDIRECTION.fullmatch(wire)
+        is_script = _name(request) in AUTHORS
+        if found is None or (is_script and (request.is_free or int(found[2]) != request.slot)):
+            return False
         pool = upstream.pool
-        words = wire[1:-2].split(b" ")
-        if words[0] == b"MOVED":
+        # Without a host, the node is on the same one.
+        host = found[3].decode(errors="replace").strip("[]") or upstream.target.host
+        port = int(found[4])
+        if is_script and (host, port) not in self.targets:
+            self.delay(pool, request, UNBOUND)
+        elif found[1] == b"MOVED":
             if self.owners[request.slot] is upstream.target:
-                self.move(request.slot, self._read_address(words[2], upstream))
+                self.move(request.slot, self.find_target(host, port))
             self.doubt()
             if request.tried_ns:
                 # Two nodes may refer to each other until both know of a change.
@@ -234,23 +274,18 @@ class Dispatcher:
             else:
                 self._is_late(request)
                 self.send(pool, request)
-        elif words[0] == b"TRYAGAIN" or (words[0] == b"ASK" and _is_watch(request)):
+        elif _name(request) == b"watch":
             # EXEC goes to the owner, which would know nothing of a watch at the importing node.
             self.delay(pool, request, UNBOUND)
-        elif words[0] == b"ASK":
+        elif self._is_late(request):
+            request.answer(UNBOUND)
+        else:
             asking = self.make(ASKING, request.slot, True)
             asking.receiver = IGNORE
-            importer = pool.open(self._read_address(words[2], upstream))
+            importer = pool.open(self.find_target(host, port))
             importer.post(asking)
             importer.post(request)
-        else:
-            self.delay(pool, request, wire)
         return True
-
-    def _read_address(self, text: bytes, upstream: Upstream) -> Target:
-        """Return the node that a redirection names. Without a host, it is on the same one."""
-        host, _, port = text.decode(errors="replace").rpartition(":")
-        return self.find_target(host.strip("[]") or upstream.target.host, int(port))
 
     def rescue(self, upstream: Upstream) -> None:
         """Find another way for the requests of a broken connection."""
@@ -333,22 +368,25 @@ class Dispatcher:
         return [(slot, target) for target, slot in found.items()]
 
     def close_useless(self) -> None:
-        """Close connections to nodes that no longer own slots and do not answer."""
+        """Close connections to nodes that no longer own slots, if they are idle or silent."""
         owners = set(self.owners)
         now = self.engine.ended_ns
         for pool in list(self.pools):
             for upstream in list(pool.upstreams.values()):
                 if upstream.target in owners:
                     continue
-                if not upstream.is_busy:
+                if not upstream.is_busy and pool.on_loss is None:
                     upstream.close()
+                elif not upstream.is_busy:
+                    upstream.fail()  # subscriptions, watches and tracking end with it
                 elif upstream.sock is not None and now - upstream.heard_ns > FAREWELL_NS:
                     upstream.fail()
         self.flush()
 
 
-def _is_watch(request: Request) -> bool:
-    return len(request.argv) > 0 and request.argv[0].lower() == b"watch"
+def _name(request: Request) -> bytes:
+    """Return the name of a request's command, or nothing for a transaction."""
+    return request.argv[0].lower() if request.argv else b""
 
 
 def _get_serial(request: Request) -> int:

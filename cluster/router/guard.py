@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import Dispatcher
 from sentrio.cluster.router.precedence import claim_keys
@@ -20,7 +22,7 @@ from sentrio.node.engine.engine import SUBSCRIBED_ALLOWED, UNQUEUED
 from sentrio.node.engine.promises import Promises
 from sentrio.node.engine.session import GATE_MULTI, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.cluster_nodes import SLOTS
-from sentrio.node.protocol.resp import NO_REPLY, Reply
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
 # A client that has so many requests without a reply, or so many bytes of replies that it has not
 # read, must wait before more of its requests are sent.
@@ -35,8 +37,33 @@ SPECIAL: Final = 11  # by a function of its own
 NONE: Final = -1
 SEVERAL: Final = -2
 
+# Commands that change or end a connection to a node, which other clients use, too.
+UNSHAREABLE: Final = frozenset(
+    (
+        *(b"asking", b"cluster|syncslots", b"monitor", b"psync", b"readonly", b"readwrite"),
+        *(b"replconf", b"script|debug", b"shutdown", b"sync"),
+    )
+)
+
 # Routes a request in its own way, and returns what :meth:`Guard.admit` returns.
 Handler = Callable[["Client", Command, list[bytes]], Reply]
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Tracker:
+    """Makes the nodes track what a client reads over its own connections (:mod:`.caching`)."""
+
+    def attach(self, own: Pool) -> None:
+        """Prepare new connections."""
+
+    def recover(self, is_loss: bool) -> None:
+        """Act on a lost connection, or on a slot that has left one: changes may go unreported."""
+
+    def meet_masters(self) -> None:
+        """Act on masters that are new."""
+
+    def close(self) -> None:
+        """Stop tracking."""
 
 
 class Client(Promises):
@@ -53,7 +80,8 @@ class Client(Promises):
     user        its name and password, as it has sent them. Empty: it has not authenticated.
     home        the slot whose owner executes its requests without keys
     feed        connections for messages to which the client has subscribed. None: it has not.
-    ear         connections for invalidations that another client gets. None: there are none.
+    anchor      the node at which it has subscribed to channels and patterns
+    tracker     None unless it has sent CLIENT TRACKING ON
     preface     a request about the next one, which must be sent with it. Empty: there is none.
     permitted   the request that a node has allowed this server to execute
     is_fenced   Its next request waits for all replies (:meth:`Guard.fence`).
@@ -72,7 +100,8 @@ class Client(Promises):
         "password",
         "home",
         "feed",
-        "ear",
+        "anchor",
+        "tracker",
         "preface",
         "permitted",
         "is_fenced",
@@ -92,7 +121,8 @@ class Client(Promises):
         self.password = b""
         self.home = session.id * 101 % SLOTS
         self.feed: Pool | None = None
-        self.ear: Pool | None = None
+        self.anchor: Target | None = None
+        self.tracker: Tracker | None = None
         self.preface: list[bytes] = []
         self.permitted: list[bytes] = []
         self.is_fenced = False
@@ -104,6 +134,20 @@ class Client(Promises):
         """As whom, and with which protocol and database, the client's requests are executed."""
         session = self.session
         return Identity(self.user, self.password, session.protocol, session.db.index)
+
+    def note_loss(self) -> None:
+        """Note that one of its own connections has ended, with what the node knew about it."""
+        if self.watched:
+            self.is_torn = True
+        if self.tracker is not None:
+            self.tracker.recover(True)
+
+    def note_move(self, slot: int) -> None:
+        """Note that a slot has left a node to which it has a connection of its own."""
+        if slot in self.watched:
+            self.is_torn = True
+        if self.tracker is not None:
+            self.tracker.recover(False)
 
 
 class Guard:
@@ -135,7 +179,7 @@ class Guard:
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.dispatcher = dispatcher
-        self.handlers: dict[bytes, Handler] = {}
+        self.handlers: dict[bytes, Handler] = dict.fromkeys(UNSHAREABLE, _refuse_unshareable)
         self.local: frozenset[bytes] = frozenset()  # the names of commands for this server
         self.fallback: Callable[[Session, Command, list[bytes]], Reply] = _let_pass
         self.myself: Target | None = None
@@ -265,12 +309,8 @@ class Guard:
         if client.preface:
             request.group = Group([client.preface, argv], False)
             client.preface = []
-        self.promise(client, request)
-        dispatcher.send(client.pool, request)
-
-    def promise(self, client: Client, request: Request) -> None:
-        """Promise the request's reply to the client."""
         request.portion, request.index = client.add()
+        dispatcher.send(client.pool, request)
 
     def ask(
         self,
@@ -293,13 +333,29 @@ class Guard:
     def part(self, client: Client) -> Pool:
         """Return connections that only this client uses."""
         identity = client.identity
-        own = client.own
-        if own is not None and own.identity.key != identity.key:
-            self.dispatcher.close_pool(own)
-            own = None
-        if own is None:
-            own = client.own = self.dispatcher.open_pool(identity)
+        old = client.own
+        if old is not None and old.identity.key == identity.key:
+            return old
+        own = client.own = self.dispatcher.open_pool(identity)
+        own.on_loss = client.note_loss
+        own.on_move = client.note_move
+        if client.tracker is not None:
+            client.tracker.attach(own)
+        if old is not None:
+            self.dispatcher.close_pool(old)
+            client.note_loss()
         return own
+
+    def close_own(self, client: Client) -> None:
+        """Close the connections that only this client uses, which ends its tracking."""
+        if client.tracker is not None:
+            client.tracker.close()
+            client.tracker = None
+        if client.own is not None:
+            self.dispatcher.close_pool(client.own)
+            client.own = None
+            client.note_loss()
+        client.is_settled = False
 
     # Waiting.
 
@@ -382,6 +438,13 @@ def _concerns_all(command: Command) -> bool:
 
 def _refuse(client: Client, command: Command, argv: list[bytes]) -> Reply:
     return CROSS_SLOT
+
+
+def _refuse_unshareable(client: Client, command: Command, argv: list[bytes]) -> Reply:
+    return Error(
+        b"ERR '%b' concerns one node, and a router does not pass it on. Send it to the node's own "
+        b"port." % command.name
+    )
 
 
 def _allow(client: Client, command: Command, argv: list[bytes]) -> Reply:

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.router.guard import NONE, Client, Guard
 from sentrio.cluster.router.upstream import Identity, Pool
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
-from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Reply
+from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Reply, encode_error
+from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.acl.users import Users
@@ -96,6 +97,12 @@ class Logins:
     def _settle(self, client: Client, wait: Wait, pool: Pool, is_new: bool, wire: bytes) -> None:
         """Take on the identity of ``pool``, or reply with the node's error."""
         session = client.session
+        count = len(session.engine.keyspace.databases)
+        if wire[0] != 45 and pool.identity.db >= count:
+            wire = encode_error(
+                b"ERR DB index is out of range: the router has %d databases. Start it with as many "
+                b"as the nodes have (--databases)." % count
+            )
         if wire[0] == 45:
             if is_new:
                 self._dispatcher.close_pool(pool)
@@ -135,13 +142,14 @@ class Logins:
         if client.count:
             return self._guard.wait_even(client, command, argv)
         client.is_settled = False
-        if not argv[1].isdigit() or not 0 < int(argv[1]) < len(session.engine.keyspace.databases):
-            if argv[1] != b"0":
-                self._guard.forward(client, command, argv, NONE)
-                return NO_REPLY  # the node says what is wrong
+        index = parse_integer(argv[1])
+        if index is None or index < 0:
+            self._guard.forward(client, command, argv, NONE)
+            return NO_REPLY  # the node says what is wrong
+        if index == 0:
             session.db = session.engine.keyspace.databases[0]
             return OK
-        identity = Identity(client.user, client.password, session.protocol, int(argv[1]))
+        identity = Identity(client.user, client.password, session.protocol, index)
         self._try(client, command, argv, identity, argv)
         return NO_REPLY
 
@@ -152,6 +160,7 @@ class Logins:
         client.user = client.password = b""
         client.is_apart = client.is_settled = False
         client.watched = {}
+        client.is_torn = False
         return None
 
     # Commands that the router executes.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import traceback
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 READ_SIZE: Final = 4096
+FEW_IDENTITIES: Final = 16  # whose connections stay open without clients
 # Commands that the router executes, including their subcommands.
 LOCAL: Final = frozenset(
     (
@@ -53,10 +53,10 @@ class Relay(Component):
         super().__init__(server.engine)
         config = server.config
         self._hub = server.hub
-        self._log = server.log
         self._network = server.tls.to_nodes
         self._nursery: trio.Nursery | None = None
         self._delayed = trio.Event()  # set when a request has been delayed
+        self._most_shared = FEW_IDENTITIES  # with more shared pools, unused ones are closed
         self.dispatcher = Dispatcher(server.engine, server.hub)
         self.dispatcher.connect = self._connect
         self.dispatcher.on_delay = self._wake
@@ -68,7 +68,7 @@ class Relay(Component):
         Caching(self.guard)
         self._subscriptions = Subscriptions(self.guard)
         self.dispatcher.on_masters = self._meet_masters
-        Waiting(self.guard, self.splitting, self._start)
+        self._waiting = Waiting(self.guard, self.splitting, self._start)
         RemoteRunner(self.guard, self.splitting, self._start)
         self.directory = Directory(
             self.dispatcher,
@@ -98,9 +98,28 @@ class Relay(Component):
 
     def tick(self, now_ns: int) -> None:
         self.dispatcher.close_useless()
+        if len(self.dispatcher.shared) > self._most_shared:
+            self._close_unused()
+
+    def _close_unused(self) -> None:
+        """Close the connections of users, passwords and databases that no client has any more."""
+        dispatcher = self.dispatcher
+        used = {client.pool.identity.key for client in self._list_clients()}
+        for key, pool in list(dispatcher.shared.items()):
+            if key not in used and not pool.is_busy:
+                dispatcher.close_pool(pool)
+        self._waiting.close_idle()
+        self._most_shared = max(FEW_IDENTITIES, 2 * len(dispatcher.shared))
+
+    def _list_clients(self) -> list[Client]:
+        found = [session.promises for session in self.engine.sessions.values()]
+        return [client for client in found if isinstance(client, Client)]
 
     def _meet_masters(self) -> None:
-        self._subscriptions.repeat_events(list(self.engine.sessions.values()))
+        for client in self._list_clients():
+            self._subscriptions.meet_masters(client)
+            if client.tracker is not None:
+                client.tracker.meet_masters()
 
     def session_closed(self, session: Session) -> None:
         self.session_reset(session)
@@ -112,10 +131,7 @@ class Relay(Component):
         client = session.promises
         if isinstance(client, Client):
             self._subscriptions.forget(client)
-            for pool in (client.own, client.feed, client.ear):
-                if pool is not None:
-                    self.dispatcher.close_pool(pool)
-            client.own = client.feed = client.ear = None
+            self.guard.close_own(client)
 
     def _start(self, task: Callable[[], Awaitable[None]]) -> None:
         assert self._nursery is not None
@@ -126,8 +142,7 @@ class Relay(Component):
         try:
             await task()
         except Exception:
-            self.engine.statistics.unexpected += 1
-            self._log.warning(f"Unexpected error in the router:\n{traceback.format_exc()}")
+            self.dispatcher.report_bug()
 
     def _wake(self) -> None:
         self._delayed.set()

@@ -20,7 +20,9 @@ import trio
 
 from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
 from sentrio.cluster.router.splitting import Merge, Parts, Splitting, take_first
+from sentrio.cluster.router.transactions import is_personal
 from sentrio.cluster.router.upstream import Callback, Identity
+from sentrio.cluster.router.waiting import may_block
 from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
@@ -212,7 +214,7 @@ class RemoteRunner(Runner):
             return make_error(b"ERR Unknown Redis command called from script")
         if not command.accepts(len(argv)):
             return make_error(b"ERR Wrong number of args calling Redis command from script")
-        if command.flags & NOSCRIPT:
+        if command.flags & NOSCRIPT or is_personal(command) or may_block(command, argv):
             return make_error(b"ERR This Redis command is not allowed from script")
         if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
             return make_error(b"ERR Write commands are not allowed from read-only scripts.")

@@ -14,10 +14,9 @@ from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.guard import NONE, Client, Guard, Handler
-from sentrio.cluster.router.upstream import Callback, Target
+from sentrio.cluster.router.upstream import Callback, Identity, Target
 from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import READONLY, Command, KeySpec
-from sentrio.node.engine.promises import Portion
 from sentrio.node.protocol.replies import ERROR, ReplySplitter
 from sentrio.node.protocol.resp import NO_REPLY, Reply, encode
 
@@ -29,18 +28,19 @@ Parts = list[tuple[int, list[bytes]]]
 NULLS: Final = (b"$-1\r\n", b"_\r\n")
 ALL_NODES: Final = "request_policy:all_nodes"
 ALL_SHARDS: Final = "request_policy:all_shards"
+# Commands for all masters that these execute while a script is running.
+URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
 SLOT_BITS: Final = 14
 LONGEST_CURSOR: Final = 100  # digits; Python refuses to convert thousands
 
 
 class Gathering:
-    """The replies to the parts of a request. ``portion`` gets the merged one at ``index``."""
+    """The replies to the parts of a request. ``on_end`` gets the merged one, or the first error."""
 
-    __slots__ = ("portion", "index", "parts", "missing", "merge", "tolerant")
+    __slots__ = ("on_end", "parts", "missing", "merge", "tolerant")
 
-    def __init__(self, count: int, merge: Merge) -> None:
-        self.portion: Portion | None = None
-        self.index = 0
+    def __init__(self, count: int, merge: Merge, on_end: Callable[[bytes], None]) -> None:
+        self.on_end = on_end
         self.parts: list[bytes] = [b""] * count
         self.missing = count
         self.merge = merge
@@ -50,14 +50,15 @@ class Gathering:
         """Take the reply to one part."""
         self.parts[number] = wire
         self.missing -= 1
-        if self.missing or self.portion is None:
+        if self.missing:
             return
         errors = [part for part in self.parts if part[0] == ERROR]
+        # Of the nodes that are told to kill a script, the one that runs it has the telling error.
+        errors.sort(key=lambda error: error.startswith(b"-NOTBUSY"))
         if errors and (not self.tolerant or len(errors) == len(self.parts)):
-            reply = errors[0]
+            self.on_end(errors[0])
         else:
-            reply = self.merge([part for part in self.parts if part[0] != ERROR])
-        self.portion.give(self.index, reply)
+            self.on_end(self.merge([part for part in self.parts if part[0] != ERROR]))
 
 
 class Splitting:
@@ -128,21 +129,15 @@ class Splitting:
         parts: Parts,
         merge: Merge,
         safe: bool,
-        tolerant: bool = False,
         replicas: Sequence[Target] = (),
     ) -> None:
         """Send a request to the owner of each slot, and promise the merged reply to the client.
 
-        With ``tolerant``, one part that succeeds is enough. ``replicas`` get the request of the
-        first part, too.
+        ``replicas`` get the request of the first part, too.
         """
         dispatcher = self._dispatcher
-        gathering = Gathering(len(parts) + len(replicas), merge)
-        gathering.tolerant = tolerant
-        whole = dispatcher.make([], 0, True)
-        self._guard.promise(client, whole)
-        gathering.portion = whole.portion
-        gathering.index = whole.index
+        portion, index = client.add()
+        gathering = Gathering(len(parts) + len(replicas), merge, partial(portion.give, index))
         for number, (slot, words) in enumerate(parts):
             request = dispatcher.make(words, slot, safe)
             request.receiver = Callback(partial(gathering.take, number))
@@ -165,18 +160,35 @@ class Splitting:
 
     def _broadcast(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Send a request to all masters that own slots, or to all nodes."""
+        is_urgent = command.name in URGENT
         is_continued = command.name == b"scan" and argv[1] != b"0"
-        if not self._guard.fence(client, command, argv, not is_continued):
+        if not self._guard.fence(client, command, argv, not (is_urgent or is_continued)):
             return NO_REPLY
         parts, merge = self.spread(command, argv)
         if not parts:
             self._guard.forward(client, command, argv, NONE)
-            return NO_REPLY
-        tips = command.spec.tips
-        tolerant = "response_policy:one_succeeded" in tips
-        replicas = self._dispatcher.replicas if ALL_NODES in tips else []
-        self.scatter(client, parts, merge, bool(command.flags & READONLY), tolerant, replicas)
+        elif is_urgent:
+            self._interrupt(client, command, parts, merge)
+        else:
+            replicas = self._dispatcher.replicas if ALL_NODES in command.spec.tips else []
+            self.scatter(client, parts, merge, bool(command.flags & READONLY), replicas)
         return NO_REPLY
+
+    def _interrupt(self, client: Client, command: Command, parts: Parts, merge: Merge) -> None:
+        """Send requests over new connections, since on the usual ones they may follow a script."""
+        # A node that runs a script refuses SELECT.
+        identity = Identity(client.user, client.password, client.session.protocol, 0)
+        pool = self._dispatcher.open_pool(identity)
+        portion, index = client.add()
+
+        def end(wire: bytes) -> None:
+            self._dispatcher.close_pool(pool)
+            portion.give(index, wire)
+
+        gathering = Gathering(len(parts), merge, end)
+        gathering.tolerant = "response_policy:one_succeeded" in command.spec.tips
+        for number, (slot, words) in enumerate(parts):
+            self._guard.ask(pool, words, slot, partial(gathering.take, number))
 
     def spread(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge]:
         """Return a request for each master, with its first slot, and how to merge their replies.
@@ -276,14 +288,10 @@ def unite(parts: list[bytes]) -> bytes:
 
 
 def add_up(parts: list[bytes]) -> bytes:
-    """Add the numbers that follow the same names."""
-    sums: dict[bytes, int] = {}
-    for part in parts:
-        items = read_items(part)
-        for name, number in zip(items[::2], items[1::2], strict=True):
-            sums[name] = sums.get(name, 0) + read_number(number)
+    """Add the numbers that follow the names, which are the same in all parts."""
+    columns = list(zip(*map(read_items, parts), strict=True))
     return write_items(
-        [word for name, number in sums.items() for word in (name, b":%d\r\n" % number)]
+        [sum_up(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)]
     )
 
 

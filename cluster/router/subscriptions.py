@@ -28,14 +28,15 @@ from sentrio.node.services.pubsub import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable
 
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.session import Session
 
-# Channels and patterns of keyspace events begin with this.
-EVENTS: Final = b"__key"
+# How the channels of keyspace events begin, and the patterns that are taken to be meant for them.
+EVENT_CHANNELS: Final = (b"__keyspace@", b"__keyevent@")
+EVENT_PATTERNS: Final = b"__key"
 # Always allowed, and answered even if nothing else is.
 SEAL: Final = [b"HELLO"]
 
@@ -94,24 +95,27 @@ class Subscriptions:
         errors: list[bytes] = []
         missing = len(slots)
 
-        def take(wire: bytes) -> None:
+        def take(slot: int, wire: bytes) -> None:
             nonlocal missing
             missing -= 1
             if wire[0] == ERROR:
                 errors.append(wire)
+            elif slot == client.home and client.anchor not in feed.upstreams:
+                client.anchor = self._dispatcher.owners[slot]
             if not missing:
                 call(errors)
 
         for slot, chosen in slots.items():
             request = self._dispatcher.make([], slot, True)
             request.group = Group([[word, *chosen], SEAL], True)
-            request.receiver = Callback(take)
+            request.receiver = Callback(partial(take, slot))
             self._dispatcher.send(feed, request)
 
     def _open(self, client: Client) -> Pool:
         """Return the connections for the client's messages."""
         if client.feed is None:
             identity = Identity(client.user, client.password, 3, client.session.db.index)
+            client.anchor = None
             client.feed = self._dispatcher.open_pool(identity)
             client.feed.on_push = partial(self._deliver, client)
             client.feed.on_loss = partial(self.repeat, client)
@@ -148,8 +152,13 @@ class Subscriptions:
         """Return slots of all nodes from which messages of this name come."""
         if word in (b"ssubscribe", b"sunsubscribe"):
             return [key_slot(name)]
-        if name.startswith(EVENTS):
+        if name.startswith(EVENT_PATTERNS if word.startswith(b"p") else EVENT_CHANNELS):
             return [slot for slot, _ in self._dispatcher.masters()] or [client.home]
+        # Messages would come twice from two nodes, so the client stays when its slot moves.
+        owners, anchor = self._dispatcher.owners, client.anchor
+        if anchor is not None and owners[client.home] is not anchor and anchor in owners:
+            if client.feed is not None and anchor in client.feed.upstreams:
+                client.home = owners.index(anchor)
         return [client.home]
 
     def forget(self, client: Client) -> None:
@@ -159,6 +168,9 @@ class Subscriptions:
             for name in list(names):
                 del names[name]
                 end_subscription(session, name)
+        if client.feed is not None:
+            self._dispatcher.close_pool(client.feed)
+            client.feed = None
 
     def repeat(self, client: Client) -> None:
         """Subscribe again, because a connection was lost or there are other masters."""
@@ -175,13 +187,11 @@ class Subscriptions:
         if errors and errors[0].startswith(b"-CLUSTERDOWN"):
             self.repeat(client)
 
-    def repeat_events(self, clients: Sequence[Session]) -> None:
-        """Subscribe clients to keyspace events of masters that are new."""
-        for session in clients:
-            client = session.promises
-            if isinstance(client, Client) and client.feed is not None:
-                if any(name.startswith(EVENTS) for name in [*session.channels, *session.patterns]):
-                    self.repeat(client)
+    def meet_masters(self, client: Client) -> None:
+        """Subscribe a client to the keyspace events of masters that are new."""
+        session = client.session
+        if any(name.startswith(EVENT_PATTERNS) for name in [*session.channels, *session.patterns]):
+            self.repeat(client)
 
     def _deliver(self, client: Client, wire: bytes) -> None:
         """Pass on a message, unless the client has unsubscribed meanwhile."""

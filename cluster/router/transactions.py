@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import UNCERTAIN
-from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
+from sentrio.cluster.router.guard import NONE, SEVERAL, UNSHAREABLE, Client, Guard
 from sentrio.cluster.router.splitting import Merge, Splitting, read_items, take_first, write_items
 from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Group, Target
 from sentrio.cluster.routing import CROSS_SLOT
@@ -34,11 +34,15 @@ ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 # Commands about the connection, which the router's clients do not share with a node.
 PERSONAL: Final = frozenset(
     (
-        *(b"asking", b"auth", b"client", b"hello", b"monitor", b"psubscribe", b"punsubscribe"),
-        *(b"psync", b"readonly", b"readwrite", b"replconf", b"select", b"ssubscribe"),
-        *(b"subscribe", b"sunsubscribe", b"sync", b"unsubscribe"),
+        *(b"auth", b"client", b"hello", b"psubscribe", b"punsubscribe", b"select", b"ssubscribe"),
+        *(b"subscribe", b"sunsubscribe", b"unsubscribe", *UNSHAREABLE),
     )
 )
+
+
+def is_personal(command: Command) -> bool:
+    """Return whether a command is about the connection, and so must not take a shared one."""
+    return command.name in PERSONAL or (command.container or command).name in PERSONAL
 
 
 class Piece:
@@ -117,8 +121,6 @@ class Transactions:
             if client.count:
                 return self._guard.wait_even(client, command, argv)
             client.pool = self._guard.part(client)
-        client.pool.on_loss = partial(_tear, client)
-        client.pool.on_move = partial(_tear_slot, client)
         client.watched |= slots
         parts = [
             (slot, [argv[0], *(key for key in argv[1:] if key_slot(key) == slot)]) for slot in slots
@@ -174,15 +176,15 @@ class Transactions:
         if client.watched and client.claimed and client.count:
             # The WATCH may have to be sent again.
             return self._guard.wait_even(client, command, argv)
-        if any(self._spreads(queued) for queued in queue):
+        if any(self._splitting.concerns_all(queued.command) for queued in queue):
             if not self._guard.fence(client, command, argv):
                 return NO_REPLY
         session.discard_transaction()
         for queued in queue:
-            container = queued.command.container or queued.command
-            if container.name in PERSONAL:
+            if is_personal(queued.command):
                 self._end_watches(client)
-                return Encoded(ABORTED + b"the router cannot queue '%b'\r\n" % container.name)
+                name = queued.command.name
+                return Encoded(ABORTED + b"the router cannot queue '%b'\r\n" % name)
         if client.is_torn:
             self._end_watches(client)
             return NULL_ARRAY
@@ -195,16 +197,12 @@ class Transactions:
             wait = self._guard.block(client, command, argv)
             _Verification(self, client, joint, wait).begin()
         else:
-            whole = self._dispatcher.make([], 0, True)
-            self._guard.promise(client, whole)
-            joint.on_end = whole.answer
+            portion, index = client.add()
+            joint.on_end = partial(portion.give, index)
             for number in range(len(slots)):
                 self.send_piece(client, joint, number, bool(client.watched))
         self._return(client)
         return NO_REPLY
-
-    def _spreads(self, queued: Queued) -> bool:
-        return self._splitting.enabled and self._splitting.concerns_all(queued.command)
 
     def _cut(self, client: Client, queue: Sequence[Queued]) -> Joint | None:
         """Cut a transaction into pieces, or return None if it must not be cut."""
@@ -214,7 +212,7 @@ class Transactions:
         # Other commands without keys are executed with those of the first slot.
         first = next((slot for slot in slots if slot >= 0), next(iter(client.watched), client.home))
         for place, (slot, queued) in enumerate(zip(slots, queue, strict=True)):
-            if self._spreads(queued):
+            if self._splitting.concerns_all(queued.command):
                 parts, merge = self._splitting.spread(queued.command, queued.argv)
                 if parts:
                     merges[place] = merge
@@ -357,12 +355,3 @@ class _Verification:
 
 def _ignore(wire: bytes) -> None:
     return None
-
-
-def _tear(client: Client) -> None:
-    client.is_torn = True
-
-
-def _tear_slot(client: Client, slot: int) -> None:
-    if slot in client.watched:
-        client.is_torn = True

@@ -393,6 +393,9 @@ class Upstream:
             pass
         except (OSError, NotReplies):
             self.fail()
+        except Exception:  # a bug must not end the server, which may be a node with data
+            self.dispatcher.report_bug()
+            self.fail()
         if self.dispatcher.marked:
             self.dispatcher.flush()
 

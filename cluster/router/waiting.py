@@ -1,7 +1,8 @@
 """Blocking commands of the router's clients, and moves of elements between slots.
 
 While a command blocks, it has a connection to the node for itself. If the node fails, the command
-is sent to its successor.
+is sent to its successor, although it may have been served in the last moment: mostly it has only
+waited.
 
 A node cannot wait for keys in several slots, as BRPOP of Celery's workers does. So the router asks
 to be told when one of them changes, and tries without blocking whenever that happens.
@@ -23,18 +24,23 @@ from sentrio.cluster.router.splitting import (
     read_items,
     read_number,
     read_text,
+    write_items,
 )
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.cluster.routing import CROSS_SLOT
-from sentrio.node.engine.command import Command
+from sentrio.node.commands.arguments import SYNTAX_ERROR, timeout_ms
+from sentrio.node.engine.command import BLOCKING, Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
     NO_REPLY,
     NULL_ARRAY,
     Encoded,
+    Error,
     Reply,
+    ReplyError,
     encode,
 )
+from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -55,13 +61,17 @@ TIMEOUTS: Final = {
     b"blmpop": 1,
     b"bzmpop": 1,
 }
-# Commands that can be tried with some of their keys.
-POPS: Final = frozenset((b"blpop", b"brpop", b"bzpopmin", b"bzpopmax", b"blmpop", b"bzmpop"))
+# Commands that can be tried with some of their keys, and their versions that do not block.
+POPS: Final = {
+    name: name[1:] for name in (b"blpop", b"brpop", b"bzpopmin", b"bzpopmax", b"blmpop", b"bzmpop")
+}
 MOVES: Final = frozenset((b"lmove", b"blmove", b"rpoplpush", b"brpoplpush"))
 # How long a client waits in addition to its timeout, so that the node says that it is over.
 GRACE_MS: Final = 1000
 MOST_IDLE: Final = 64
 POLL_SECONDS: Final = 0.01
+RETRY_SECONDS: Final = 0.1  # between two attempts, if the nodes do not tell when keys change
+SIDES: Final = (b"LEFT", b"RIGHT")
 
 
 class Waiting:
@@ -90,28 +100,34 @@ class Waiting:
     def wait(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Route a command that may block."""
         slot = self._guard.find_slot(command, argv)
-        if slot == NONE or not _blocks(command, argv):
+        if slot == NONE or not may_block(command, argv):
             if slot == SEVERAL:
                 return CROSS_SLOT
             self._guard.forward(client, command, argv, slot)
             return NO_REPLY
+        if slot == SEVERAL and not (
+            self._splitting.enabled and (command.name in POPS or command.name in MOVES)
+        ):
+            return CROSS_SLOT
         if client.count:
             return self._guard.wait_even(client, command, argv)
-        if slot != SEVERAL:
-            self._wait_for_one(client, command, argv, slot)
-            return NO_REPLY
-        if not self._splitting.enabled or command.name not in POPS | MOVES:
-            return CROSS_SLOT
-        timeout = _read_timeout(command, argv)
-        if timeout is None:
-            return CROSS_SLOT
-        return self._wait_for_several(client, command, argv, timeout)
+        position = TIMEOUTS.get(command.name)
+        now = self._dispatcher.engine.keyspace.now
+        try:
+            timeout = 0 if position is None else timeout_ms(argv[position], now + GRACE_MS)
+        except ReplyError as error:
+            return Error(error.text)
+        if slot == SEVERAL:
+            return self._wait_for_several(client, command, argv, timeout / 1000)
+        self._wait_for_one(client, command, argv, slot, timeout)
+        return NO_REPLY
 
     # Keys in one slot.
 
-    def _wait_for_one(self, client: Client, command: Command, argv: list[bytes], slot: int) -> None:
-        timeout = _read_timeout(command, argv)
-        limit = round(timeout * 1000) + GRACE_MS if timeout else 0
+    def _wait_for_one(
+        self, client: Client, command: Command, argv: list[bytes], slot: int, timeout: int
+    ) -> None:
+        limit = timeout + GRACE_MS if timeout else 0
         wait = self._guard.block(client, command, argv, limit, NULL_ARRAY)
         pool = self._borrow(client.identity)
         wait.on_end = partial(self._abandon, pool)
@@ -138,6 +154,12 @@ class Waiting:
         else:
             self._dispatcher.close_pool(pool)
 
+    def close_idle(self) -> None:
+        """Close the connections that no command uses, unless their identity still has clients."""
+        for key in self._idle.keys() - self._dispatcher.shared.keys():
+            for pool in self._idle.pop(key):
+                self._dispatcher.close_pool(pool)
+
     def wait_for_replicas(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Wait until replicas of all masters have the client's writes (WAIT, WAITAOF).
 
@@ -148,7 +170,7 @@ class Waiting:
         if not self._guard.fence(client, command, argv):
             return NO_REPLY
         masters = self._dispatcher.masters()
-        if not masters or not all(word.isdigit() for word in argv[1:]):
+        if not masters or not all(map(_is_count, argv[1:])):
             self._guard.forward(client, command, argv, NONE)
         elif client.is_apart:
             self._splitting.scatter(client, [(slot, argv) for slot, _ in masters], intersect, True)
@@ -178,6 +200,9 @@ class Waiting:
         self, client: Client, command: Command, argv: list[bytes], timeout: float
     ) -> Reply:
         """Try until one of the keys has an element. A negative timeout: try once."""
+        if command.name in (b"lmove", b"blmove"):
+            if argv[3].upper() not in SIDES or argv[4].upper() not in SIDES:
+                return Error(SYNTAX_ERROR)
         wait = self._guard.block(client, command, argv, 0, NULL_ARRAY)
         attempt = _Attempt(self._dispatcher, client, wait, timeout)
         wait.on_end = attempt.cancel
@@ -206,13 +231,6 @@ class _Conversation:
         request = self._dispatcher.make(list(words), slot, safe)
         return await self._await(self._pool, request)
 
-    async def _call_in_transaction(self, slot: int, words: list[bytes], safe: bool) -> bytes:
-        """Do the same for a request that blocks unless it is in a transaction."""
-        request = self._dispatcher.make([], slot, safe)
-        request.group = Group([[b"MULTI"], words, [b"EXEC"]], False)
-        wire = await self._await(self._pool, request)
-        return wire if wire[0] == ERROR else read_items(wire)[0]
-
     async def _await(self, pool: Pool, request: Request) -> bytes:
         answered = trio.Event()
         replies: list[bytes] = []
@@ -237,12 +255,20 @@ class _Poll(_Conversation):
         super().__init__(dispatcher, client, wait)
         self._slots = slots
 
+    async def _ask(self, slot: int) -> bytes:
+        """Return a node's encoded reply. In a transaction, it does not wait for its replicas."""
+        request = self._dispatcher.make([], slot, True)
+        # The short timeout counts if the user may not call MULTI.
+        request.group = Group([[b"MULTI"], [*self._wait.argv[:-1], b"1"], [b"EXEC"]], False)
+        wire = await self._await(self._pool, request)
+        return wire if wire[0] == ERROR else read_items(wire)[0]
+
     async def run(self) -> None:
         """Ask until all have enough, or the timeout has passed."""
         argv = self._wait.argv
         deadline = trio.current_time() + (int(argv[-1]) / 1000 or 1e9)
         while self._client.session.blocked is self._wait:
-            replies = [await self._call_in_transaction(slot, argv, True) for slot in self._slots]
+            replies = [await self._ask(slot) for slot in self._slots]
             errors = [reply for reply in replies if reply[0] == ERROR]
             if errors:
                 self._finish(errors[0])
@@ -278,18 +304,20 @@ class _Attempt(_Conversation):
         command, argv = self._wait.command, self._wait.argv
         identity = self._client.identity
         observer = None
+        is_observed = True  # otherwise the user lacks the right, and the keys are polled
         deadline = trio.current_time() + (self._timeout or 1e9)
         try:
             while not self._ended.is_set():
                 self._changed = trio.Event()
-                if self._timeout >= 0:
+                if self._timeout >= 0 and is_observed:
                     if observer is None:
                         identity = Identity(identity.user, identity.password, 3, identity.db)
                         observer = self._dispatcher.open_pool(identity)
                         observer.extras = [[b"CLIENT", b"TRACKING", b"ON"]]
                         observer.on_push = self._hear
                         observer.on_loss = self._changed_now
-                    await self._observe(observer, _watched_keys(command, argv))
+                        observer.on_move = self._hear_of_move
+                    is_observed = await self._observe(observer, _watched_keys(command, argv))
                 if command.name in MOVES:
                     reply = await self._move(command, argv)
                 else:
@@ -297,9 +325,10 @@ class _Attempt(_Conversation):
                 if reply not in NULLS or self._timeout < 0:
                     self._finish(reply)
                     return
-                with trio.move_on_at(deadline) as scope:
+                until = deadline if is_observed else trio.current_time() + RETRY_SECONDS
+                with trio.move_on_at(min(until, deadline)):
                     await self._changed.wait()
-                if scope.cancelled_caught:
+                if trio.current_time() >= deadline:
                     self._finish(encode(NULL_ARRAY, self._client.session.protocol))
                     return
         finally:
@@ -312,24 +341,32 @@ class _Attempt(_Conversation):
     def _changed_now(self) -> None:
         self._changed.set()
 
-    async def _observe(self, observer: Pool, keys: list[bytes]) -> None:
-        """Ask the owners of these keys to tell when one of them changes."""
+    def _hear_of_move(self, slot: int) -> None:
+        self._changed.set()  # the new owner has to be asked
+
+    async def _observe(self, observer: Pool, keys: list[bytes]) -> bool:
+        """Ask the owners of keys to tell when one of them changes. Return whether they will."""
         for key in keys:
             request = self._dispatcher.make([b"EXISTS", key], key_slot(key), True)
-            await self._await(observer, request)
+            if (await self._await(observer, request))[0] == ERROR:
+                return False
+        return True
 
     async def _pop(self, command: Command, argv: list[bytes]) -> bytes:
         """Try the keys one after the other. Return the first reply that is not null."""
         positions = command.key_positions(argv)
+        names_key = command.name in (b"blmpop", b"bzmpop")
         for at in positions:
-            if command.name in (b"blmpop", b"bzmpop"):
-                words = [argv[0], b"0", b"1", argv[at], *argv[positions[-1] + 1 :]]
-            else:
-                words = [argv[0], argv[at], b"0"]
-            reply = await self._call_in_transaction(key_slot(argv[at]), words, False)
+            key = argv[at]
+            words = [b"1", key, *argv[positions[-1] + 1 :]] if names_key else [key]
+            reply = await self._call(key_slot(key), POPS[command.name], *words)
             # If the connection broke, go on as if the node had failed before.
-            if reply not in NULLS and reply != UNCERTAIN:
+            if reply in (*NULLS, b"*0\r\n", UNCERTAIN):
+                continue
+            if names_key or reply[0] == ERROR:
                 return reply
+            items = [reply] if command.name in (b"blpop", b"brpop") else read_items(reply)
+            return write_items([encode(key, 2), *items])
         return NULLS[0]
 
     async def _move(self, command: Command, argv: list[bytes]) -> bytes:
@@ -367,21 +404,20 @@ def _watched_keys(command: Command, argv: list[bytes]) -> list[bytes]:
     return [argv[at] for at in command.key_positions(argv)]
 
 
-def _read_timeout(command: Command, argv: list[bytes]) -> float | None:
-    """Return the timeout of a command in seconds, or None if it is invalid or has another form."""
-    position = TIMEOUTS.get(command.name)
-    try:
-        return None if position is None else max(0.0, float(argv[position]))
-    except ValueError:
-        return None
+def _is_count(word: bytes) -> bool:
+    number = parse_integer(word)
+    return number is not None and number >= 0
 
 
-def _blocks(command: Command, argv: list[bytes]) -> bool:
-    """Return whether a request of a blocking command may block."""
-    if command.name in (b"xread", b"xreadgroup"):
-        for word in argv[1:]:
-            if word.upper() == b"BLOCK":
-                return True
-            if word.upper() == b"STREAMS":
-                return False
-    return True
+def may_block(command: Command, argv: list[bytes]) -> bool:
+    """Return whether a request may block the connection over which it is sent."""
+    if command.name not in (b"xread", b"xreadgroup"):
+        return bool(command.flags & BLOCKING)
+    words = (word.upper() for word in argv[1:])
+    for word in words:
+        if word == b"GROUP":  # the names of a group and a consumer may be keywords
+            next(words, None)
+            next(words, None)
+        elif word in (b"BLOCK", b"STREAMS"):
+            return word == b"BLOCK"
+    return False

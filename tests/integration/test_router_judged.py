@@ -13,7 +13,7 @@ from tests.conftest import require_newest, require_valkey
 from tests.formations import REAL, Cluster
 from tests.routers import Router
 from tests.servers import Server
-from tests.wire import Client, Reply
+from tests.wire import Client, Error, Reply
 
 KEYS = ["a", "b", "c", "d", "e", "f"]
 SCRIPT = "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])"
@@ -39,6 +39,18 @@ REQUESTS = [
     ["LMOVE", "other list", "list", "LEFT", "RIGHT"],
     ["BLPOP", "none", "nothing", "0.01"],
     ["BZPOPMIN", "list", "1"],
+    ["ZADD", "scores", "1.5", "low", "2", "middle", "3", "high", "4", "top"],
+    ["BZPOPMIN", "none", "scores", "1"],
+    ["BZPOPMAX", "none", "scores", "1"],
+    ["BZMPOP", "1", "2", "none", "scores", "MAX", "COUNT", "5"],
+    ["BZPOPMIN", "none", "scores", "0.01"],
+    ["BLMPOP", "1", "2", "none", "list", "UP"],
+    ["BLMPOP", "1", "2", "none", "list", "LEFT"],
+    ["BLPOP", "none", "inf"],
+    ["BLPOP", "none", "list", "-1"],
+    ["BLPOP", "none", "list", "soon"],
+    ["LMOVE", "list", "other list", "UP", "DOWN"],
+    ["CLIENT", "TRACKING", "MAYBE"],
     ["HSET", "hash", "field", "value"],
     ["HGETALL", "hash"],
     ["MULTI"],
@@ -74,7 +86,7 @@ REQUESTS = [
     ["UNSUBSCRIBE", "channel"],
     ["SSUBSCRIBE", "channel"],
     ["SUNSUBSCRIBE", "channel"],
-    ["PUBSUB", "NUMSUB", "channel"],
+    ["PUBSUB", "NUMSUB", "channel", "other", "channel"],
     ["SPUBLISH", "channel", "message"],
     ["WAIT", "0", "0"],
     ["MULTI"],
@@ -166,3 +178,9 @@ def test_without_splitting_replies_are_those_of_a_node(
     strict_judge: Server, strict_router: Router, protocol: int
 ) -> None:
     compare(strict_judge, strict_router, protocol)
+
+
+def test_without_splitting_no_transaction_concerns_all_masters(strict_router: Router) -> None:
+    with strict_router.connect() as client:
+        reply = client.pipeline([[b"MULTI"], [b"FLUSHALL"], [b"EXEC"]])[-1]
+    assert reply == Error(b"CROSSSLOT Keys in request don't hash to the same slot")

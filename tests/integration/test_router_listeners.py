@@ -1,0 +1,91 @@
+"""Clients that only wait for a router to tell them something, while slots get other owners."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from sentrio.cluster.machine.slots import key_slot
+from tests.clusters import run_tool
+from tests.formations import OURS, Cluster, parse_fields
+from tests.routers import Router
+from tests.wire import NULL, OK, Client, Push
+
+EVERYTHING = Push([b"invalidate", NULL])
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    """Two masters, and a replica of the second one, which owns the key a."""
+    with Cluster([OURS] * 3) as formed:
+        yield formed.form(2, {2: 1})
+
+
+def await_invalidation(reader: Client, key: bytes) -> None:
+    while (message := reader.read()) != Push([b"invalidate", [key]]):
+        assert message == EVERYTHING
+
+
+@pytest.mark.parametrize("is_planned", [True, False], ids=["planned", "killed"])
+def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None:
+    old, new = cluster[1], cluster[2]
+    with (
+        Router(cluster.nodes) as router,
+        router.connect() as client,
+        router.connect(3) as subscriber,
+        router.connect(3) as reader,
+        router.connect(3) as follower,
+        router.connect() as worker,
+    ):
+        assert subscriber("SSUBSCRIBE", "a") == Push([b"ssubscribe", b"a", 1])
+        assert reader("CLIENT", "TRACKING", "ON") == OK
+        assert reader("GET", "a") == NULL
+        assert follower("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a") == OK
+        worker.send("BLPOP", "{b}jobs", "{a}jobs", 0)
+        cluster.wait(lambda: "cmdstat_lpop" in parse_fields(old.do("INFO", "commandstats")))
+        if not is_planned:
+            old.kill()
+        new.do("CLUSTER", "FAILOVER", *([] if is_planned else ["TAKEOVER"]))
+        cluster.wait(lambda: new.is_master, "the failover")
+
+        assert client("RPUSH", "{a}jobs", "job") == 1
+        assert worker.read() == [b"{a}jobs", b"job"]
+        assert reader.read() == EVERYTHING
+        cluster.wait(lambda: new.do("PUBSUB", "SHARDNUMSUB", "a") == [b"a", 1], "the subscriber")
+        assert client("SPUBLISH", "a", "news") == 1
+        assert subscriber.read() == Push([b"smessage", b"a", b"news"])
+        cluster.wait(
+            lambda: parse_fields(new.do("INFO", "stats"))["tracking_total_prefixes"] == "1"
+        )
+        assert client("SET", "a", "1") == OK
+        await_invalidation(follower, b"a")
+
+
+def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
+    """No node reports that a key which does not exist has moved."""
+    with (
+        Router(cluster.nodes) as router,
+        router.connect() as client,
+        router.connect(3) as subscriber,
+        router.connect() as worker,
+    ):
+        assert subscriber("SUBSCRIBE", "__keys") == Push([b"subscribe", b"__keys", 1])
+        masters = cluster.nodes[:2]
+        (source,) = (node for node in masters if node.do("PUBSUB", "CHANNELS"))
+        (target,) = (node for node in masters if node is not source)
+        key = next(key for key in ("a", "b") if cluster.master_of(key_slot(key.encode())) is source)
+        worker.send("BLPOP", "b", "a", 0)
+        cluster.wait(lambda: "cmdstat_lpop" in parse_fields(cluster[1].do("INFO", "commandstats")))
+        # The source keeps one slot, and so its connections.
+        slots = "0-8190" if source is cluster[0] else "8193-16383"
+        outcome = run_tool(
+            *("reshard", f"127.0.0.1:{source.port}", "--from", source.id),
+            *("--to", target.id, "--slots", slots, "--yes"),
+        )
+        assert outcome.code == 0, outcome
+        assert client("RPUSH", key, "job") == 1
+        assert worker.read() == [key.encode(), b"job"]
+        assert client("DBSIZE") == 0  # for which the router learns of all slots
+        assert subscriber("SUBSCRIBE", "__keys") == Push([b"subscribe", b"__keys", 1])
+        assert client("PUBSUB", "NUMSUB", "__keys") == [b"__keys", 1]

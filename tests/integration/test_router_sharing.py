@@ -1,0 +1,175 @@
+"""Clients of a router share connections to the nodes. None of them may disturb the others."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+
+import pytest
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.router.relay import FEW_IDENTITIES
+from tests.formations import OURS, Cluster, parse_fields
+from tests.routers import Entrance, Router
+from tests.servers import free_port
+from tests.wire import NULL, NULL_ARRAY, OK, QUEUED, Client, Error, Push, Reply
+
+DATABASES = ("--cluster-databases", "32")
+EVERYTHING = Push([b"invalidate", NULL])
+
+
+@pytest.fixture(scope="module")
+def port() -> int:
+    """Return the port at which the first node is a router."""
+    return free_port()
+
+
+@pytest.fixture(scope="module")
+def cluster(port: int) -> Iterator[Cluster]:
+    """Two masters. The key b belongs to the first one, and a to the second."""
+    with Cluster((), directives=(*DATABASES, "--busy-reply-threshold", "50")) as formed:
+        formed.add(OURS, "--router-port", str(port))
+        formed.add(OURS)
+        yield formed.form(2)
+
+
+@pytest.fixture(scope="module")
+def process(cluster: Cluster) -> Iterator[Router]:
+    with Router(cluster.nodes) as running:
+        yield running
+        assert "Unexpected" not in running.log
+
+
+@pytest.fixture(params=["process", "port of a node"])
+def router(request: pytest.FixtureRequest, process: Router, port: int) -> Entrance:
+    return Entrance(process.port if request.param == "process" else port)
+
+
+@pytest.fixture
+def client(router: Entrance) -> Iterator[Client]:
+    with router.connect() as connected:
+        assert connected("FLUSHALL") == OK
+        yield connected
+
+
+def text_of(reply: Reply) -> bytes:
+    assert isinstance(reply, Error), reply
+    return reply.text
+
+
+@pytest.mark.parametrize(
+    "error",
+    ["MOVED x", "ASK 1 x:y", "MOVED 1 :1", "TRYAGAIN later", "LOADING trucks", "READONLY account"],
+)
+def test_errors_of_scripts_are_no_redirections(client: Client, error: str) -> None:
+    script = "redis.call('INCR', KEYS[1]) return redis.error_reply(ARGV[1])"
+    assert client("EVAL", script, 1, "a", error) == Error(error.encode())
+    assert client("GET", "a") == b"1"
+
+
+@pytest.mark.parametrize("word", ["MOVED", "ASK"])
+def test_scripts_cannot_name_a_node(cluster: Cluster, word: str) -> None:
+    """The router would log in there, with the passwords of other clients."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as stranger,
+        Router(cluster.nodes, "--router-patience", "100") as hasty,
+        hasty.connect() as client,
+    ):
+        error = f"{word} {key_slot(b'a')} 127.0.0.1:{stranger.getsockname()[1]}"
+        reply = client("EVAL", "return redis.error_reply(ARGV[1])", 1, "a", error)
+        assert text_of(reply).startswith(b"CLUSTERDOWN")
+        stranger.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            stranger.accept()
+
+
+@pytest.mark.parametrize(
+    "words", ["MONITOR", "SYNC", "PSYNC ? -1", "REPLCONF ACK 1", "SCRIPT DEBUG NO", "SHUTDOWN"]
+)
+def test_commands_for_one_node_are_refused(client: Client, words: str) -> None:
+    assert b"Send it to the node's own port" in text_of(client(*words.split()))
+    assert client("MSET", "a", 1, "b", 2) == OK
+
+
+def test_a_database_that_the_router_lacks(process: Router) -> None:
+    with process.connect() as client:
+        assert client("MSET", "a", 1, "b", 2) == OK
+        assert b"--databases" in text_of(client("SELECT", 20))
+        assert text_of(client("SELECT", 32)) == b"ERR DB index is out of range"
+        assert client("MGET", "a", "b") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("call", ["'SELECT', 1", "'WAIT', 9, 0", "'BLPOP', KEYS[1], 0"])
+def test_scripts_of_the_router_leave_connections_as_they_are(client: Client, call: str) -> None:
+    assert client("MSET", "a", 1, "b", 2) == OK
+    assert b"not allowed from script" in text_of(client("EVAL", f"redis.call({call})", 2, "x", "y"))
+    assert client("MGET", "a", "b") == [b"1", b"2"]
+
+
+def test_a_script_can_be_killed(cluster: Cluster, router: Entrance, client: Client) -> None:
+    with router.connect() as looping, cluster[1].connect() as direct:
+        looping.send("EVAL", "while true do end", 1, "a")
+        cluster.wait(lambda: isinstance(direct("GET", "a"), Error), "a busy node")
+        assert client("SCRIPT", "KILL") == OK
+        assert b"killed" in text_of(looping.read())
+    assert text_of(client("SCRIPT", "KILL")).startswith(b"NOTBUSY")
+
+
+def test_a_group_may_be_called_streams(cluster: Cluster, router: Entrance, client: Client) -> None:
+    assert client("XGROUP", "CREATE", "a", "streams", "$", "MKSTREAM") == OK
+    with router.connect() as reader:
+        reader.send("XREADGROUP", "GROUP", "streams", "me", "BLOCK", 0, "STREAMS", "a", ">")
+        cluster.wait(cluster[1].count_blocked, "the blocked reader")
+        assert client("XADD", "a", "1-1", "field", "value") == b"1-1"
+        assert reader.read() == [[b"a", [[b"1-1", [b"field", b"value"]]]]]
+
+
+def test_few_rights_suffice_to_wait_for_several_slots(
+    cluster: Cluster, router: Entrance, client: Client
+) -> None:
+    """Without CLIENT TRACKING, the router is not told when the keys change."""
+    assert client("ACL", "SETUSER", "worker", "on", ">pw", "~*", "+@list") == OK
+    with router.connect() as worker:
+        assert worker("AUTH", "worker", "pw") == OK
+        cluster[0].do("CONFIG", "RESETSTAT")
+        worker.send("BLPOP", "a", "b", 0)
+        cluster.wait(lambda: "cmdstat_lpop" in parse_fields(cluster[0].do("INFO", "commandstats")))
+        assert client("RPUSH", "a", "job") == 1
+        assert worker.read() == [b"a", b"job"]
+
+
+@pytest.mark.parametrize(
+    "words", ["HELLO 3", "AUTH default any", "SELECT 1", "CLIENT TRACKING OFF"]
+)
+def test_a_watch_is_not_forgotten(router: Entrance, client: Client, words: str) -> None:
+    """These requests may give the client other connections."""
+    with router.connect() as watcher:
+        assert watcher("WATCH", "a") == OK
+        assert not isinstance(watcher(*words.split()), Error)
+        assert client("SET", "a", "changed") == OK
+        replies = watcher.pipeline([[b"MULTI"], [b"DEL", b"a"], [b"EXEC"]])
+        assert replies[:2] == [OK, QUEUED]
+        assert replies[2] in (NULL, NULL_ARRAY)
+
+
+def test_tracking_outlasts_a_login(router: Entrance, client: Client) -> None:
+    with router.connect(3) as reader:
+        assert reader("CLIENT", "TRACKING", "ON") == OK
+        assert reader("AUTH", "default", "any") == OK
+        assert reader("GET", "a") == EVERYTHING
+        assert reader.read() == NULL
+        assert client("SET", "a", "1") == OK
+        assert reader.read() == Push([b"invalidate", [b"a"]])
+
+
+def test_connections_of_former_logins_are_closed(cluster: Cluster, process: Router) -> None:
+    def count_connections() -> int:
+        infos = [parse_fields(node.do("INFO", "clients")) for node in cluster.nodes]
+        return sum(int(info["connected_clients"]) for info in infos)
+
+    before = count_connections()
+    with process.connect() as client:
+        for number in range(10 * FEW_IDENTITIES):
+            assert client("AUTH", "default", f"password {number}") == OK
+        cluster.wait(lambda: count_connections() <= before + FEW_IDENTITIES, "fewer connections")
+        assert client("MSET", "a", 1, "b", 2) == OK
