@@ -180,6 +180,18 @@ FIXTURE_METHOD = (
 
 # Servers that --against names, newer than the one of the system.
 RIVALS: Final = {"redis-8": newest_command, "valkey-9": valkey_command}
+# What is measured beside them, unless --command and --setting name something else. All the others
+# would take an hour.
+RIVAL_COMMANDS: Final = (
+    "SET",
+    "GET",
+    "LPUSH",
+    "ZADD",
+    "LRANGE_100",
+    "SET of 64 kB",
+    "GET of 64 kB",
+)
+RIVAL_SETTINGS: Final = ("50 clients", "1 client")
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
@@ -303,8 +315,9 @@ def main(
     """Compare our node with redis-server."""
     ours = shlex.split(server) if server else node_command()
     peers = _find_peers(oracle, rivals)
-    if rounds is None:
-        rounds = 5 if rivals else 3
+    if rivals:
+        commands, settings = commands or RIVAL_COMMANDS, settings or RIVAL_SETTINGS
+    rounds = rounds or (5 if rivals else 3)
     if quick:
         rounds, seconds, keys = 1, 0.3, keys // 10
     unknown = {name.upper() for name in commands} - {each.name.upper() for each in WORKLOADS}
