@@ -13,7 +13,7 @@ from sentrio.node.commands.arguments import find_typed, find_typed_for_write, in
 from sentrio.node.commands.hashes import settle_fields
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import EVENT_HASH, Database
+from sentrio.node.keyspace.database import EVENT_HASH, UNHIDDEN, Database
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.values.hash import LATEST, Hash
 from sentrio.node.values.number import parse_integer
@@ -341,15 +341,25 @@ def persist_fields(ctx: Session, argv: list[bytes]) -> Reply:
     fields = _list_fields(argv)
     if value is None:
         return [MISSING] * len(fields)
+    # A request that is replayed ran in the past, when its fields had not expired.
+    is_replayed = db.keyspace.still & UNHIDDEN
     replies: list[Reply] = []
+    current: list[bytes] = []
     for field in fields:
-        if field not in value.fields or value.is_due(field, ctx.now):
+        if not is_replayed and value.is_due(field, ctx.now):
+            replies.append(MISSING)
+            continue
+        current.append(field)
+        if field not in value.fields:
             replies.append(MISSING)
         else:
             replies.append(CHANGED if value.drop_deadline(field) else LASTING)
     count = replies.count(CHANGED)
     if count:
         _note(db, argv[1], value, b"hpersist", count)
+        if len(current) < len(fields):
+            # A replay would revive the expired fields.
+            ctx.propagate(b"HPERSIST", argv[1], b"FIELDS", b"%d" % len(current), *current)
     return replies
 
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from sentrio.node.commands.arguments import SYNTAX_ERROR, WRONG_TYPE, integer
+from sentrio.node.commands.hashes import settle_fields
 from sentrio.node.engine.command import Group, key, keys_unknown
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_LIST, Database
@@ -52,11 +53,12 @@ class Reference:
             return element
         if self.constant:
             return None
-        value = db.find(self.prefix + element + self.suffix)
+        name = self.prefix + element + self.suffix
+        value = db.find(name)
         if self.field is not None:
-            if type(value) is not Hash or value.is_due(self.field, db.keyspace.now):
+            if type(value) is not Hash:
                 return None
-            return value.get(self.field)
+            return settle_fields(db, name, value, [self.field]).get(self.field)
         if type(value) is bytes:
             return value
         return bytes(value) if type(value) is bytearray else None

@@ -7,7 +7,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.node.keyspace.database import EVENT_HASH, STILL_REPLICA, Database
+from sentrio.node.keyspace.database import (
+    EVENT_HASH,
+    STILL_LOADING,
+    STILL_OBEYING,
+    STILL_REPLICA,
+    Database,
+)
 from sentrio.node.persistence.key_writer import encode_key
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.services.expiration import Expiration
@@ -255,3 +261,56 @@ def test_impossible_numbers_of_fields(client: LocalClient, count: int) -> None:
     assert client("HGETEX", "hash", "FIELDS", count, "field") == Error(
         b"ERR invalid number of fields"
     )
+
+
+@pytest.mark.parametrize("reason", [STILL_LOADING, STILL_OBEYING], ids=["file", "master"])
+@pytest.mark.parametrize(
+    "request_text",
+    [
+        "HPERSIST h FIELDS 2 due soon",
+        "HGETEX h PERSIST FIELDS 2 due soon",
+        "HGETEX h EX 100 FIELDS 2 due soon",
+        "HEXPIRE h 100 FIELDS 2 due soon",
+        "HEXPIRE h 100 GT FIELDS 2 due soon",
+        "HSETEX h FXX EX 100 FIELDS 1 soon 5",
+        "HSETEX h KEEPTTL FIELDS 2 due 5 soon 5",
+        "HSETNX h due 5",
+        "HSETNX h soon 5",
+        "HINCRBY h due 5",
+        "HINCRBY h soon 5",
+        "HINCRBYFLOAT h due 0.5",
+        "HINCRBYFLOAT h soon 0.5",
+        "HGETDEL h FIELDS 2 due soon",
+        "COPY h other",
+        "SORT names ALPHA GET *->due GET *->soon STORE other",
+    ],
+)
+def test_a_late_replay_has_the_same_result(
+    server: LocalServer, client: LocalClient, request_text: str, reason: int
+) -> None:
+    """One field has expired before the request, and one between the request and its replay."""
+    log = follow_log(server)
+    client("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    client("RPUSH", "names", "h")
+    client("HSET", "h", "due", 1, "soon", 2, "lasting", 3)
+    client("HEXPIRE", "h", 1, "FIELDS", 1, "due")
+    client("HEXPIRE", "h", 10, "FIELDS", 1, "soon")
+    server.advance(2)
+    assert not isinstance(client(*request_text.split()), Error)
+    with LocalServer() as other:
+        other.advance(20)
+        other.keyspace.hold_still(reason, True)
+        replay = other.connect()
+        replay.session.from_master = True
+        for argv in read_log(log):
+            assert not isinstance(replay(*argv), Error)
+        ours, theirs = (
+            {
+                key: (sorted(value.timed()), sorted(value.items()))
+                if isinstance(value, Hash)
+                else value_digest(value)
+                for key, value in each.keyspace.databases[0].items()
+            }
+            for each in (server, other)
+        )
+    assert ours == theirs
