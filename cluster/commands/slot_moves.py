@@ -206,6 +206,9 @@ class SlotMoveCommands(ClusterFamily):
             raise ReplyError(
                 b"ERR CLUSTER SYNCSLOTS %b should only be used by slot migration clients" % word
             )
+        if word == b"SNAPSHOT-EOF":
+            # Valkey 9.1 sends changes as if database 0 were selected, wherever its snapshot ended.
+            ctx.db = self.engine.keyspace.databases[0]
         cluster.machine.slot_moves.hear(move, word.decode("latin-1"), cluster.now())
         if move.state == SUCCESS and not move.is_export:
             # No client may use the slots here before their new owner is on disk.
