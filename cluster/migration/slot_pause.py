@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.routing import Router
-from sentrio.node.engine.command import MAY_REPLICATE, MOVABLEKEYS, WRITE, Command
+from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command
 from sentrio.node.engine.engine import STAGE_PAUSE, Engine
 from sentrio.node.engine.session import GATE_OUTSIDE, Session
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
 CHANGES: Final = WRITE | MAY_REPLICATE
+WRITING_SCRIPTS: Final = frozenset((b"eval", b"evalsha", b"fcall"))
 
 
 class SlotPause:
@@ -37,12 +38,13 @@ class SlotPause:
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone a request that may change one of the slots.
 
-        Scripts without declared keys, and commands that change all data, may as well.
+        Commands that change all data may as well. So may every script but the read-only forms:
+        whatever keys it declares, it can write those of other slots, or call FLUSHALL.
         """
         if session.gate & GATE_OUTSIDE or session.from_master or session.wake is None:
             return None
         requests = [(command, argv)]
-        flags = self._router.read_flags(command, argv)
+        flags = command.flags
         if command.name == b"exec" and session.queue is not None:
             flags |= session.queue_flags
             requests = [(queued.command, queued.argv) for queued in session.queue]
@@ -51,12 +53,15 @@ class SlotPause:
         if not flags & CHANGES:
             return None
         for each, words in requests:
-            slot = self._router.find_slot(each, words)
-            if slot >= 0:
-                if not self.slots >> slot & 1:
-                    continue
-            elif not each.flags & (WRITE | MOVABLEKEYS):
-                continue
-            self._engine.blocking.postpone(session, command, argv)
-            return NO_REPLY
+            if self._concerns(each, words):
+                self._engine.blocking.postpone(session, command, argv)
+                return NO_REPLY
         return None
+
+    def _concerns(self, command: Command, argv: list[bytes]) -> bool:
+        if command.name in WRITING_SCRIPTS:
+            return True
+        slot = self._router.find_slot(command, argv)
+        if slot < 0:
+            return command.flags & WRITE != 0
+        return self.slots >> slot & 1 != 0

@@ -10,11 +10,12 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from tests.conftest import require_valkey
-from tests.formations import OURS, REAL, Cluster
+from tests.formations import OURS, REAL, Cluster, connected
 from tests.integration.test_slot_migration import migrations
-from tests.wire import OK
+from tests.wire import OK, Argument, Error
 
 SLOT: Final = key_slot(b"b")  # of the first node, like that of the key "c"
+CROSSING: Final = "allow-cross-slot-keys"
 WORDS: Final = (
     *("--cluster-databases", "3", "--cluster-allow-replica-migration", "no"),
     *("--cluster-node-timeout", "60000"),  # a stopped node does not fail
@@ -72,3 +73,71 @@ def test_writes_stay_in_their_database(source: str, first: int) -> None:
             for database, value in enumerate((b"0", b"old", b"2")):
                 reader("SELECT", database)
                 assert reader("GET", "b") == value
+
+
+@contextmanager
+def paused(cluster: Cluster) -> Iterator[None]:
+    """Keep the source in the pause of a move, by stopping the target. Then complete the move."""
+    hold(cluster)
+    cluster[1].process_stopped(True)
+    try:
+        cluster[0].do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
+        await_state(cluster, b"failover-paused")
+        yield
+    finally:
+        cluster[1].process_stopped(False)
+    await_state(cluster, b"success")
+
+
+def test_other_slots_are_written_during_the_pause(pair: Cluster) -> None:
+    source, target = pair.nodes
+    source.do("SET", "b", "old")
+    with source.connect() as writer, source.connect() as client:
+        with paused(pair):
+            writer.send("SET", "b", "new")
+            pair.wait(lambda: source.count_blocked() == 1, "the write's waiting")
+            assert client("INCR", "c") == 1
+            assert client.pipeline([[b"MULTI"], [b"INCR", b"c"], [b"EXEC"]])[-1] == [2]
+            assert client("GET", "b") == b"old"
+            assert client("EVAL_RO", "return redis.call('GET', 'b')", 1, "b") == b"old"
+            assert migrations(source)[0][b"state"] == b"failover-paused"
+        assert writer.read() == Error(b"MOVED %d 127.0.0.1:%d" % (SLOT, target.port))
+
+
+def test_nothing_writes_through_the_pause(pair: Cluster) -> None:
+    """Scripts may write keys that they have not declared, and some commands name no keys."""
+    source, target = pair.nodes
+    body = "return redis.call('INCR', 'b')"
+    digest = source.do("SCRIPT", "LOAD", body)
+    assert isinstance(digest, bytes)
+    function = f"function_name='f', callback=function() {body} end, flags={{'{CROSSING}'}}"
+    source.do("FUNCTION", "LOAD", f"#!lua name=l\nredis.register_function{{{function}}}")
+    source.do("SET", "b", 0)
+    requests: list[list[Argument]] = [
+        ["EVAL", body, 1, "c"],
+        ["EVAL", body, 0],
+        ["EVAL", f"#!lua flags={CROSSING}\n{body}", 1, "c"],
+        ["EVAL", "#!lua\nreturn redis.call('FLUSHDB')", 1, "c"],
+        ["EVALSHA", digest, 1, "c"],
+        ["FCALL", "f", 1, "c"],
+        ["SORT", "{b}list", "STORE", "b"],
+        ["CLUSTER", "FLUSHSLOT", SLOT],
+        ["EXEC"],
+    ]
+    with connected(*[source] * len(requests)) as clients:
+        clients[-1]("MULTI")
+        clients[-1]("EVAL", body, 1, "c")
+        with paused(pair):
+            for client, request in zip(clients, requests, strict=True):
+                client.send(*request)
+            pair.wait(
+                lambda: (
+                    source.count_blocked() == len(clients)
+                    or any(client.has_input() for client in clients)
+                ),
+                "the requests' arrival",
+            )
+            assert not any(client.has_input() for client in clients)
+        for client in clients:
+            client.read()
+    assert target.do("GET", "b") == b"0"
