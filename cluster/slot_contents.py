@@ -29,6 +29,7 @@ class SlotContents:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._databases = engine.keyspace.databases
+        self.emptied: list[int] = []  # slots that FLUSHSLOT is emptying; one may occur twice
 
     def count(self, slots: Sequence[int]) -> int:
         """Return the number of keys in these slots."""

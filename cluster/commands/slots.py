@@ -52,7 +52,6 @@ class SlotCommands(ClusterFamily):
         super().__init__(engine, cluster)
         self._others = others
         self._nursery: trio.Nursery | None = None
-        self._emptied: list[int] = []  # slots that are being emptied; one may occur twice
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -214,9 +213,9 @@ class SlotCommands(ClusterFamily):
             return OK
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
         wait.unblockable = False
-        if not self._emptied:
+        if not contents.emptied:
             self.engine.add_guard(STAGE_MIGRATION, self.guard)
-        self._emptied.append(slot)
+        contents.emptied.append(slot)
         self._nursery.start_soon(self._empty, slot, wait)
         return NO_REPLY
 
@@ -229,7 +228,8 @@ class SlotCommands(ClusterFamily):
             positions = command.key_positions(argv)
         except ValueError:
             return False  # the handler will reject its arguments
-        return any(key_slot(argv[at]) in self._emptied for at in positions)
+        emptied = self._mode.contents.emptied
+        return any(key_slot(argv[at]) in emptied for at in positions)
 
     async def run(self) -> None:
         """Run the tasks that empty slots."""
@@ -245,9 +245,10 @@ class SlotCommands(ClusterFamily):
     async def _empty(self, slot: int, wait: Wait) -> None:
         """Delete the keys of a slot, reply to the client, and resume postponed requests."""
         myself = self._mode.machine.myself
-        await self._mode.contents.delete(1 << slot, lambda _: myself.is_master)
-        self._emptied.remove(slot)
-        if not self._emptied:
+        contents = self._mode.contents
+        await contents.delete(1 << slot, lambda _: myself.is_master)
+        contents.emptied.remove(slot)
+        if not contents.emptied:
             self.engine.remove_guard(self.guard)
         if wait.session.blocked is wait:
             self.engine.blocking.finish(wait, OK)

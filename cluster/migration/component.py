@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.slot_moves import FLUSHED, MovesOutside, SlotMove
+from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import Node
 from sentrio.cluster.migration.contact import Contact, Rejected
 from sentrio.cluster.migration.import_requests import ImportRequests
@@ -34,6 +35,7 @@ from sentrio.node.engine.session import (
     Session,
 )
 from sentrio.node.keyspace.key_index import KeyIndex
+from sentrio.node.migration.migration import Migration
 from sentrio.node.persistence.child import KIND_SLOTS, Child, Exit
 from sentrio.node.protocol.cluster_nodes import iterate_slots
 from sentrio.node.protocol.resp import Error, encode_request
@@ -88,6 +90,7 @@ class SlotMigration(Component, MovesOutside):
         self._cluster = cluster
         self._router = router
         self._child = find_component(components, Child)
+        self._migrate = find_component(components, Migration)
         self._pause = SlotPause(self.engine, router)
         self._contact = Contact(server, cluster)
         self.requests = ImportRequests(self.engine, self._contact)
@@ -348,10 +351,18 @@ class SlotMigration(Component, MovesOutside):
     def is_caught_up(self, move: SlotMove) -> bool:
         export = self._exports[move]
         most = self._config.integer("slot-migration-max-failover-repl-bytes")
-        if self.engine.in_unit or export.held:
+        if self.engine.in_unit or export.held or self._is_changing(move.slots):
             return False
         self._flush(export)
         return most < 0 or export.held_size + export.replica.unsent <= most
+
+    def _is_changing(self, slots: int) -> bool:
+        """Return whether a FLUSHSLOT or a MIGRATE that has begun will delete keys of the slots.
+
+        A pause stops only requests that have not begun.
+        """
+        busy = [key_slot(key) for key in self._migrate.list_under_way()]
+        return any(slots >> slot & 1 for slot in busy + self._cluster.contents.emptied)
 
     def pause(self, slots: int) -> None:
         self._pause.set(slots)

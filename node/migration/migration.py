@@ -322,6 +322,10 @@ class Migration(Component):
         """Return whether a key is being moved, in any database. It exists here until the end."""
         return name in self._under_way
 
+    def list_under_way(self) -> list[bytes]:
+        """Return all keys that are being moved."""
+        return list(self._under_way)
+
     # The command.
 
     @GROUP.command(

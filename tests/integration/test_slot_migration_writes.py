@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -9,9 +11,9 @@ from typing import Final
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from tests.conftest import require_valkey
+from tests.conftest import StartServer, require_valkey
 from tests.formations import OURS, REAL, Cluster, connected
-from tests.integration.test_slot_migration import migrations
+from tests.integration.test_slot_migration import count_stored, migrations
 from tests.wire import OK, Argument, Error
 
 SLOT: Final = key_slot(b"b")  # of the first node, like that of the key "c"
@@ -141,3 +143,40 @@ def test_nothing_writes_through_the_pause(pair: Cluster) -> None:
         for client in clients:
             client.read()
     assert target.do("GET", "b") == b"0"
+
+
+def test_the_owner_changes_after_flushslot(pair: Cluster) -> None:
+    """Deleting so many keys takes longer than the source needs to begin the pause."""
+    source, target = pair.nodes
+    count = 100_000
+    with source.connect() as client:
+        hold(pair)
+        client.send_all(
+            [b"MSET", *(word for n in range(at, at + 500) for word in (b"{b}%d" % n, b""))]
+            for at in range(0, count, 500)
+        )
+        pair.wait(lambda: count_stored(target) == count, "the target's having all")
+        client.send("CLUSTER", "FLUSHSLOT", SLOT)
+        pair.wait(lambda: source.do("DBSIZE") != count, "the first deletion")
+        release(pair)
+        assert client.read() == OK
+    assert target.do("DBSIZE") == 0
+
+
+def test_the_owner_changes_after_migrate(pair: Cluster, start_node: StartServer) -> None:
+    """MIGRATE deletes its key when the other server has answered, which may be much later."""
+    source, target = pair.nodes
+    other = start_node()
+    source.do("SET", "b", "value")
+    with source.connect() as client:
+        os.kill(other.pid, signal.SIGSTOP)
+        try:
+            client.send("MIGRATE", "127.0.0.1", other.port, "b", 0, 60_000)
+            pair.wait(lambda: source.count_blocked() == 1, "the wait of MIGRATE")
+            begin(pair)
+            await_state(pair, b"waiting-to-pause", b"success")
+        finally:
+            os.kill(other.pid, signal.SIGCONT)
+        assert client.read() == OK
+    await_state(pair, b"success")
+    assert target.do("DBSIZE") == 0
