@@ -66,26 +66,29 @@ class SlotContents:
                     if keys:
                         yield db, keys
 
-    def delete_at_once(self, slots: Sequence[int]) -> None:
+    def delete_at_once(self, slots: Sequence[int], announce: bool = False) -> None:
         """Delete the keys of these slots within a command, however many there are.
 
-        The deletions are logged.
+        The deletions are logged. See :meth:`delete` for ``announce``.
         """
         for db, keys in self.portions(slots):
-            db.delete_all(keys)
+            db.delete_all(keys, announce)
 
-    async def delete(self, slots: int, is_doomed: Callable[[int], bool]) -> None:
+    async def delete(
+        self, slots: int, is_doomed: Callable[[int], bool], announce: bool = False
+    ) -> None:
         """Delete the keys of these slots, as bits. Other tasks run after each portion.
 
         A slot is left alone from the moment when ``is_doomed`` returns False for it. The deletions
-        are logged, so replicas follow.
+        are logged, so replicas follow. ``announce`` emits keyspace events, which is wrong for keys
+        that live on at another node.
         """
         await self._await_script()
         left = PORTION
         for db in self._databases:
             for slot in iterate_slots(slots if db.count else 0):
                 while is_doomed(slot) and (keys := slot_index(db).keys(slot, left)):
-                    db.delete_all(keys)
+                    db.delete_all(keys, announce)
                     left -= len(keys)
                     if not left:
                         self._engine.settle_background()

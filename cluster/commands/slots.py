@@ -208,7 +208,7 @@ class SlotCommands(ClusterFamily):
         if slot in cluster.concealed:
             return OK  # the keys that it gets are still those of its owner
         if ctx.deny_blocking or self._nursery is None or contents.count([slot]) <= PORTION:
-            contents.delete_at_once([slot])
+            contents.delete_at_once([slot], announce=True)
             ctx.propagate_nothing()  # the deletions are logged, which every replica understands
             return OK
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
@@ -246,7 +246,7 @@ class SlotCommands(ClusterFamily):
         """Delete the keys of a slot, reply to the client, and resume postponed requests."""
         myself = self._mode.machine.myself
         contents = self._mode.contents
-        await contents.delete(1 << slot, lambda _: myself.is_master)
+        await contents.delete(1 << slot, lambda _: myself.is_master, announce=True)
         contents.emptied.remove(slot)
         if not contents.emptied:
             self.engine.remove_guard(self.guard)

@@ -236,11 +236,15 @@ class Database:
         self.keyspace.statistics.evicted += 1
         self._vanish(key, EVENT_EVICTED, b"evicted", self.keyspace.evict_command)
 
-    def delete_all(self, keys: list[bytes]) -> None:
-        """Delete existing ``keys`` because their slot is emptied. Log this as one request."""
+    def delete_all(self, keys: list[bytes], announce: bool) -> None:
+        """Delete existing ``keys`` because their slot is emptied. Log this as one request.
+
+        Watches fail and caches are invalidated. Events are emitted only with ``announce``.
+        """
+        event_class = EVENT_GENERIC if announce else 0
         for key in keys:
             self.delete(key)
-            self.changed(key, None, EVENT_GENERIC, b"del")
+            self.changed(key, None, event_class, b"del")
         keyspace = self.keyspace
         keyspace.on_automatic_deletion(self, [keyspace.expire_command, *keys])
 

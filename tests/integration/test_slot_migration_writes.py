@@ -14,7 +14,7 @@ from sentrio.cluster.machine.slots import key_slot
 from tests.conftest import StartServer, require_valkey
 from tests.formations import OURS, REAL, Cluster, connected
 from tests.integration.test_slot_migration import count_stored, migrations
-from tests.wire import OK, Argument, Error
+from tests.wire import NULL_ARRAY, OK, Argument, Error, render
 
 SLOT: Final = key_slot(b"b")  # of the first node, like that of the key "c"
 CROSSING: Final = "allow-cross-slot-keys"
@@ -180,3 +180,21 @@ def test_the_owner_changes_after_migrate(pair: Cluster, start_node: StartServer)
         assert client.read() == OK
     await_state(pair, b"success")
     assert target.do("DBSIZE") == 0
+
+
+def test_moved_keys_cause_no_events(pair: Cluster) -> None:
+    """Their old owner still fails watches, and invalidates caches. FLUSHSLOT does cause events."""
+    source, _ = pair.nodes
+    source.do("SET", "b", 1)
+    source.do("SET", "c", 1)
+    source.do("CONFIG", "SET", "notify-keyspace-events", "EA")
+    with connected(source, source) as (listener, watcher), source.connect(3) as reader:
+        listener("SUBSCRIBE", "__keyevent@0__:del")
+        watcher("WATCH", "b")
+        reader("CLIENT", "TRACKING", "ON", "BCAST")
+        begin(pair)
+        pair.wait(lambda: count_stored(source) == 1, "the deletion")
+        assert "invalidate" in render(reader.read())
+        assert watcher.pipeline([[b"MULTI"], [b"PING"], [b"EXEC"]])[-1] == NULL_ARRAY
+        source.do("CLUSTER", "FLUSHSLOT", key_slot(b"c"))
+        assert listener.read() == [b"message", b"__keyevent@0__:del", b"c"]
