@@ -80,7 +80,7 @@ class SlotImportCommands(ClusterFamily):
             return self._import(ctx, argv)
         if word not in (b"STATUS", b"CANCEL"):
             raise ReplyError(UNKNOWN)
-        name = ""
+        name: str | None = None  # all
         if argv[3].upper() == b"ID":
             if len(argv) != 5:
                 raise ReplyError(BAD_ARITY)
@@ -97,7 +97,7 @@ class SlotImportCommands(ClusterFamily):
         return [
             _describe(move)
             for move in cluster.machine.slot_moves.all
-            if (move.is_export or move.target == myself) and name in ("", move.name)
+            if (move.is_export or move.target == myself) and name in (None, move.name)
         ]
 
     def _import(self, ctx: Session, argv: list[bytes]) -> Reply:

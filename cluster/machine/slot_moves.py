@@ -441,12 +441,12 @@ class SlotMoves:
             self.outside.reveal(move)
             self.outside.report_end(move)
 
-    def cancel(self, now: int, name: str = "") -> int:
+    def cancel(self, now: int, name: str | None = None) -> int:
         """Cancel the move with that name, or all, and return how many could be cancelled."""
         self._machine.now = now
         count = 0
         for move in self.under_way():
-            if move.state not in (GRANTED, CLEANING, OBSERVED) and name in ("", move.name):
+            if move.state not in (GRANTED, CLEANING, OBSERVED) and name in (None, move.name):
                 self.fail(move, "", CANCELLED)
                 count += 1
         return count

@@ -198,3 +198,11 @@ def test_moved_keys_cause_no_events(pair: Cluster) -> None:
         assert watcher.pipeline([[b"MULTI"], [b"PING"], [b"EXEC"]])[-1] == NULL_ARRAY
         source.do("CLUSTER", "FLUSHSLOT", key_slot(b"c"))
         assert listener.read() == [b"message", b"__keyevent@0__:del", b"c"]
+
+
+def test_an_empty_id_names_no_move(pair: Cluster) -> None:
+    hold(pair)
+    for node in pair.nodes:
+        assert node.do("CLUSTER", "MIGRATION", "STATUS", "ID", "") == []
+        assert node.do("CLUSTER", "MIGRATION", "CANCEL", "ID", "") == 0
+    release(pair)
