@@ -104,7 +104,6 @@ class SlotMigration(Component, MovesOutside):
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
         self._is_flushing = False  # `_flush_all` is a barrier of the hub
         self._was_loading = True
-        self.imported_bytes = 0
         self.exported_bytes = 0
         self.engine.on_import_error = self._fail_import
         self._config.on_change(
@@ -472,12 +471,12 @@ class SlotMigration(Component, MovesOutside):
 
     def _collect_traffic(self) -> Fields:
         return [
-            ("total_net_cluster_slot_import_bytes", self.imported_bytes),
+            ("total_net_cluster_slot_import_bytes", self._hub.statistics.imported),
             ("total_net_cluster_slot_export_bytes", self.exported_bytes),
         ]
 
     def reset_statistics(self) -> None:
-        self.imported_bytes = self.exported_bytes = 0
+        self.exported_bytes = 0
 
 
 def encode_message(words: Sequence[str]) -> bytes:

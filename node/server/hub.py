@@ -35,7 +35,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.session import CLASS_REPLICA, GATE_LARGE, LARGE_REPLY, Session
+from sentrio.node.engine.session import CLASS_REPLICA, GATE_IMPORT, GATE_LARGE, LARGE_REPLY, Session
 from sentrio.node.keyspace.key_table import AT_ONCE
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.server.connection import Connection
@@ -449,6 +449,8 @@ class Hub:
             return  # the client will be disconnected once the replies are sent
         statistics = self.statistics
         statistics.input += size
+        if session.gate & GATE_IMPORT:
+            statistics.imported += size
         statistics.reads += 1
         session.active = session.heard = self.engine.keyspace.now
         requests = parser.feed(data) if argument is None else parser.advance(size)

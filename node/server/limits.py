@@ -29,6 +29,7 @@ class Statistics:
         "accepted",
         "refused",
         "input",
+        "imported",
         "output",
         "reads",
         "writes",
@@ -41,6 +42,7 @@ class Statistics:
         self.accepted = 0  # connections, including some that were refused afterwards
         self.refused = 0
         self.input = 0  # bytes
+        self.imported = 0  # the part of `input` from nodes that move slots to this one
         self.output = 0  # bytes
         self.reads = 0
         self.writes = 0

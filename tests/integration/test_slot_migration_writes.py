@@ -12,7 +12,7 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from tests.conftest import StartServer, require_valkey
-from tests.formations import OURS, REAL, Cluster, connected
+from tests.formations import OURS, REAL, Cluster, ClusterNode, connected, parse_fields
 from tests.integration.test_slot_migration import count_stored, migrations
 from tests.wire import NULL_ARRAY, OK, Argument, Error, render
 
@@ -206,3 +206,21 @@ def test_an_empty_id_names_no_move(pair: Cluster) -> None:
         assert node.do("CLUSTER", "MIGRATION", "STATUS", "ID", "") == []
         assert node.do("CLUSTER", "MIGRATION", "CANCEL", "ID", "") == 0
     release(pair)
+
+
+def test_the_bytes_of_a_move_are_counted(pair: Cluster) -> None:
+    source, target = pair.nodes
+    size = 100_000
+
+    def count(node: ClusterNode, direction: str) -> int:
+        fields = parse_fields(node.do("INFO", "stats"))
+        return int(fields[f"total_net_cluster_slot_{direction}_bytes"])
+
+    source.do("SET", "b", b"x" * size)
+    hold(pair)
+    source.do("APPEND", "b", b"x" * size)
+    release(pair)
+    assert 2 * size < count(source, "export") <= count(target, "import") < 3 * size
+    assert count(source, "import") == count(target, "export") == 0
+    target.do("CONFIG", "RESETSTAT")
+    assert count(target, "import") == 0
