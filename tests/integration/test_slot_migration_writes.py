@@ -224,3 +224,18 @@ def test_the_bytes_of_a_move_are_counted(pair: Cluster) -> None:
     assert count(source, "import") == count(target, "export") == 0
     target.do("CONFIG", "RESETSTAT")
     assert count(target, "import") == 0
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["source", "target"])
+def test_migration_cancel_ends_a_running_move(pair: Cluster, index: int) -> None:
+    source, target = pair.nodes
+    source.do("SET", "b", "value")
+    hold(pair)
+    name = migrations(source)[0][b"name"]
+    assert isinstance(name, bytes)
+    words: list[str | bytes] = ["ID", name] if index else ["ALL"]
+    assert pair[index].do("CLUSTER", "MIGRATION", "CANCEL", *words) == 1
+    pair.wait(lambda: migrations(pair[index])[0][b"state"] == b"cancelled", "the cancellation")
+    await_state(pair, b"cancelled", b"failed")
+    pair.wait(lambda: count_stored(target) == 0, "the deletion at the target")
+    assert source.do("GET", "b") == b"value"

@@ -264,6 +264,9 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
     assert refused.code == 4
     assert "Set cluster-slot-stats-enabled" in refused.stdout
     measured = "cpu net" if kind == "redis" else "yes"
+    dialect = DIALECTS[kind]
+    earlier = {job.id for job in dialect.parse(source(*dialect.listing))}
+    owned = source.view().me.slots
     hot = [b"{%s}0" % tag for tag in list(tags_of(slots).values())[:3]]
     for node in masters:
         node("CONFIG", "SET", "cluster-slot-stats-enabled", measured)
@@ -287,6 +290,11 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
     assert "Load: bytes received, bytes sent" in by_load.stdout
     owners = [{key_slot(key) in node.view().me.slots for key in hot} for node in masters]
     assert [True in found for found in owners] == [True] * 3
+    jobs = [job for job in dialect.parse(source(*dialect.listing)) if job.id not in earlier]
+    whole = {slot for job in jobs if job.has_succeeded for slot in job.slots}
+    lost = owned - source.view().me.slots
+    assert lost
+    assert lost <= whole
     assert contents(kind, masters) == data
 
 
