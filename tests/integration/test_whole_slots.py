@@ -21,15 +21,16 @@ from tests.replicas import wait_until
 from tests.servers import environment, node_command
 from tests.tags import tags_of
 
-DATABASES = {"ours": (0, 3, 15), "valkey": (0, 3, 15), "redis": (0,)}
-DIALECTS = {"ours": VALKEY, "valkey": VALKEY, "redis": REDIS}
+# Between nodes of Valkey with several databases ("valkey-16"), the tool moves key by key.
+DATABASES = {"ours": (0, 3, 15), "valkey": (0,), "redis": (0,), "valkey-16": (0, 3, 15)}
+DIALECTS = {"ours": VALKEY, "valkey": VALKEY, "redis": REDIS, "valkey-16": VALKEY}
 DELAY = 5000  # microseconds for each key of a snapshot
 
 Data = dict[tuple[int, bytes], bytes]
 """Values by database and key."""
 
 
-@pytest.fixture(scope="module", params=["ours", "valkey", "redis"])
+@pytest.fixture(scope="module", params=list(DATABASES))
 def kind(request: pytest.FixtureRequest) -> str:
     """The kind of the servers."""
     return str(request.param)
@@ -39,8 +40,8 @@ def kind(request: pytest.FixtureRequest) -> str:
 def cluster(kind: str) -> Iterator[list[Node]]:
     """Three masters."""
     commands = {"ours": node_command, "valkey": require_valkey, "redis": require_newest}
-    command = commands[kind]()
-    directives = [] if kind == "redis" else ["--cluster-databases", "16"]
+    command = commands[kind.removesuffix("-16")]()
+    directives = ["--cluster-databases", "16"] if len(DATABASES[kind]) > 1 else []
     with nodes_running(command, 3, *directives, "--enable-debug-command", "yes") as nodes:
         outcome = run_tool("create", *(node.at for node in nodes), "--yes")
         assert outcome.code == 0, outcome
@@ -55,6 +56,14 @@ def masters(cluster: list[Node]) -> Iterator[list[Node]]:
         node("CONFIG", "SET", "rdb-key-save-delay", 0)
         node("CONFIG", "SET", "maxmemory", 0)
         node("FLUSHALL")
+
+
+@pytest.fixture
+def movers(kind: str, masters: list[Node]) -> list[Node]:
+    """The same masters, if the tool moves slots whole between them."""
+    if kind == "valkey-16":
+        pytest.skip("slots move key by key")
+    return masters
 
 
 def fill(kind: str, node: Node, slots: Sequence[int], each: int = 3) -> Data:
@@ -129,24 +138,51 @@ def test_all_databases_move(kind: str, masters: list[Node], how: list[str]) -> N
     assert run_tool("check", source.at).code == 0
     dialect = DIALECTS[kind]
     was_whole = set(slots) in [job.slots for job in dialect.parse(source(*dialect.listing))]
-    assert was_whole == (not how)
+    assert was_whole == (not how and kind != "valkey-16")
 
 
-def test_slots_move_whole_under_load(masters: list[Node], tmp_path: Path) -> None:
-    with Books(masters) as books:
-        for target, count in ((masters[1], 3000), (masters[0], 5000)):
-            words = ["reshard", masters[2].at, "--from", "all", "--to", target.id]
+def test_writes_stay_in_their_database(kind: str, masters: list[Node]) -> None:
+    """Valkey 9.1 would move them whole into the last database that has keys of the slots."""
+    source, target, _ = masters
+    slot = min(source.view().me.slots)
+    data = fill(kind, source, [slot], 10)
+    key = b"{%s}counter" % tags_of([slot])[slot]
+    source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
+    counts = [source("INCR", key)]
+    stop = threading.Event()
+
+    def count() -> None:
+        with source.connect() as client:
+            while not stop.is_set() and isinstance(reply := client("INCR", key), int):
+                counts[0] = reply
+
+    thread = threading.Thread(target=count)
+    thread.start()
+    try:
+        outcome = run_tool(*reshard(source, target, [slot]))
+    finally:
+        stop.set()
+        thread.join()
+    assert outcome.code == 0, outcome
+    assert contents(kind, [target]) == {**data, (0, key): str(counts[0]).encode()}
+    assert ("into another database" in outcome.stdout) == (kind == "valkey-16")
+
+
+def test_slots_move_whole_under_load(movers: list[Node], tmp_path: Path) -> None:
+    with Books(movers) as books:
+        for target, count in ((movers[1], 3000), (movers[0], 5000)):
+            words = ["reshard", movers[2].at, "--from", "all", "--to", target.id]
             outcome = run_tool(*words, "--slots", str(count), "--yes", "--json", state=tmp_path)
             assert outcome.code == 0, outcome
             assert outcome.document["moved"]["slots"] == count
         before = books.requests
         wait_until(lambda: books.requests > before + 50, "traffic", 30)
-    books.audit(masters)
-    assert run_tool("check", masters[0].at).code == 0
+    books.audit(movers)
+    assert run_tool("check", movers[0].at).code == 0
 
 
-def test_an_interrupt_cancels_the_move(kind: str, masters: list[Node], tmp_path: Path) -> None:
-    source, target, _ = masters
+def test_an_interrupt_cancels_the_move(kind: str, movers: list[Node], tmp_path: Path) -> None:
+    source, target, _ = movers
     slots = sorted(source.view().me.slots)[:20]
     data = fill(kind, source, slots, 50)
     source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
@@ -159,15 +195,15 @@ def test_an_interrupt_cancels_the_move(kind: str, masters: list[Node], tmp_path:
     assert f"{source.at} ({source.id[:8]}) still has the 20 slots" in text
     assert not is_moving(kind, manager)
     assert set(slots) <= source.view().me.slots
-    assert contents(kind, masters) == data
+    assert contents(kind, movers) == data
     assert run_tool("check", source.at).code == 0
 
 
 @pytest.mark.parametrize("then", ["again", "fix"])
 def test_a_move_that_still_runs_is_awaited(
-    kind: str, masters: list[Node], tmp_path: Path, then: str
+    kind: str, movers: list[Node], tmp_path: Path, then: str
 ) -> None:
-    source, target, _ = masters
+    source, target, _ = movers
     slots = sorted(source.view().me.slots)[:20]
     data = fill(kind, source, slots, 50)
     source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
@@ -181,13 +217,13 @@ def test_a_move_that_still_runs_is_awaited(
     assert outcome.code == 0, outcome
     assert f"{source.id[:8]} is moving 20 slots to {target.id[:8]} already" in outcome.stdout
     assert set(slots) <= target.view().me.slots
-    assert contents(kind, masters) == data
+    assert contents(kind, movers) == data
 
 
-def test_a_failed_move_changes_nothing(kind: str, masters: list[Node]) -> None:
+def test_a_failed_move_changes_nothing(kind: str, movers: list[Node]) -> None:
     if kind == "redis":
         pytest.skip("Redis imports slots even if memory is short")
-    source, target, _ = masters
+    source, target, _ = movers
     slots = sorted(source.view().me.slots)[:20]
     data = fill(kind, source, slots)
     target("CONFIG", "SET", "maxmemory", 1)
@@ -196,7 +232,7 @@ def test_a_failed_move_changes_nothing(kind: str, masters: list[Node]) -> None:
     assert "20 slots are still on" in outcome.stdout
     assert "OOM" in outcome.stdout
     assert set(slots) <= source.view().me.slots
-    assert contents(kind, masters) == data
+    assert contents(kind, movers) == data
 
 
 def test_slots_of_which_the_target_has_keys_move_key_by_key(kind: str, masters: list[Node]) -> None:
@@ -213,22 +249,22 @@ def test_slots_of_which_the_target_has_keys_move_key_by_key(kind: str, masters: 
     assert contents(kind, masters) == {**data, (0, key): b"stray"}
 
 
-def test_refused_slots_move_key_by_key(kind: str, masters: list[Node]) -> None:
+def test_refused_slots_move_key_by_key(kind: str, movers: list[Node]) -> None:
     """A source without ``masterauth`` cannot log in at the target. MIGRATE can."""
-    source, target, _ = masters
+    source, target, _ = movers
     slots = sorted(source.view().me.slots)[:5]
     data = fill(kind, source, slots)
-    for node in masters:
+    for node in movers:
         node("CONFIG", "SET", "requirepass", "secret")
         node("AUTH", "secret")
     try:
         outcome = run_tool(*reshard(source, target, slots), "-a", "secret")
     finally:
-        for node in masters:
+        for node in movers:
             node("CONFIG", "SET", "requirepass", "")
     assert outcome.code == 0, outcome
     assert ("will be moved key by key" in outcome.stdout) == (kind != "redis")
-    assert contents(kind, masters) == data
+    assert contents(kind, movers) == data
 
 
 def test_import_of_several_databases(
@@ -242,10 +278,10 @@ def test_import_of_several_databases(
             client("SET", key, value)
         outcome = run_tool("import", masters[0].at, "--from", f"127.0.0.1:{source.port}", "--yes")
         assert outcome.code == 0, outcome
-        assert client("DBSIZE") == (40 if kind == "redis" else 0)
+        assert client("DBSIZE") == (0 if 3 in DATABASES[kind] else 40)
     there = {name: value for name, value in data.items() if name[0] in DATABASES[kind]}
     assert contents(kind, masters) == there
-    assert ("40 keys stay" in outcome.stdout) == (kind == "redis")
+    assert ("40 keys stay" in outcome.stdout) == (3 not in DATABASES[kind])
 
 
 def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
@@ -294,7 +330,7 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
     whole = {slot for job in jobs if job.has_succeeded for slot in job.slots}
     lost = owned - source.view().me.slots
     assert lost
-    assert lost <= whole
+    assert (lost <= whole) == (kind != "valkey-16")
     assert contents(kind, masters) == data
 
 

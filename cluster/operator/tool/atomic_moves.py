@@ -23,7 +23,7 @@ from sentrio.cluster.operator.tool.disturbances import FATAL, Disturbed, classif
 from sentrio.cluster.operator.tool.errors import Failed, Unreachable
 from sentrio.cluster.operator.tool.fleet import Fleet
 from sentrio.cluster.operator.tool.planning import cut_groups
-from sentrio.cluster.operator.tool.slot_jobs import REDIS, Dialect, Job
+from sentrio.cluster.operator.tool.slot_jobs import REDIS, VALKEY, Dialect, Job
 from sentrio.cluster.operator.tool.topology import Member
 from sentrio.node.protocol.cluster_nodes import SLOTS
 
@@ -47,6 +47,7 @@ CANCEL_LIMIT: Final = 5.0
 _OTHER_JOB: Final = ("already in progress", "already migrating")
 _REFUSALS: Final = ("NOAUTH", "WRONGPASS", "NOPERM", "ERR unknown")
 _NO_MEMORY: Final = "OOM"
+_NO_DATABASE: Final = "out of range"
 
 
 class _NotWhole(Exception):
@@ -89,6 +90,14 @@ class AtomicMover:
             or (source.id, target.id) in self._refused
         ):
             return list(slots)
+        if dialect is VALKEY and await self._may_confuse_databases(source, target):
+            self._refused.add((source.id, target.id))
+            self._display.warn(
+                f"{source.name} has several databases, and Valkey 9.1 may put writes into another "
+                f"database of {target.name} while slots move whole. The slots will be moved key "
+                "by key."
+            )
+            return list(slots)
         route = _Route(dialect, source, target)
         opened = source.view.migrating.keys() | target.view.importing.keys()
         closed = [slot for slot in slots if slot not in opened]
@@ -106,6 +115,21 @@ class AtomicMover:
                 self._display.warn(f"{refusal}. The slots will be moved key by key.")
                 return left + [slot for rest in groups[at:] for slot in rest]
         return left
+
+    async def _may_confuse_databases(self, source: Member, target: Member) -> bool:
+        """Return whether both nodes are Valkey's, and the source has more than database 0.
+
+        Writes to database 0 then land in the last database of the snapshot
+        (`findings/valkey-moves-writes-to-another-database.sh`). Empty databases count, since a
+        client may write to one before the snapshot begins.
+        """
+        for member in (source, target):
+            server = parse_info(await self._fleet.call(member.address, "INFO", "server"))
+            if "sentrio_version" in server:
+                return False
+        # CONFIG GET would tell as well, but is often forbidden.
+        reply, _ = await self._fleet.pipeline(source.address, [["SELECT", 1], ["SELECT", 0]])
+        return not (isinstance(reply, ErrorReply) and _NO_DATABASE in reply.text)
 
     async def _most_keys(self, source: Member) -> int:
         """Return how many keys a job may have, by the mean size of the source's keys."""
