@@ -215,6 +215,8 @@ class Server:
         limits.max_clients = config.integer("maxclients")
         limits.query_buffer = config.integer("client-query-buffer-limit")
         limits.bulk_size = config.integer("proto-max-bulk-len")
+        for connection in self.hub.connections.values():
+            connection.parser.bulk_limit = limits.bulk_size
         limits.keep_alive = config.integer("tcp-keepalive")
         self.hub.poller.wait_busily(config.integer("busy-poll-us"))
         limits.output = list(config.output_buffer_limits().values())

@@ -85,6 +85,15 @@ def test_more_clients_than_allowed(start_node: StartServer) -> None:
         client.close()
 
 
+def test_a_new_limit_of_arguments_holds_for_connected_clients(start_node: StartServer) -> None:
+    with start_node("--proto-max-bulk-len", "1mb").connect() as client:
+        assert client("CONFIG", "SET", "proto-max-bulk-len", "4mb") == OK
+        assert client("SET", "key", b"x" * 3_000_000) == OK
+        assert client("CONFIG", "SET", "proto-max-bulk-len", "2mb") == OK
+        client.send_raw(b"*2\r\n$3\r\nGET\r\n$3000000\r\n")
+        assert client.read() == Error(b"ERR Protocol error: invalid bulk length")
+
+
 def test_idle_clients_are_closed(start_node: StartServer) -> None:
     # Long enough that the active client does not time out on a busy machine.
     node = start_node("--timeout", "2", "--loglevel", "verbose")
