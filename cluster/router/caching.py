@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.router.guard import NONE, Client, Guard, Tracker
+from sentrio.cluster.router.logins import REFUSALS
 from sentrio.cluster.router.splitting import Gathering, take_first
 from sentrio.cluster.router.upstream import Callback, Pool, Target
 from sentrio.node.commands.arguments import SYNTAX_ERROR
@@ -183,6 +184,8 @@ class _Tracker(Tracker):
         ear.open(target).post(request)
         self._dispatcher.flush()
         await answered.wait()
+        if replies[0].startswith(REFUSALS):
+            return request.argv  # the node refuses it again, and the client gets that error
         if replies[0][0] == ERROR:
             raise OSError(replies[0])
         return [*self._argv, b"REDIRECT", replies[0][1:-2]]
@@ -198,9 +201,11 @@ class _Tracker(Tracker):
             keys = wire[len(HEAD) :]
             target.send(MESSAGE + (b"$-1\r\n" if keys == b"_\r\n" else keys))
 
-    def _restart(self) -> None:
-        """Track over new connections, because invalidations have nowhere to go."""
+    def _restart(self, node: Target) -> None:
+        """Track over a new connection to a node, because its invalidations have nowhere to go."""
         own = self._client.own
-        for upstream in [] if own is None else list(own.upstreams.values()):
-            upstream.fail()
+        # The dispatcher closes those to other nodes, when they have answered.
+        if own is not None and node in own.upstreams:
+            if node.is_importing or node in self._dispatcher.owners:
+                own.upstreams[node].fail()
         self.recover(True)

@@ -50,6 +50,12 @@ UNCERTAIN: Final = (
     b"-ERR Connection to the node was lost before its reply. The command may have been executed, "
     b"so it was not sent again.\r\n"
 )
+# A request that a node does not accept at all would break the connection again and again.
+MOST_LOSSES: Final = 3
+BREAKING: Final = (
+    b"-ERR The node has closed the connection several times instead of replying. The request or "
+    b"its reply may exceed a limit of the node: see its log.\r\n"
+)
 IGNORE: Final = Receiver()
 ASKING: Final = [b"ASKING"]
 
@@ -207,6 +213,7 @@ class Dispatcher:
         if now - request.tried_ns > PAUSE_NS:
             # The first obstacle, or the first for long, if the request was blocked in a node.
             request.deadline = now + self.patience_ns
+            request.losses = 0
         request.tried_ns = now
         return now > request.deadline
 
@@ -274,8 +281,9 @@ class Dispatcher:
             else:
                 self._is_late(request)
                 self.send(pool, request)
-        elif _name(request) == b"watch":
-            # EXEC goes to the owner, which would know nothing of a watch at the importing node.
+        elif _name(request) == b"watch" or (request.argv and request.group is not None):
+            # EXEC goes to the owner, which would know nothing of a watch at the importing node. And
+            # ASKING and CLIENT CACHING both hold for just the next request.
             self.delay(pool, request, UNBOUND)
         elif self._is_late(request):
             request.answer(UNBOUND)
@@ -283,6 +291,7 @@ class Dispatcher:
             asking = self.make(ASKING, request.slot, True)
             asking.receiver = IGNORE
             importer = pool.open(self.find_target(host, port))
+            importer.target.is_importing = True
             importer.post(asking)
             importer.post(request)
         return True
@@ -291,15 +300,16 @@ class Dispatcher:
         """Find another way for the requests of a broken connection."""
         pool = upstream.pool
         if pool.on_loss is not None and upstream.sock is not None:
-            pool.on_loss()
+            pool.on_loss(upstream.target)
         self.doubt()
         for request in upstream.take_sent():
-            if request.bound:
+            if request.bound or not request.safe:
                 request.answer(UNCERTAIN)
-            elif request.safe:
-                self.delay(pool, request, UNBOUND)
+            elif not self._is_late(request) and request.losses >= MOST_LOSSES:
+                request.answer(BREAKING)
             else:
-                request.answer(UNCERTAIN)
+                request.losses += 1
+                self.delay(pool, request, UNBOUND)
         for request in upstream.queue:
             if request.bound:
                 request.answer(UNBOUND)
@@ -318,8 +328,11 @@ class Dispatcher:
         if old is target:
             return
         self.owners[slot] = target
+        if target is not None:
+            target.is_importing = False
         if old is None:
             return
+        old.is_importing = False
         for pool in self.pools:
             upstream = pool.upstreams.get(old)
             if upstream is not None and pool.on_move is not None:
@@ -373,7 +386,7 @@ class Dispatcher:
         now = self.engine.ended_ns
         for pool in list(self.pools):
             for upstream in list(pool.upstreams.values()):
-                if upstream.target in owners:
+                if upstream.target in owners or upstream.target.is_importing:
                     continue
                 if not upstream.is_busy and pool.on_loss is None:
                     upstream.close()

@@ -37,11 +37,12 @@ SPECIAL: Final = 11  # by a function of its own
 NONE: Final = -1
 SEVERAL: Final = -2
 
-# Commands that change or end a connection to a node, which other clients use, too.
+# Commands that are about one node, or change a connection to it, which other clients use, too.
 UNSHAREABLE: Final = frozenset(
     (
-        *(b"asking", b"cluster|syncslots", b"monitor", b"psync", b"readonly", b"readwrite"),
-        *(b"replconf", b"script|debug", b"shutdown", b"sync"),
+        *(b"asking", b"client|pause", b"client|unpause", b"cluster|syncslots", b"hotkeys|get"),
+        *(b"hotkeys|reset", b"hotkeys|start", b"hotkeys|stop", b"monitor", b"psync", b"readonly"),
+        *(b"readwrite", b"replconf", b"script|debug", b"shutdown", b"sync"),
     )
 )
 
@@ -135,10 +136,12 @@ class Client(Promises):
         session = self.session
         return Identity(self.user, self.password, session.protocol, session.db.index)
 
-    def note_loss(self) -> None:
-        """Note that one of its own connections has ended, with what the node knew about it."""
-        if self.watched:
-            self.is_torn = True
+    def note_loss(self, target: Target | None) -> None:
+        """Note that its own connection to a node has ended, or with None all of them."""
+        owners = self.pool.dispatcher.owners
+        for slot in self.watched:
+            if target is None or owners[slot] is target:
+                self.is_torn = True
         if self.tracker is not None:
             self.tracker.recover(True)
 
@@ -343,7 +346,7 @@ class Guard:
             client.tracker.attach(own)
         if old is not None:
             self.dispatcher.close_pool(old)
-            client.note_loss()
+            client.note_loss(None)
         return own
 
     def close_own(self, client: Client) -> None:
@@ -354,7 +357,7 @@ class Guard:
         if client.own is not None:
             self.dispatcher.close_pool(client.own)
             client.own = None
-            client.note_loss()
+            client.note_loss(None)
         client.is_settled = False
 
     # Waiting.
@@ -433,7 +436,7 @@ class _Resumption:
 
 def _concerns_all(command: Command) -> bool:
     """Return whether a command without keys is meant for all nodes."""
-    return any(tip.startswith("request_policy:") for tip in command.spec.tips)
+    return any(tip.startswith("request_policy:all") for tip in command.spec.tips)
 
 
 def _refuse(client: Client, command: Command, argv: list[bytes]) -> Reply:

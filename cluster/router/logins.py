@@ -10,20 +10,22 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.guard import NONE, Client, Guard
-from sentrio.cluster.router.upstream import Identity, Pool
+from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
-from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Reply, encode_error
+from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Reply, encode, encode_error
 from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.acl.users import Users
     from sentrio.node.engine.blocking import Wait
 
-REFUSED: Final = b"-NOAUTH"
 DENIED: Final = b"-NOPERM"
+# Errors about the user or its password, which another attempt does not end.
+REFUSALS: Final = (DENIED, b"-NOAUTH", b"-WRONGPASS")
 # An argument that no subcommand of CLIENT accepts, so that it only tells whether the user may
-# call it.
+# call it, and the errors that mean yes. All others, such as that for too many clients, mean no.
 INVALID: Final = b"?"
+ADMITTED: Final = (b"-ERR No such client", b"-ERR syntax error", b"-ERR value is not an integer")
 
 
 class Logins:
@@ -39,6 +41,7 @@ class Logins:
             b"hello": self.greet,
             b"select": self.select,
             b"reset": self.reset,
+            b"role": self.tell_role,
         }
 
     def authenticate(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -88,13 +91,12 @@ class Logins:
         request: list[bytes],
     ) -> None:
         """Take on an identity if a node accepts a request with it."""
-        is_new = identity.key not in self._dispatcher.shared
         pool = self._dispatcher.find_pool(identity)
         wait = self._guard.block(client, command, argv)
-        settle = partial(self._settle, client, wait, pool, is_new)
+        settle = partial(self._settle, client, wait, pool)
         self._guard.ask(pool, request, client.home, settle, True)
 
-    def _settle(self, client: Client, wait: Wait, pool: Pool, is_new: bool, wire: bytes) -> None:
+    def _settle(self, client: Client, wait: Wait, pool: Pool, wire: bytes) -> None:
         """Take on the identity of ``pool``, or reply with the node's error."""
         session = client.session
         count = len(session.engine.keyspace.databases)
@@ -103,11 +105,8 @@ class Logins:
                 b"ERR DB index is out of range: the router has %d databases. Start it with as many "
                 b"as the nodes have (--databases)." % count
             )
-        if wire[0] == 45:
-            if is_new:
-                self._dispatcher.close_pool(pool)
-        else:
-            pool.is_proven = True
+        if wire[0] != 45:
+            pool.rights.add(b"ping")
             client.user = pool.identity.user
             client.password = pool.identity.password
             session.db = session.engine.keyspace.databases[pool.identity.db]
@@ -169,29 +168,40 @@ class Logins:
         """Let a node decide whether the client may call a command that the router executes.
 
         All users may call most of them, if they have authenticated. For CLIENT KILL and the like
-        they need the right.
+        they need the right. So they do for MULTI, or a node would execute the commands singly.
         """
         if command.flags & NO_AUTH or client.permitted is argv:
             return None
-        if not command.flags & ADMIN:
-            if client.pool.is_proven:
-                return None
-            question = [b"PING"]
-        else:
-            question = [*argv[:2], INVALID]
+        pool = self._dispatcher.find_pool(client.identity)  # on its own, EXEC would end a watch
+        right = command.name if command.flags & ADMIN or command.name == b"multi" else b"ping"
+        if right in pool.rights:
+            return None
+        question = [*argv[:2], INVALID] if command.flags & ADMIN else [b"PING"]
+        request = self._dispatcher.make(question, client.home, True)
+        request.is_free = True
+        if right == b"multi":
+            request.group = Group([[b"MULTI"], [b"EXEC"]], False)
         wait = self._guard.block(client, command, argv)
-        decide = partial(self._decide, client, wait, client.pool)
-        self._guard.ask(client.pool, question, client.home, decide, True)
+        request.receiver = Callback(partial(self._decide, client, wait, pool, right))
+        self._dispatcher.send(pool, request)
         return NO_REPLY
 
-    def _decide(self, client: Client, wait: Wait, pool: Pool, wire: bytes) -> None:
+    def tell_role(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Answer ROLE as a master without replicas does."""
+        refusal = self._guard.prove(client, command, argv)
+        return Encoded(encode([b"master", 0, []], 2)) if refusal is None else refusal
+
+    def _decide(self, client: Client, wait: Wait, pool: Pool, right: bytes, wire: bytes) -> None:
         session = client.session
         if session.blocked is not wait or session.retry is None:
             return
-        refused = wire.startswith((REFUSED, b"-CLUSTERDOWN"))
-        if not refused:
-            pool.is_proven = True
-        if refused or (wire.startswith(DENIED) and wait.command.flags & ADMIN):
+        if wait.command.flags & ADMIN:
+            is_allowed = wire.startswith(ADMITTED)  # asked each time, since rights change
+        else:
+            is_allowed = wire[0] != 45 or (right == b"ping" and wire.startswith(DENIED))
+            if is_allowed:
+                pool.rights.add(right)
+        if not is_allowed:
             session.engine.blocking.end(wait, Encoded(wire))
             return
         client.permitted = wait.argv

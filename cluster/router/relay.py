@@ -38,10 +38,7 @@ READ_SIZE: Final = 4096
 FEW_IDENTITIES: Final = 16  # whose connections stay open without clients
 # Commands that the router executes, including their subcommands.
 LOCAL: Final = frozenset(
-    (
-        *(b"client", b"command", b"echo", b"lolwut", b"multi", b"ping"),
-        *(b"quit", b"role", b"time"),
-    )
+    (b"client", b"command", b"echo", b"lolwut", b"multi", b"ping", b"quit", b"time")
 )
 
 
@@ -201,13 +198,17 @@ def _close(stream: Any) -> None:
 
 
 async def _greet(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
-    """Send what a connection begins with. Return the first error, or nothing."""
+    """Send what a connection begins with. Return the first error, or nothing.
+
+    That is at least HELLO, which every user may send. A proxy in front of a dead node, such as
+    Docker's, accepts connections, too, and writes that were sent there could not be repeated.
+    """
     pool = upstream.pool
     requests = pool.identity.greet() + pool.extras
     if pool.prepare is not None:
         requests.append(await pool.prepare(upstream.target))
-    if not requests:
-        return b""
+    is_anonymous = not requests
+    requests = requests or [[b"HELLO"]]
     await stream.send_all(b"".join(map(encode_request, requests)))
     splitter = ReplySplitter()
     replies: list[bytes] = []
@@ -216,4 +217,6 @@ async def _greet(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
         if not data:
             raise OSError("connection closed")
         replies += splitter.feed(bytes(data))
+    if is_anonymous and replies[0].startswith(b"-NOAUTH"):
+        return b""  # each request gets the usual text for that
     return next((reply for reply in replies if reply[0] == ERROR), b"")

@@ -27,7 +27,16 @@ from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, Encoded, Error, Reply, Status, encode
+from sentrio.node.protocol.resp import (
+    NO_REPLY,
+    OK,
+    Encoded,
+    Error,
+    Reply,
+    ReplyError,
+    Status,
+    encode,
+)
 from sentrio.node.scripting.api import TARGETS, Api
 from sentrio.node.scripting.flags import NO_WRITES, read_script_line
 from sentrio.node.scripting.runner import Run, Runner, Script, explain_failure
@@ -41,6 +50,8 @@ if TYPE_CHECKING:
 SLICE_NS: Final = 5_000_000
 # The texts that are kept for EVALSHA. Of others, a node may know the text.
 MOST_TEXTS: Final = 1000
+MOST_TEXT_BYTES: Final = 32 * 1024 * 1024
+KILLED: Final = b"ERR Script killed by user with SCRIPT KILL."
 STATUS: Final = 43  # +
 BY_DIGEST: Final = (b"evalsha", b"evalsha_ro")
 DESERTED: Final = b"ERR The client does not wait for the script any more."
@@ -64,25 +75,45 @@ class RemoteRunner(Runner):
         self._interpreter: Interpreter | None = None  # created with the first script
         self._scripts: dict[bytes, Script] = {}  # by digest
         self._texts: dict[bytes, bytes] = {}
+        self._text_size = 0  # of all texts
         self._waiting: deque[tuple[Client, Wait]] = deque()  # the first one is running
         # Greenlets: the one that runs scripts, and the one that runs the server.
         self._worker: Any = None
         self._main: Any = None
         for name in (b"eval", b"eval_ro", *BY_DIGEST):
             splitting.substitutes[name] = self.accept
-        guard.handlers |= {b"script|load": self.load, b"script|flush": self.flush}
+        splitting.revisions |= {
+            b"script|load": self.load,
+            b"script|flush": self.flush,
+            b"script|kill": self.interrupt,
+        }
 
-    # Commands.
+    # Commands. The nodes' replies tell whether the user may call them.
 
-    def load(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Remember a script, which all nodes get (SCRIPT LOAD)."""
-        self._note(argv[2])
-        return self._splitting.split(client, command, argv)
+    def load(self, argv: list[bytes], wire: bytes) -> bytes:
+        """Remember a script that all nodes have got (SCRIPT LOAD)."""
+        if wire[0] != ERROR:
+            self._note(argv[2])
+        return wire
 
-    def flush(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Forget all texts, and let the nodes do so (SCRIPT FLUSH)."""
-        self._texts = {}
-        return self._splitting.split(client, command, argv)
+    def flush(self, argv: list[bytes], wire: bytes) -> bytes:
+        """Forget all texts, as the nodes have (SCRIPT FLUSH)."""
+        if wire[0] != ERROR:
+            self._texts = {}
+            self._text_size = 0
+        return wire
+
+    def interrupt(self, argv: list[bytes], wire: bytes) -> bytes:
+        """End the router's script if no node runs one (SCRIPT KILL).
+
+        It may have written: such a script is not atomic in any case.
+        """
+        if self.run is None or not wire.startswith(b"-NOTBUSY"):
+            return wire
+        client, wait = self._waiting[0]
+        if self._is_wanted(client, wait):
+            self.engine.blocking.end(wait, Error(KILLED))
+        return OK.wire
 
     def accept(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Run a script as soon as all others have ended."""
@@ -113,8 +144,10 @@ class RemoteRunner(Runner):
             if self._is_wanted(client, wait):
                 try:
                     reply = self._run_script(client, wait)
-                except Exception as error:
-                    reply = self.engine.report_bug(wait.command, error)
+                except ReplyError as error:
+                    reply = Error(error.text)
+                except Exception as bug:
+                    reply = self.engine.report_bug(wait.command, bug)
                 if client.session.blocked is wait:
                     self.engine.blocking.end(wait, reply)
             self._waiting.popleft()
@@ -170,9 +203,12 @@ class RemoteRunner(Runner):
 
     def _note(self, text: bytes) -> bytes:
         """Keep a text for EVALSHA, and return it."""
-        self._texts[hashlib.sha1(text).hexdigest().encode()] = text
-        if len(self._texts) > MOST_TEXTS:
-            del self._texts[next(iter(self._texts))]
+        digest = hashlib.sha1(text).hexdigest().encode()
+        if digest not in self._texts:
+            self._texts[digest] = text
+            self._text_size += len(text)
+        while len(self._texts) > MOST_TEXTS or self._text_size > MOST_TEXT_BYTES:
+            self._text_size -= len(self._texts.pop(next(iter(self._texts))))
         return text
 
     def _find_text(self, client: Client, digest: bytes) -> bytes | None:

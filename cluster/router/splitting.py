@@ -8,13 +8,13 @@ so the whole is not atomic.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.guard import NONE, Client, Guard, Handler
-from sentrio.cluster.router.upstream import Callback, Identity, Target
+from sentrio.cluster.router.upstream import Callback, Identity, Pool
 from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import READONLY, Command, KeySpec
 from sentrio.node.protocol.replies import ERROR, ReplySplitter
@@ -65,11 +65,13 @@ class Splitting:
     """Takes requests apart. ``enabled`` is whether those with keys may be (router-split).
 
     ``substitutes`` route requests whose keys are in several slots, and which have no tips.
+    ``revisions`` get a request to all masters with its merged reply, and return the client's.
     """
 
     def __init__(self, guard: Guard) -> None:
         self.enabled = True
         self.substitutes: dict[bytes, Handler] = {}
+        self.revisions: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
         self._guard = guard
         self._dispatcher = guard.dispatcher
         guard.split = self.split
@@ -123,30 +125,18 @@ class Splitting:
             parts.append((slot, words + argv[end:]))
         return parts, merge
 
-    def scatter(
-        self,
-        client: Client,
-        parts: Parts,
-        merge: Merge,
-        safe: bool,
-        replicas: Sequence[Target] = (),
-    ) -> None:
-        """Send a request to the owner of each slot, and promise the merged reply to the client.
-
-        ``replicas`` get the request of the first part, too.
-        """
-        dispatcher = self._dispatcher
+    def scatter(self, client: Client, parts: Parts, merge: Merge, safe: bool) -> None:
+        """Send a request to the owner of each slot, and promise the merged reply to the client."""
         portion, index = client.add()
-        gathering = Gathering(len(parts) + len(replicas), merge, partial(portion.give, index))
+        self._send(
+            client.pool, parts, Gathering(len(parts), merge, partial(portion.give, index)), safe
+        )
+
+    def _send(self, pool: Pool, parts: Parts, gathering: Gathering, safe: bool) -> None:
         for number, (slot, words) in enumerate(parts):
-            request = dispatcher.make(words, slot, safe)
+            request = self._dispatcher.make(words, slot, safe)
             request.receiver = Callback(partial(gathering.take, number))
-            dispatcher.send(client.pool, request)
-        for number, target in enumerate(replicas, len(parts)):
-            request = dispatcher.make(parts[0][1], parts[0][0], safe)
-            request.bound = True
-            request.receiver = Callback(partial(gathering.take, number))
-            client.pool.open(target).post(request)
+            self._dispatcher.send(pool, request)
 
     # Requests to all masters.
 
@@ -167,28 +157,32 @@ class Splitting:
         parts, merge = self.spread(command, argv)
         if not parts:
             self._guard.forward(client, command, argv, NONE)
-        elif is_urgent:
-            self._interrupt(client, command, parts, merge)
-        else:
-            replicas = self._dispatcher.replicas if ALL_NODES in command.spec.tips else []
-            self.scatter(client, parts, merge, bool(command.flags & READONLY), replicas)
-        return NO_REPLY
-
-    def _interrupt(self, client: Client, command: Command, parts: Parts, merge: Merge) -> None:
-        """Send requests over new connections, since on the usual ones they may follow a script."""
-        # A node that runs a script refuses SELECT.
-        identity = Identity(client.user, client.password, client.session.protocol, 0)
-        pool = self._dispatcher.open_pool(identity)
+            return NO_REPLY
+        dispatcher = self._dispatcher
+        pool = client.pool
+        if is_urgent:
+            # On the usual connections it may follow a script. A node that runs one refuses SELECT.
+            identity = Identity(client.user, client.password, client.session.protocol, 0)
+            pool = dispatcher.open_pool(identity)
         portion, index = client.add()
 
         def end(wire: bytes) -> None:
-            self._dispatcher.close_pool(pool)
-            portion.give(index, wire)
+            if is_urgent:
+                dispatcher.close_pool(pool)
+            revise = self.revisions.get(command.name)
+            portion.give(index, wire if revise is None else revise(argv, wire))
 
-        gathering = Gathering(len(parts), merge, end)
-        gathering.tolerant = "response_policy:one_succeeded" in command.spec.tips
-        for number, (slot, words) in enumerate(parts):
-            self._guard.ask(pool, words, slot, partial(gathering.take, number))
+        tips = command.spec.tips
+        replicas = dispatcher.replicas if ALL_NODES in tips else []
+        gathering = Gathering(len(parts) + len(replicas), merge, end)
+        gathering.tolerant = "response_policy:one_succeeded" in tips
+        self._send(pool, parts, gathering, bool(command.flags & READONLY))
+        for number, target in enumerate(replicas, len(parts)):
+            request = dispatcher.make(argv, 0, False)
+            request.bound = True
+            request.receiver = Callback(partial(gathering.take, number))
+            pool.open(target).post(request)
+        return NO_REPLY
 
     def spread(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge]:
         """Return a request for each master, with its first slot, and how to merge their replies.

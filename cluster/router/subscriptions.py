@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.guard import Client, Guard
+from sentrio.cluster.router.logins import REFUSALS
 from sentrio.cluster.router.splitting import read_items, read_text
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.node.engine.session import GATE_SUBSCRIBED
@@ -56,6 +57,12 @@ class Subscriptions:
         """Subscribe at the nodes, and confirm it when they have."""
         if client.count:
             return self._guard.wait_even(client, command, argv)
+        feed = client.feed
+        if feed is not None and feed.identity.key[:2] != (client.user, client.password):
+            self._dispatcher.close_pool(feed)  # the nodes have to judge by the new login
+            client.feed = None
+            self._open(client)
+            self.repeat(client)
         wait = self._guard.block(client, command, argv)
         self._follow(client, command.name, argv[1:], partial(self._confirm, client, wait))
         return NO_REPLY
@@ -118,7 +125,7 @@ class Subscriptions:
             client.anchor = None
             client.feed = self._dispatcher.open_pool(identity)
             client.feed.on_push = partial(self._deliver, client)
-            client.feed.on_loss = partial(self.repeat, client)
+            client.feed.on_loss = lambda _: self.repeat(client)
         return client.feed
 
     def unsubscribe(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -183,8 +190,16 @@ class Subscriptions:
                 self._follow(client, word, names, partial(self._insist, client))
 
     def _insist(self, client: Client, errors: list[bytes]) -> None:
-        """Go on until the cluster has recovered, however long that takes."""
-        if errors and errors[0].startswith(b"-CLUSTERDOWN"):
+        """Go on until the cluster has recovered, however long that takes.
+
+        A client that has lost the right to a subscription is disconnected, as by a node.
+        """
+        session = client.session
+        if any(error.startswith(REFUSALS) for error in errors):
+            session.killed = True
+            if session.wake is not None:
+                session.wake()
+        elif errors and errors[0].startswith(b"-CLUSTERDOWN"):
             self.repeat(client)
 
     def meet_masters(self, client: Client) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import UNCERTAIN
 from sentrio.cluster.router.guard import NONE, SEVERAL, UNSHAREABLE, Client, Guard
+from sentrio.cluster.router.logins import DENIED
 from sentrio.cluster.router.splitting import Merge, Splitting, read_items, take_first, write_items
 from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Group, Target
 from sentrio.cluster.routing import CROSS_SLOT
@@ -239,7 +240,14 @@ class Transactions:
         request = self._dispatcher.make([], piece.slot, False)
         request.group = Group([[b"MULTI"], *piece.requests, [b"EXEC"]], False)
         request.bound = watched
-        request.receiver = Callback(partial(joint.take, number))
+
+        def take(wire: bytes) -> None:
+            if wire.startswith(DENIED):
+                # The user may have lost this right.
+                self._dispatcher.find_pool(client.identity).rights.discard(b"multi")
+            joint.take(number, wire)
+
+        request.receiver = Callback(take)
         self._dispatcher.send(client.pool, request)
 
 

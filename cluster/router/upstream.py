@@ -40,15 +40,17 @@ NOT_EXECUTED: Final = (
 class Target:
     """A node's address.
 
-    is_lost    The last attempt to connect to it failed.
+    is_lost        The last attempt to connect to it failed.
+    is_importing   ASK has named it, and it has not got or lost a slot since.
     """
 
-    __slots__ = ("host", "port", "is_lost")
+    __slots__ = ("host", "port", "is_lost", "is_importing")
 
     def __init__(self, host: str, port: int) -> None:
         self.host = host
         self.port = port
         self.is_lost = False
+        self.is_importing = False
 
     def __repr__(self) -> str:
         return f"{self.host}:{self.port}"
@@ -122,6 +124,7 @@ class Request:
     bound      Only this connection can execute it. If that is impossible, its reply is an error.
     group      what is sent in place of ``argv``. None: nothing else.
     tried_ns   when it last met an obstacle, in monotonic nanoseconds
+    losses     how many connections have broken while they carried it, since the first obstacle
     deadline   when it fails if the obstacles last. 0: it has met none yet.
     """
 
@@ -134,6 +137,7 @@ class Request:
         "group",
         "serial",
         "tried_ns",
+        "losses",
         "deadline",
         "receiver",
         "portion",
@@ -149,6 +153,7 @@ class Request:
         self.group: Group | None = None
         self.serial = serial
         self.tried_ns = 0
+        self.losses = 0
         self.deadline = 0
         # Who gets the reply: the receiver, or the client to whom it is promised.
         self.receiver: Receiver | None = None
@@ -217,11 +222,12 @@ class Identity:
 class Pool:
     """The connections for one identity, at most one to each node.
 
-    ``extras`` are further requests that begin each connection, and ``prepare`` returns those that
-    depend on the node. ``on_push`` gets messages that are
-    not replies. ``on_loss`` is called when a connection breaks, and ``on_move`` when a slot moves
-    away from a node that there is a connection to. ``is_proven`` means that a node has accepted the
-    identity.
+    extras    further requests that begin each connection
+    prepare   returns one more of them, which depends on the node
+    on_push   gets messages that are not replies
+    on_loss   is called with the node when a connection ends, unless the pool is closed
+    on_move   is called with a slot that moves away from a node that there is a connection to
+    rights    commands that a node has let the identity call (:mod:`.logins`)
     """
 
     __slots__ = (
@@ -234,7 +240,7 @@ class Pool:
         "on_push",
         "on_loss",
         "on_move",
-        "is_proven",
+        "rights",
     )
 
     def __init__(self, dispatcher: Dispatcher, identity: Identity) -> None:
@@ -245,9 +251,9 @@ class Pool:
         self.extras: list[list[bytes]] = []
         self.prepare: Callable[[Target], Awaitable[list[bytes]]] | None = None
         self.on_push: Callable[[bytes], None] | None = None
-        self.on_loss: Callable[[], None] | None = None
+        self.on_loss: Callable[[Target], None] | None = None
         self.on_move: Callable[[int], None] | None = None
-        self.is_proven = False
+        self.rights: set[bytes] = set()
 
     def open(self, target: Target) -> Upstream:
         """Return the connection to a node. It may yet have to be opened."""
@@ -405,8 +411,9 @@ class Upstream:
         at: i64 = self._answered
         for wire in self._splitter.feed(data):
             kind = wire[0]
-            if kind == PUSH and self.pool.on_push is not None:
-                self.pool.on_push(wire)
+            if kind == PUSH:
+                if self.pool.on_push is not None:
+                    self.pool.on_push(wire)
                 continue
             if at >= len(sent):
                 raise NotReplies("a reply without a request")

@@ -11,6 +11,7 @@ to be told when one of them changes, and tries without blocking whenever that ha
 from __future__ import annotations
 
 from functools import partial
+from itertools import product
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sentrio.cluster.router.dispatcher import Dispatcher
-    from sentrio.cluster.router.upstream import Request
+    from sentrio.cluster.router.upstream import Request, Target
     from sentrio.node.engine.blocking import Wait
 
 NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
@@ -70,6 +71,7 @@ MOVES: Final = frozenset((b"lmove", b"blmove", b"rpoplpush", b"brpoplpush"))
 GRACE_MS: Final = 1000
 MOST_IDLE: Final = 64
 POLL_SECONDS: Final = 0.01
+LONGEST_SECONDS: Final = 1.0  # that a node waits for replicas at once, since the client may leave
 RETRY_SECONDS: Final = 0.1  # between two attempts, if the nodes do not tell when keys change
 SIDES: Final = (b"LEFT", b"RIGHT")
 
@@ -172,13 +174,11 @@ class Waiting:
         masters = self._dispatcher.masters()
         if not masters or not all(map(_is_count, argv[1:])):
             self._guard.forward(client, command, argv, NONE)
-        elif client.is_apart:
-            self._splitting.scatter(client, [(slot, argv) for slot, _ in masters], intersect, True)
         else:
-            wait = self._guard.block(client, command, argv, 0, NO_REPLY)
+            wait = self._guard.block(client, command, argv, 0, 0 if len(argv) == 3 else [0, 0])
             poll = _Poll(self._dispatcher, client, wait, [slot for slot, _ in masters])
+            wait.on_end = poll.cancel
             client.is_apart = True
-            client.is_settled = False
             self._start(poll.run)
         return NO_REPLY
 
@@ -254,21 +254,43 @@ class _Poll(_Conversation):
     ) -> None:
         super().__init__(dispatcher, client, wait)
         self._slots = slots
+        # The connections that may have carried its writes.
+        self._pools = [] if client.own is None else [client.own]
+        if not client.is_apart or client.own is None:
+            self._pools.append(dispatcher.find_pool(client.identity))
+        self._scope = trio.CancelScope()
 
-    async def _ask(self, slot: int) -> bytes:
-        """Return a node's encoded reply. In a transaction, it does not wait for its replicas."""
+    def cancel(self, wait: Wait) -> None:
+        """Stop asking, because the client does not wait any more."""
+        self._scope.cancel()
+
+    async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
+        """Add a node's encoded reply. Only over the client's own connection, the node waits."""
+        words = self._wait.argv[:-1]
+        if pool is self._client.own:
+            words.append(b"%d" % max(1, min(seconds, LONGEST_SECONDS) * 1000))
+            replies.append(await self._await(pool, self._dispatcher.make(words, slot, True)))
+            return
         request = self._dispatcher.make([], slot, True)
-        # The short timeout counts if the user may not call MULTI.
-        request.group = Group([[b"MULTI"], [*self._wait.argv[:-1], b"1"], [b"EXEC"]], False)
-        wire = await self._await(self._pool, request)
-        return wire if wire[0] == ERROR else read_items(wire)[0]
+        # The timeout counts only if the user may not call MULTI.
+        request.group = Group([[b"MULTI"], [*words, b"1"], [b"EXEC"]], False)
+        wire = await self._await(pool, request)
+        replies.append(wire if wire[0] == ERROR else read_items(wire)[0])
 
     async def run(self) -> None:
         """Ask until all have enough, or the timeout has passed."""
+        with self._scope:
+            await self._ask_all()
+
+    async def _ask_all(self) -> None:
         argv = self._wait.argv
         deadline = trio.current_time() + (int(argv[-1]) / 1000 or 1e9)
-        while self._client.session.blocked is self._wait:
-            replies = [await self._ask(slot) for slot in self._slots]
+        while True:
+            replies: list[bytes] = []
+            async with trio.open_nursery() as nursery:
+                left = deadline - trio.current_time()
+                for pool, slot in product(self._pools, self._slots):
+                    nursery.start_soon(self._ask, pool, slot, left, replies)
             errors = [reply for reply in replies if reply[0] == ERROR]
             if errors:
                 self._finish(errors[0])
@@ -338,7 +360,7 @@ class _Attempt(_Conversation):
     def _hear(self, wire: bytes) -> None:
         self._changed.set()
 
-    def _changed_now(self) -> None:
+    def _changed_now(self, node: Target) -> None:
         self._changed.set()
 
     def _hear_of_move(self, slot: int) -> None:

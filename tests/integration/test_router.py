@@ -262,6 +262,14 @@ def test_waiting_for_replicas(client: Client) -> None:
         assert client("WAIT", 1, 50) == 0
 
 
+def test_a_router_is_a_master(client: Client) -> None:
+    assert client("ROLE") == [b"master", 0, []]
+
+
+def test_a_node_judges_requests_whose_keys_are_unclear(client: Client) -> None:
+    assert isinstance(client("MSETEX", 2, "a", "1"), Error)
+
+
 def test_resp3(router: Entrance, client: Client) -> None:
     assert client("HSET", "hash", "field", "value") == 1
     with router.connect(3) as newer:

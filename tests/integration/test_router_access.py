@@ -12,7 +12,7 @@ from tests.certificates import Certificates
 from tests.formations import OURS, Cluster
 from tests.routers import Entrance, Router
 from tests.servers import free_port
-from tests.wire import OK, PONG, Client, Error, Reply
+from tests.wire import OK, PONG, Client, Error, Push, Reply
 
 PASSWORD = "secret"
 
@@ -86,6 +86,71 @@ def test_a_changed_password_counts_at_once(router: Entrance) -> None:
         assert fails(client("AUTH", "eve", "old"), b"WRONGPASS")
         assert client("AUTH", "eve", "new") == OK
         assert admin("ACL", "DELUSER", "eve") == 1
+
+
+def log_in(client: Client, name: str, *rules: str) -> None:
+    """Make a user with the password pw, and become it."""
+    assert client("AUTH", "default", PASSWORD) == OK
+    assert client("ACL", "SETUSER", name, "reset", "on", ">pw", "~*", *rules) == OK
+    assert client("AUTH", name, "pw") == OK
+
+
+def test_a_deleted_user_gets_no_rights(process: int) -> None:
+    """Only a node's own complaint about the arguments shows that it would let the user call."""
+    with Entrance(process).connect() as admin, Entrance(process).connect() as client:
+        log_in(client, "gone", "+get")
+        assert admin("AUTH", PASSWORD) == OK
+        assert fails(client("CLIENT", "LIST"), b"NOPERM")
+        assert admin("ACL", "DELUSER", "gone") == 1
+        assert fails(client("CLIENT", "LIST"), b"WRONGPASS")
+        for words in ("LIST", "NO-EVICT OFF", "UNBLOCK 999999", "KILL ID 999999"):
+            assert not isinstance(admin("CLIENT", *words.split()), Error), words
+
+
+def test_a_transaction_needs_the_right_to_multi(router: Entrance) -> None:
+    with router.connect() as client:
+        log_in(client, "single", "+@all", "-@transaction")
+        assert fails(client("MULTI"), b"NOPERM")
+
+
+def test_strangers_cannot_flush_the_scripts_of_the_router(process: int) -> None:
+    with Entrance(process).connect() as client, Entrance(process).connect() as stranger:
+        log_in(client, "scripter", "+@all", "-script|show")  # so the nodes do not tell the text
+        digest = client("SCRIPT", "LOAD", "return 7")
+        assert isinstance(digest, bytes)
+        assert fails(stranger("SCRIPT", "FLUSH"), b"NOAUTH")
+        assert client("EVALSHA", digest, 2, "a", "b") == 7
+
+
+def test_subscriptions_follow_logins_and_rights(router: Entrance) -> None:
+    with router.connect() as admin, router.connect() as client:
+        assert admin("AUTH", PASSWORD) == OK
+        log_in(client, "reader", "+@all", "&first", "&second")
+        assert not isinstance(client("HELLO", 3, "AUTH", "default", PASSWORD), Error)
+        assert client("SUBSCRIBE", "first") == Push([b"subscribe", b"first", 1])
+        assert client("AUTH", "reader", "pw") == OK
+        assert fails(client("SUBSCRIBE", "secret"), b"NOPERM")
+        assert client("SUBSCRIBE", "second") == Push([b"subscribe", b"second", 2])
+        assert admin("ACL", "SETUSER", "reader", "resetchannels", "&first") == OK
+        assert client.read_rest() == b""
+
+
+def test_tracking_tells_which_right_it_lacks(router: Entrance) -> None:
+    with router.connect() as listener, router.connect() as client:
+        assert listener("AUTH", PASSWORD) == OK
+        number = listener("CLIENT", "ID")
+        assert isinstance(number, int)
+        log_in(client, "tracker", "+@all", "-client|id")
+        assert fails(client("CLIENT", "TRACKING", "ON", "REDIRECT", number), b"NOPERM")
+
+
+def test_all_logins_are_answered_without_nodes() -> None:
+    words = ("--cluster", f"127.0.0.1:{free_port()}", "--router-patience", "200")
+    with Router((), *words) as router, router.connect() as one, router.connect() as other:
+        for client in (one, other):
+            client.send("AUTH", PASSWORD)
+        assert fails(one.read(), b"CLUSTERDOWN")
+        assert fails(other.read(), b"CLUSTERDOWN")
 
 
 def test_tls_on_both_sides(tmp_path: Path) -> None:

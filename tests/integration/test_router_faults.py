@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Callable, Iterator
 
@@ -11,6 +12,7 @@ from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import FRESH_NS
 from tests.clusters import run_tool
 from tests.formations import OURS, Cluster, ClusterNode
+from tests.pace import patience
 from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
 from tests.routers import Entrance, Router
 from tests.servers import free_port
@@ -127,6 +129,36 @@ def test_requests_for_all_masters_follow_a_failover(cluster: Cluster, router: Ro
         promote(cluster, replica)
         master.do("CLIENT", "UNPAUSE")
         assert [client.read(), client.read(), client("KEYS", "*")] == [OK, OK, [b"a"]]
+
+
+def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: Router) -> None:
+    """The first time, the writes have taken shared connections, and later the client's own."""
+    replica = find_replica(cluster, cluster.master_of(key_slot(b"a")))
+    with router.connect() as client, replica.connect() as reader:
+        assert reader("READONLY") == OK
+        for value in (b"1", b"2", b"3"):
+            assert client("MSET", "a", value, "b", value, "c", value) == OK
+            assert client("WAIT", 1, 0) == 1
+            assert reader("GET", "a") == value
+        assert client("WAIT", 2, 50) == 1
+
+
+def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
+    """Docker's published ports accept connections, and close them if the container is gone."""
+    with Cluster([OURS]) as cluster, Router(cluster.form(1).nodes) as router:
+        (node,) = cluster.nodes
+        with router.connect() as client:
+            assert client("SET", "a", "1") == OK
+            node.kill()
+            with socket.create_server(node.address) as proxy:
+                proxy.settimeout(patience(60))
+                proxy.accept()[0].close()  # the router has noticed the loss, and asks for the slots
+                client.send("RPUSH", "list", "x")
+                for _ in range(20):
+                    with proxy.accept()[0] as accepted:
+                        assert b"RPUSH" not in accepted.recv(4096)
+            node.launch()
+            assert client.read() == 1
 
 
 def test_an_idle_router_asks_a_new_master_too() -> None:

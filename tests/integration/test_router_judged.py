@@ -51,6 +51,7 @@ REQUESTS = [
     ["BLPOP", "none", "list", "soon"],
     ["LMOVE", "list", "other list", "UP", "DOWN"],
     ["CLIENT", "TRACKING", "MAYBE"],
+    ["EVAL", "#!lua flags=none\nreturn 1", "2", "a", "b"],
     ["HSET", "hash", "field", "value"],
     ["HGETALL", "hash"],
     ["MULTI"],

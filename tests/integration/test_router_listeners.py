@@ -10,7 +10,7 @@ from sentrio.cluster.machine.slots import key_slot
 from tests.clusters import run_tool
 from tests.formations import OURS, Cluster, parse_fields
 from tests.routers import Router
-from tests.wire import NULL, OK, Client, Push
+from tests.wire import NULL, NULL_ARRAY, OK, Client, Push
 
 EVERYTHING = Push([b"invalidate", NULL])
 
@@ -89,3 +89,27 @@ def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
         assert client("DBSIZE") == 0  # for which the router learns of all slots
         assert subscriber("SUBSCRIBE", "__keys") == Push([b"subscribe", b"__keys", 1])
         assert client("PUBSUB", "NUMSUB", "__keys") == [b"__keys", 1]
+
+
+def test_a_watch_outlasts_the_connection_to_a_replica(cluster: Cluster) -> None:
+    with Router(cluster.nodes) as router, router.connect() as client:
+        assert client("WATCH", "a") == OK
+
+        def reaches_replica() -> bool:
+            client("SLOWLOG", "LEN")  # it goes to all nodes that the router knows
+            return "cmdstat_slowlog|len" in parse_fields(cluster[2].do("INFO", "commandstats"))
+
+        cluster.wait(reaches_replica, "a connection to the replica")
+        cluster.wait(lambda: "cmd=slowlog" not in repr(cluster[2].do("CLIENT", "LIST")), "its end")
+        assert client.pipeline([[b"MULTI"], [b"INCR", b"a"], [b"EXEC"]])[-1] == [1]
+
+
+def test_a_client_waits_at_a_master_without_slots() -> None:
+    """The router leaves a former master that is silent for a second, but not a future one."""
+    slot = key_slot(b"a")
+    with Cluster([OURS] * 2) as cluster:
+        source, target = cluster.form(1).nodes
+        target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+        source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        with Router([source], "--router-patience", "500") as router, router.connect() as worker:
+            assert worker("BLPOP", "a", 3) == NULL_ARRAY

@@ -10,11 +10,12 @@ import pytest
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.relay import FEW_IDENTITIES
 from tests.formations import OURS, Cluster, parse_fields
+from tests.replicas import wait_until
 from tests.routers import Entrance, Router
 from tests.servers import free_port
 from tests.wire import NULL, NULL_ARRAY, OK, QUEUED, Client, Error, Push, Reply
 
-DATABASES = ("--cluster-databases", "32")
+DIRECTIVES = ("--cluster-databases", "32", "--busy-reply-threshold", "50")
 EVERYTHING = Push([b"invalidate", NULL])
 
 
@@ -27,7 +28,7 @@ def port() -> int:
 @pytest.fixture(scope="module")
 def cluster(port: int) -> Iterator[Cluster]:
     """Two masters. The key b belongs to the first one, and a to the second."""
-    with Cluster((), directives=(*DATABASES, "--busy-reply-threshold", "50")) as formed:
+    with Cluster((), directives=DIRECTIVES) as formed:
         formed.add(OURS, "--router-port", str(port))
         formed.add(OURS)
         yield formed.form(2)
@@ -84,7 +85,16 @@ def test_scripts_cannot_name_a_node(cluster: Cluster, word: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "words", ["MONITOR", "SYNC", "PSYNC ? -1", "REPLCONF ACK 1", "SCRIPT DEBUG NO", "SHUTDOWN"]
+    "words",
+    [
+        "MONITOR",
+        "SYNC",
+        "PSYNC ? -1",
+        "REPLCONF ACK 1",
+        "SCRIPT DEBUG NO",
+        "SHUTDOWN",
+        "CLIENT UNPAUSE",
+    ],
 )
 def test_commands_for_one_node_are_refused(client: Client, words: str) -> None:
     assert b"Send it to the node's own port" in text_of(client(*words.split()))
@@ -115,6 +125,45 @@ def test_a_script_can_be_killed(cluster: Cluster, router: Entrance, client: Clie
     assert text_of(client("SCRIPT", "KILL")).startswith(b"NOTBUSY")
 
 
+def test_a_script_of_the_router_can_be_killed(router: Entrance, client: Client) -> None:
+    with router.connect() as looping:
+        looping.send("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 2, "a", "b")
+        wait_until(lambda: client("EXISTS", "a"), "the start of the script")
+        assert client("SCRIPT", "KILL") == OK
+        assert b"killed" in text_of(looping.read())
+        assert looping("EVAL", "return 1", 2, "a", "b") == 1
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_waiting_for_replicas_ends_with_the_client(
+    router: Entrance, client: Client, is_first: bool
+) -> None:
+    with router.connect() as leaving:
+        number = leaving("CLIENT", "ID")
+        assert isinstance(number, int)
+        assert is_first or leaving("WAIT", 0, 0) == 0
+        leaving.send("WAIT", 5, 0)
+    wait_until(lambda: client("CLIENT", "LIST", "ID", number) == b"", "the end of the client")
+
+
+def test_a_push_is_no_reply(router: Entrance) -> None:
+    with router.connect(3) as client:
+        assert client("DEBUG", "PROTOCOL", "push") == b"Some real reply following the push reply"
+        assert client("MGET", "x", "y") == [NULL, NULL]
+
+
+def test_a_request_that_breaks_connections_is_given_up(cluster: Cluster, process: Router) -> None:
+    """The node closes a connection on which a reply exceeds its limit."""
+    with process.connect() as client:
+        assert client("SETRANGE", "a", 20_000_000, "x") == 20_000_001
+        cluster[1].do("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
+        try:
+            assert b"see its log" in text_of(client("GET", "a"))
+        finally:
+            cluster[1].do("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
+        assert client("DEL", "a") == 1
+
+
 def test_a_group_may_be_called_streams(cluster: Cluster, router: Entrance, client: Client) -> None:
     assert client("XGROUP", "CREATE", "a", "streams", "$", "MKSTREAM") == OK
     with router.connect() as reader:
@@ -139,7 +188,7 @@ def test_few_rights_suffice_to_wait_for_several_slots(
 
 
 @pytest.mark.parametrize(
-    "words", ["HELLO 3", "AUTH default any", "SELECT 1", "CLIENT TRACKING OFF"]
+    "words", ["HELLO 3", "AUTH default any", "SELECT 1", "CLIENT TRACKING OFF", "WAIT 0 0"]
 )
 def test_a_watch_is_not_forgotten(router: Entrance, client: Client, words: str) -> None:
     """These requests may give the client other connections."""
