@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import statistics
 import threading
@@ -55,8 +56,10 @@ class Writer(threading.Thread):
             sent = due
 
     def _discard_replies(self) -> None:
-        while self._connection.recv(65536):
-            pass
+        # Replies that arrive after the shutdown reset the connection.
+        with contextlib.suppress(ConnectionResetError):
+            while self._connection.recv(65536):
+                pass
 
 
 def measure_age(master: Server, replica: Server) -> float:
