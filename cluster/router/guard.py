@@ -388,18 +388,18 @@ class Guard:
         return NO_REPLY
 
     def fence(
-        self, client: Client, command: Command, argv: list[bytes], is_new: bool = True
+        self, client: Client, command: Command, argv: list[bytes], needs_survey: bool = True
     ) -> bool:
         """Return whether a request for all masters can be sent. If not, it begins again later.
 
         It concerns all keys, so it waits for the client's earlier requests, and later ones wait for
-        it. No node redirects it. So if it ``is_new``, and not the next step of a scan, it also
-        waits until the masters are known.
+        it. No node redirects it. So with ``needs_survey``, it also waits until the nodes have been
+        asked who the masters are.
         """
         if client.count:
             self.wait_even(client, command, argv)
             return False
-        if is_new and client.surveyed is not argv and not self.dispatcher.is_informed:
+        if needs_survey and client.surveyed is not argv and not self.dispatcher.is_informed:
             client.surveyed = argv
             self.dispatcher.survey(_Resumption(client, self.block(client, command, argv)).resume)
             return False

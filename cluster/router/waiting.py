@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sentrio.cluster.router.dispatcher import Dispatcher
-    from sentrio.cluster.router.upstream import Request, Target
+    from sentrio.cluster.router.upstream import Request
     from sentrio.node.engine.blocking import Wait
 
 NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
@@ -336,9 +336,7 @@ class _Attempt(_Conversation):
                         identity = Identity(identity.user, identity.password, 3, identity.db)
                         observer = self._dispatcher.open_pool(identity)
                         observer.extras = [[b"CLIENT", b"TRACKING", b"ON"]]
-                        observer.on_push = self._hear
-                        observer.on_loss = self._changed_now
-                        observer.on_move = self._hear_of_move
+                        observer.on_push = observer.on_loss = observer.on_move = self._wake
                     is_observed = await self._observe(observer, _watched_keys(command, argv))
                 if command.name in MOVES:
                     reply = await self._move(command, argv)
@@ -357,14 +355,9 @@ class _Attempt(_Conversation):
             if observer is not None:
                 self._dispatcher.close_pool(observer)
 
-    def _hear(self, wire: bytes) -> None:
+    def _wake(self, cause: object) -> None:
+        """Try again, because a key has changed, or its node may no longer tell when it does."""
         self._changed.set()
-
-    def _changed_now(self, node: Target) -> None:
-        self._changed.set()
-
-    def _hear_of_move(self, slot: int) -> None:
-        self._changed.set()  # the new owner has to be asked
 
     async def _observe(self, observer: Pool, keys: list[bytes]) -> bool:
         """Ask the owners of keys to tell when one of them changes. Return whether they will."""
