@@ -106,8 +106,9 @@ NETWORK: Final[list[Directive]] = [
         0,
         1000,
         "Microseconds for which the server polls for the next request before it sleeps, while "
-        "requests follow each other that fast; 0 for never. That serves a few fast clients sooner, "
-        "and takes more processor time. Only on Linux.",
+        "requests follow each other that fast; 0 for never. A server that works more than it "
+        "waits, and has a core to itself, polls up to six times as long, but at most 1 ms. That "
+        "serves fast clients sooner, and takes more processor time. Only on Linux.",
     ),
     Integer("maxclients", 10000, 1, UINT_MAX, "Clients that may be connected at the same time."),
     Bool(

@@ -39,7 +39,9 @@ class Poller(Protocol):
     def wait_busily(self, microseconds: int) -> None:
         """Let :meth:`poll` try for so long before it sleeps, while sockets are ready that soon.
 
-        Sleeping and waking take longer than a fast client. Pollers may ignore this.
+        Sleeping and waking take longer than a fast client. If the caller works more than it waits,
+        and has a processor to itself, the poller may try six times as long, but at most 1 ms.
+        Pollers may ignore this.
         """
         ...
 

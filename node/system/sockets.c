@@ -19,6 +19,7 @@
 
 #ifdef __linux__
 #include <sys/epoll.h>
+#include <sys/resource.h>
 #include <time.h>
 #endif
 
@@ -188,9 +189,17 @@ static PyTypeObject wire_type = {
 
 #ifdef __linux__
 
-/* A wait that finds this many sockets or fewer may be followed by busy polling. If more clients are
-   active, the server seldom sleeps, and longer waits let it serve more of them in one batch. */
+/* A wait that finds this many sockets or fewer may be followed by busy polling, however little the
+   server has worked. */
 #define FEW_EVENTS 3
+/* A server that works more than it waits may poll so many times as long: clients that have received
+   many or large replies need longer for their next requests. */
+#define LONGER 6
+/* No busy polling takes longer than the shortest wait. */
+#define LONGEST_NS 1000000
+/* The processor is contested if other processes have taken it more often than this in a period. */
+#define PERIOD_NS 10000000
+#define FEW_PREEMPTIONS 4
 /* After this many waits at most, busy polling is tried again. */
 #define LONGEST_REST 1023
 
@@ -201,6 +210,11 @@ typedef struct {
     int rest;  /* calls until busy polling is tried again */
     int pause; /* the value of `rest` after the last failure */
     long long busy_ns;
+    long long returned_ns; /* when the last call ended */
+    long long earned_ns;   /* by how much the recent work between calls exceeds the time in them */
+    long long period_end_ns;
+    long preemptions; /* of this thread, before the current period */
+    int contested;    /* in the last period */
 } Epoll;
 
 static PyObject *
@@ -224,17 +238,16 @@ read_clock(void)
     return now.tv_sec * 1000000000LL + now.tv_nsec;
 }
 
-/* Poll for up to `busy_ns`, which is shorter than sleeping and waking if the next request comes that
-   soon. Every time that it does not, busy polling rests for twice as many calls. So it costs little
-   while clients take longer, or cannot run because the server occupies their processor. */
+/* Poll until a time, which is shorter than sleeping and waking if the next request comes that soon.
+   Every time that it does not, busy polling rests for twice as many calls. So it costs little while
+   clients take longer, or cannot run because the server occupies their processor. */
 static int
-poll_busily(Epoll *self, struct epoll_event *events)
+poll_busily(Epoll *self, struct epoll_event *events, long long until)
 {
     if (self->rest) {
         self->rest--;
         return 0;
     }
-    long long until = read_clock() + self->busy_ns;
     int found;
     do {
         found = epoll_wait(self->fd, events, MOST_EVENTS, 0);
@@ -248,6 +261,40 @@ poll_busily(Epoll *self, struct epoll_event *events)
     return found;
 }
 
+/* Return whether other processes need this thread's processor, so that polling delays their work. */
+static int
+is_contested(Epoll *self, long long now)
+{
+    struct rusage usage;
+    if (now >= self->period_end_ns && !getrusage(RUSAGE_THREAD, &usage)) {
+        self->contested = usage.ru_nivcsw - self->preemptions > FEW_PREEMPTIONS;
+        self->preemptions = usage.ru_nivcsw;
+        self->period_end_ns = now + PERIOD_NS;
+    }
+    return self->contested;
+}
+
+/* Wait like epoll_wait, at first by busy polling if that is likely to be faster. */
+static int
+wait_for_events(Epoll *self, struct epoll_event *events, int milliseconds)
+{
+    if (!self->busy_ns)
+        return epoll_wait(self->fd, events, MOST_EVENTS, milliseconds);
+    long long began = read_clock();
+    long long most = is_contested(self, began) ? 0 : Py_MIN(LONGER * self->busy_ns, LONGEST_NS);
+    /* After a call without events, the caller may have slept elsewhere. */
+    long long worked = self->found ? began - self->returned_ns : 0;
+    long long earned = Py_MIN(self->earned_ns + worked, most);
+    int found = 0;
+    if (milliseconds && self->found && (self->found <= FEW_EVENTS || earned >= self->busy_ns))
+        found = poll_busily(self, events, began + Py_MAX(earned, self->busy_ns));
+    if (!found)
+        found = epoll_wait(self->fd, events, MOST_EVENTS, milliseconds);
+    self->returned_ns = read_clock();
+    self->earned_ns = Py_MAX(0, earned - (self->returned_ns - began));
+    return found;
+}
+
 static PyObject *
 epoll_poll(Epoll *self, PyObject *argument)
 {
@@ -255,12 +302,9 @@ epoll_poll(Epoll *self, PyObject *argument)
     if (milliseconds == -1 && PyErr_Occurred())
         return NULL;
     struct epoll_event events[MOST_EVENTS];
-    int found = 0;
+    int found;
     Py_BEGIN_ALLOW_THREADS
-    if (milliseconds && self->busy_ns && self->found && self->found <= FEW_EVENTS)
-        found = poll_busily(self, events);
-    if (!found)
-        found = epoll_wait(self->fd, events, MOST_EVENTS, (int)milliseconds);
+    found = wait_for_events(self, events, (int)milliseconds);
     Py_END_ALLOW_THREADS
     if (found < 0) {
         if (errno != EINTR)

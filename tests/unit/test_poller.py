@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import resource
+import statistics
+import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from socket import socketpair
 from threading import Timer
 
@@ -19,6 +23,8 @@ except ImportError:  # also on other systems
     Epoll = None  # type: ignore[assignment,misc]
 
 BUSY_SECONDS = 0.001
+PERIOD_MS = 10  # in which the poller counts how often other processes take its processor
+ATTEMPTS = range(1000)  # since other processes may take the processor meanwhile
 
 
 class Pair:
@@ -67,11 +73,45 @@ def measure_wait(pair: Pair, milliseconds: int) -> float:
     return time.thread_time() - started
 
 
+def measure_after_batch(busy: float, work: float, *, contested: bool = False) -> float:
+    """Return :func:`measure_wait` after many clients were served for ``work`` seconds."""
+    with watching(busy) as pair, ExitStack() as stack:
+        others = [Pair(pair.poller) for _ in range(9)]
+        for each in others:
+            stack.enter_context(each.watched)
+            stack.enter_context(each.other)
+        pair.poller.poll(PERIOD_MS + 1)
+        if contested:
+            lose_processor(10)
+        for each in others:
+            each.other.send(b"x")
+        assert len(pair.poller.poll(0)) == len(others)
+        until = time.monotonic() + work
+        for each in others:
+            each.watched.recv(1)
+        while time.monotonic() < until:
+            pass
+        return measure_wait(pair, 2)
+
+
+def lose_processor(times: int) -> None:
+    """Let another process take this thread's processor so many times."""
+    processors = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, [min(processors)])
+    try:
+        with subprocess.Popen(["timeout", "60", "yes"], stdout=subprocess.DEVNULL) as rival:
+            enough = resource.getrusage(resource.RUSAGE_THREAD).ru_nivcsw + times
+            while resource.getrusage(resource.RUSAGE_THREAD).ru_nivcsw < enough:
+                os.sched_yield()
+            rival.terminate()
+    finally:
+        os.sched_setaffinity(0, processors)
+
+
 @pytest.mark.skipif(Epoll is None, reason="needs the compiled module, on Linux: pip install .")
 class TestBusyPolling:
     def test_follows_an_event(self) -> None:
-        """Other processes may take the processor meanwhile, so there are several attempts."""
-        for _ in range(1000):
+        for _ in ATTEMPTS:
             with watching(BUSY_SECONDS) as pair:
                 assert measure_wait(pair, 2) < BUSY_SECONDS / 2
                 pair.other.send(b"x")
@@ -89,15 +129,18 @@ class TestBusyPolling:
                 taken += measure_wait(pair, 2)
         assert taken < 200 * BUSY_SECONDS / 3
 
-    def test_is_left_out_with_many_clients(self) -> None:
-        with watching(BUSY_SECONDS) as pair:
-            others = [Pair(pair.poller) for _ in range(9)]
-            for each in others:
-                each.other.send(b"x")
-            assert len(pair.poller.poll(0)) == len(others)
-            for each in others:
-                each.watched.recv(1)
-            assert measure_wait(pair, 2) < BUSY_SECONDS / 2
-            for each in others:
-                each.watched.close()
-                each.other.close()
+    def test_is_left_out_for_many_clients_with_little_work(self) -> None:
+        assert any(measure_after_batch(BUSY_SECONDS, 0) < BUSY_SECONDS / 2 for _ in ATTEMPTS)
+
+    def test_is_longer_after_much_work(self) -> None:
+        busy = BUSY_SECONDS / 6
+        assert any(measure_after_batch(busy, BUSY_SECONDS) > 5 * busy for _ in ATTEMPTS)
+
+    def test_has_a_limit_after_any_work(self) -> None:
+        waits = [measure_after_batch(BUSY_SECONDS, 6 * BUSY_SECONDS) for _ in range(9)]
+        assert statistics.median(waits) < 2 * BUSY_SECONDS
+
+    def test_is_not_longer_on_a_contested_processor(self) -> None:
+        busy = BUSY_SECONDS / 6
+        waits = [measure_after_batch(busy, BUSY_SECONDS, contested=True) for _ in range(5)]
+        assert statistics.median(waits) < 3 * busy
