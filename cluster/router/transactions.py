@@ -194,7 +194,7 @@ class Transactions:
             self._end_watches(client)
             return Encoded(encode(CROSS_SLOT, 2))
         slots = [piece.slot for piece in joint.pieces]
-        if client.watched and slots != list(client.watched):
+        if client.watched and (len(slots) > 1 or slots != list(client.watched)):
             wait = self._guard.block(client, command, argv)
             _Verification(self, client, joint, wait).begin()
         else:

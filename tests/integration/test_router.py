@@ -198,6 +198,15 @@ def test_watched_keys(router: Entrance, client: Client) -> None:
     assert client.pipeline([[b"MULTI"], [b"INCR", b"a"], [b"EXEC"]])[-1] == [6]
 
 
+@pytest.mark.parametrize("changed", ["a", "b"])
+def test_a_transaction_in_just_the_watched_slots(client: Client, changed: str) -> None:
+    assert client("WATCH", "a", "b") == OK
+    assert client("SET", changed, "1") == OK
+    requests = [[b"MULTI"], [b"INCR", b"a"], [b"INCR", b"b"], [b"EXEC"]]
+    assert client.pipeline(requests)[-1] == NULL_ARRAY
+    assert client("EXISTS", "a", "b") == 1
+
+
 def test_blocking_commands(router: Entrance, client: Client) -> None:
     with router.connect() as worker:
         for keys in (["queue"], ["queue", "second", "third"]):
