@@ -85,6 +85,7 @@ class Dispatcher:
         "pools",
         "shared",
         "marked",
+        "was_open",
         "connect",
         "doubt",
         "on_delay",
@@ -106,6 +107,7 @@ class Dispatcher:
         # The pools that clients share, by identity.
         self.shared: dict[tuple[bytes, bytes, int, int], Pool] = {}
         self.marked: list[Upstream] = []  # connections that have requests to send
+        self.was_open = False  # a node has accepted a connection without a password
         self.connect: Callable[[Upstream], None] = _ignore_upstream  # begins to open a connection
         self.doubt: Callable[[], None] = _ignore  # asks again who owns the slots
         self.on_delay: Callable[[], None] = _ignore  # a hold with a time has been added

@@ -79,6 +79,7 @@ class Client(Promises):
     watched     the slots of keys that it watches
     is_torn     a watched key may have changed without notice, because its connection was lost
     user        its name and password, as it has sent them. Empty: it has not authenticated.
+    is_known    A node has let it in, with a password or without.
     home        the slot whose owner executes its requests without keys
     feed        connections for messages to which the client has subscribed. None: it has not.
     anchor      the node at which it has subscribed to channels and patterns
@@ -99,6 +100,7 @@ class Client(Promises):
         "is_torn",
         "user",
         "password",
+        "is_known",
         "home",
         "feed",
         "anchor",
@@ -120,6 +122,7 @@ class Client(Promises):
         self.is_torn = False
         self.user = b""
         self.password = b""
+        self.is_known = False
         self.home = session.id * 101 % SLOTS
         self.feed: Pool | None = None
         self.anchor: Target | None = None
@@ -165,6 +168,7 @@ class Guard:
     wait        routes a blocking command
     queue       checks whether a command can be part of a transaction
     prove       checks whether the client may call a command that this server executes
+    screen      checks whether a client that is not known needs a password
     """
 
     __slots__ = (
@@ -177,6 +181,7 @@ class Guard:
         "wait",
         "queue",
         "prove",
+        "screen",
         "_kinds",
     )
 
@@ -190,6 +195,7 @@ class Guard:
         self.wait: Handler = _refuse
         self.queue: Handler = _allow
         self.prove: Handler = _allow
+        self.screen: Handler = _allow
         self._kinds: dict[Command, int] = {}
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -240,12 +246,14 @@ class Guard:
         if session.out_size >= MOST_UNREAD:
             return self._wait_drained(client, command, argv)
         if not client.is_settled:
+            if not client.is_known and self.screen(client, command, argv) is not None:
+                return NO_REPLY
             apart = client.is_apart or client.watched
             pool = self.part(client) if apart else self.dispatcher.find_pool(client.identity)
             if pool is not client.pool and client.count:
                 return self.wait_even(client, command, argv)
             client.pool = pool
-            client.is_settled = not client.preface
+            client.is_settled = client.is_known and not client.preface
         if kind == HERE:
             return self.prove(client, command, argv)
         if not client.count:

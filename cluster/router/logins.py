@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.guard import NONE, Client, Guard
+from sentrio.cluster.router.splitting import URGENT
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Reply, encode, encode_error
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 DENIED: Final = b"-NOPERM"
 # Errors about the user or its password, which another attempt does not end.
 REFUSALS: Final = (DENIED, b"-NOAUTH", b"-WRONGPASS")
+NO_LOGIN: Final = b"-NOAUTH Authentication required.\r\n"
 # An argument that no subcommand of CLIENT accepts, so that it only tells whether the user may
 # call it, and the errors that mean yes. All others, such as that for too many clients, mean no.
 INVALID: Final = b"?"
@@ -36,6 +38,7 @@ class Logins:
         self._dispatcher = guard.dispatcher
         self._users: Users | None = None  # None: the nodes authenticate clients
         guard.prove = self.prove
+        guard.screen = self.screen
         guard.handlers |= {
             b"auth": self.authenticate,
             b"hello": self.greet,
@@ -56,6 +59,45 @@ class Logins:
             return None
         self._log_in(client, command, argv, user, argv[-1])
         return NO_REPLY
+
+    def screen(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Ask a node whether it still lets clients in without a password.
+
+        When it gets one, its connections stay logged in, and so do those that new clients share.
+        """
+        if self._is_harmless(command):
+            return None
+        if self._users is not None or not self._dispatcher.was_open:
+            client.is_known = True
+            return None
+        wait = self._guard.block(client, command, argv)
+        pool = self._dispatcher.find_pool(client.identity)
+        # The request would wait for the owner of its keys in any case.
+        slot = self._guard.find_slot(command, argv)
+        question = [b"AUTH", b"default", b""]
+        let_in = partial(self._let_in, client, wait)
+        self._guard.ask(pool, question, client.home if slot < 0 else slot, let_in, True)
+        return NO_REPLY
+
+    def _is_harmless(self, command: Command) -> bool:
+        """Return whether a command can neither use a shared login nor reach other clients."""
+        if command.flags & NO_AUTH or command.name in URGENT:
+            return True
+        is_local = (command.container or command).name in self._guard.local
+        is_local = is_local and command.name not in self._guard.handlers
+        return is_local and not command.flags & ADMIN and command.name != b"multi"
+
+    def _let_in(self, client: Client, wait: Wait, wire: bytes) -> None:
+        session = client.session
+        if session.blocked is not wait or session.retry is None:
+            return
+        blocking = session.engine.blocking
+        if wire[0] == 45:
+            blocking.end(wait, Encoded(NO_LOGIN if wire.startswith(REFUSALS) else wire))
+            return
+        client.is_known = True
+        blocking.cancel(wait)
+        session.retry(wait.argv)
 
     def trust(self, users: Users) -> None:
         """Let the engine authenticate clients, because this server is a node with users.
@@ -109,6 +151,7 @@ class Logins:
             pool.rights.add(b"ping")
             client.user = pool.identity.user
             client.password = pool.identity.password
+            client.is_known = True
             session.db = session.engine.keyspace.databases[pool.identity.db]
             client.is_settled = False
         if session.blocked is not wait:
@@ -157,7 +200,7 @@ class Logins:
         if client.count:
             return self._guard.wait_even(client, command, argv)
         client.user = client.password = b""
-        client.is_apart = client.is_settled = False
+        client.is_apart = client.is_settled = client.is_known = False
         client.watched = {}
         client.is_torn = False
         return None

@@ -219,4 +219,7 @@ async def _greet(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
         replies += splitter.feed(bytes(data))
     if is_anonymous and replies[0].startswith(b"-NOAUTH"):
         return b""  # each request gets the usual text for that
-    return next((reply for reply in replies if reply[0] == ERROR), b"")
+    refusal = next((reply for reply in replies if reply[0] == ERROR), b"")
+    if not (refusal or pool.identity.user or pool.identity.password):
+        pool.dispatcher.was_open = True
+    return refusal

@@ -12,7 +12,7 @@ from tests.certificates import Certificates
 from tests.formations import OURS, Cluster
 from tests.routers import Entrance, Router
 from tests.servers import free_port
-from tests.wire import OK, PONG, Client, Error, Push, Reply
+from tests.wire import OK, PONG, Client, Error, Push, Reply, Simple
 
 PASSWORD = "secret"
 
@@ -142,6 +142,26 @@ def test_tracking_tells_which_right_it_lacks(router: Entrance) -> None:
         assert isinstance(number, int)
         log_in(client, "tracker", "+@all", "-client|id")
         assert fails(client("CLIENT", "TRACKING", "ON", "REDIRECT", number), b"NOPERM")
+
+
+def test_a_first_password_keeps_new_clients_out() -> None:
+    """A node leaves its connections logged in, also those that the router's clients share."""
+    with (
+        Cluster([OURS]) as cluster,
+        Router(cluster.form(1).nodes) as router,
+        router.connect() as early,
+    ):
+        assert early("RPUSH", "a", 1, 2) == 2
+        assert early("BLPOP", "a", 0) == [b"a", b"1"]
+        assert early("CONFIG", "SET", "requirepass", PASSWORD) == OK
+        with router.connect() as late:
+            for words in ("LLEN a", "BLPOP a 0", "FLUSHALL", "CLIENT LIST", "MULTI", "LLEN a"):
+                assert fails(late(*words.split()), b"NOAUTH"), words
+            assert late("AUTH", PASSWORD) == OK
+            assert late("LLEN", "a") == 1
+        assert early("LLEN", "a") == 1
+        assert early("RESET") == Simple(b"RESET")
+        assert fails(early("LLEN", "a"), b"NOAUTH")
 
 
 def test_all_logins_are_answered_without_nodes() -> None:
