@@ -232,6 +232,7 @@ class _Conversation:
         return await self._await(self._pool, request)
 
     async def _await(self, pool: Pool, request: Request) -> bytes:
+        await trio.lowlevel.checkpoint_if_cancelled()  # nothing is taken for a client that has left
         answered = trio.Event()
         replies: list[bytes] = []
 
@@ -313,23 +314,26 @@ class _Attempt(_Conversation):
     def __init__(self, dispatcher: Dispatcher, client: Client, wait: Wait, timeout: float) -> None:
         super().__init__(dispatcher, client, wait)
         self._timeout = timeout
-        self._ended = trio.Event()
+        self._scope = trio.CancelScope()
         self._changed = trio.Event()
 
     def cancel(self, wait: Wait) -> None:
         """Stop trying, because the client does not wait any more."""
-        self._ended.set()
-        self._changed.set()
+        self._scope.cancel()
 
     async def run(self) -> None:
         """Try, and wait for a change, until there is a reply."""
+        with self._scope:
+            await self._try()
+
+    async def _try(self) -> None:
         command, argv = self._wait.command, self._wait.argv
         identity = self._client.identity
         observer = None
         is_observed = True  # otherwise the user lacks the right, and the keys are polled
         deadline = trio.current_time() + (self._timeout or 1e9)
         try:
-            while not self._ended.is_set():
+            while True:
                 self._changed = trio.Event()
                 if self._timeout >= 0 and is_observed:
                     if observer is None:
@@ -401,15 +405,17 @@ class _Attempt(_Conversation):
             if found[0] == ERROR or found in NULLS:
                 return found
             element = read_text(found)
-            pushed = await self._call(key_slot(target), push, target, element)
-            if pushed[0] == ERROR:
-                return pushed
-            removed = await self._call(key_slot(source), b"LREM", source, sign + b"1", element)
-            if removed != b":0\r\n":
-                return removed if removed[0] == ERROR else found
-            # Another client was faster. Take back the copy.
-            sign_back = b"1" if into == b"LEFT" else b"-1"
-            await self._call(key_slot(target), b"LREM", target, sign_back, element)
+            await trio.lowlevel.checkpoint_if_cancelled()
+            with trio.CancelScope(shield=True):  # or the element would stay in both lists
+                pushed = await self._call(key_slot(target), push, target, element)
+                if pushed[0] == ERROR:
+                    return pushed
+                removed = await self._call(key_slot(source), b"LREM", source, sign + b"1", element)
+                if removed != b":0\r\n":
+                    return removed if removed[0] == ERROR else found
+                # Another client was faster. Take back the copy.
+                sign_back = b"1" if into == b"LEFT" else b"-1"
+                await self._call(key_slot(target), b"LREM", target, sign_back, element)
 
 
 def _watched_keys(command: Command, argv: list[bytes]) -> list[bytes]:

@@ -146,6 +146,30 @@ def test_waiting_for_replicas_ends_with_the_client(
     wait_until(lambda: client("CLIENT", "LIST", "ID", number) == b"", "the end of the client")
 
 
+@pytest.mark.parametrize("is_apart", [False, True])
+def test_nothing_is_popped_for_a_client_that_has_left(
+    cluster: Cluster, router: Entrance, client: Client, is_apart: bool
+) -> None:
+    """It leaves while the router tries its first key. Then the second one gets an element."""
+
+    def is_observed() -> bool:
+        return parse_fields(cluster[0].do("INFO", "clients"))["tracking_clients"] != "0"
+
+    cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
+    try:
+        with router.connect() as leaving:
+            assert not is_apart or leaving("WAIT", 0, 0) == 0
+            leaving.send("BLPOP", "a", "b", 0)
+            cluster.wait(cluster[1].count_blocked, "the paused LPOP")
+            leaving.socket.shutdown(socket.SHUT_WR)
+            assert leaving.read_rest() == b"*-1\r\n"
+        assert client("RPUSH", "b", "job") == 1
+    finally:
+        cluster[1].do("CLIENT", "UNPAUSE")
+    wait_until(lambda: not is_observed(), "the end of the router's attempt")
+    assert client("LLEN", "b") == 1
+
+
 def test_a_push_is_no_reply(router: Entrance) -> None:
     with router.connect(3) as client:
         assert client("DEBUG", "PROTOCOL", "push") == b"Some real reply following the push reply"
