@@ -203,7 +203,8 @@ class Waiting:
         if command.name in (b"lmove", b"blmove"):
             if argv[3].upper() not in SIDES or argv[4].upper() not in SIDES:
                 return Error(SYNTAX_ERROR)
-        wait = self._guard.block(client, command, argv, 0, NULL_ARRAY)
+        # LMOVE does not block, so the end of the client's input must not end it.
+        wait = self._guard.block(client, command, argv, 0, NULL_ARRAY if timeout >= 0 else NO_REPLY)
         attempt = _Attempt(self._dispatcher, client, wait, timeout)
         wait.on_end = attempt.cancel
         self._start(attempt.run)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 from collections.abc import Iterator
 
 import pytest
@@ -262,6 +263,15 @@ def test_requests_without_replies_outlast_their_client(router: Entrance, client:
         increments = [encode(["INCR", key]) for key in KEYS] * 200
         leaving.send_raw(b"".join([encode(["CLIENT", "REPLY", "OFF"]), *increments]))
     wait_until(lambda: client("MGET", *KEYS) == [b"200"] * len(KEYS), "all increments")
+
+
+def test_a_move_between_slots_outlasts_its_client(router: Entrance, client: Client) -> None:
+    assert client("RPUSH", "a", 1, 2) == 2
+    with router.connect() as leaving:
+        leaving.send_raw(encode(["RPOPLPUSH", "a", "b"]) * 2)
+        leaving.socket.shutdown(socket.SHUT_WR)
+        assert [leaving.read(), leaving.read()] == [b"2", b"1"]
+    assert client("LRANGE", "b", 0, -1) == [b"1", b"2"]
 
 
 def test_waiting_for_replicas(client: Client) -> None:
