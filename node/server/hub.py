@@ -504,6 +504,8 @@ class Hub:
         session.out_size = 0
         self._watch(connection, 0 if connection.input_ended else READABLE)
         self._mark(connection)
+        if session.blocked is not None and session.on_drained is not None:
+            session.on_drained()  # its next request has waited for these replies to be read
 
     def _watch(self, connection: Connection, events: int) -> None:
         """Make the poller report only these events. 0: none, not even errors."""

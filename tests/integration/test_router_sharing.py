@@ -10,6 +10,7 @@ import pytest
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.relay import FEW_IDENTITIES
 from tests.formations import OURS, Cluster, parse_fields
+from tests.pace import patience
 from tests.replicas import wait_until
 from tests.routers import Entrance, Router
 from tests.servers import free_port
@@ -168,6 +169,20 @@ def test_nothing_is_popped_for_a_client_that_has_left(
         cluster[1].do("CLIENT", "UNPAUSE")
     wait_until(lambda: not is_observed(), "the end of the router's attempt")
     assert client("LLEN", "b") == 1
+
+
+def test_a_client_that_does_not_read_can_leave(router: Entrance, client: Client) -> None:
+    """Its next request waits until it has read its replies, which it never will."""
+    assert client("SETRANGE", "a", 20_000_000, "x") == 20_000_001
+    with router.connect() as leaving:
+        number = leaving("CLIENT", "ID")
+        assert isinstance(number, int)
+        leaving.send("GET", "a")
+        assert leaving.has_input(patience(20))
+        leaving.send("SET", "b", "last")
+        wait_until(lambda: "flags=b" in repr(client("CLIENT", "LIST", "ID", number)), "its wait")
+    wait_until(lambda: client("CLIENT", "LIST", "ID", number) == b"", "the end of the client")
+    assert client("GET", "b") == b"last"
 
 
 def test_a_push_is_no_reply(router: Entrance) -> None:
