@@ -104,6 +104,7 @@ class Caching:
         """Send this before the client's next request, which it is about (CLIENT CACHING)."""
         if client.is_apart and argv[2].upper() in (b"YES", b"NO"):
             client.preface = argv
+            client.prefaced = []
             client.is_settled = False
             return OK
         self._guard.forward(client, command, argv, NONE)

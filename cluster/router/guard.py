@@ -85,6 +85,7 @@ class Client(Promises):
     anchor      the node at which it has subscribed to channels and patterns
     tracker     None unless it has sent CLIENT TRACKING ON
     preface     a request about the next one, which must be sent with it. Empty: there is none.
+    prefaced    that next request. Empty: it has not arrived yet.
     permitted   the request that a node has allowed this server to execute
     is_fenced   Its next request waits for all replies (:meth:`Guard.fence`).
     surveyed    the request for which the nodes were last asked who the masters are
@@ -106,6 +107,7 @@ class Client(Promises):
         "anchor",
         "tracker",
         "preface",
+        "prefaced",
         "permitted",
         "is_fenced",
         "surveyed",
@@ -128,6 +130,7 @@ class Client(Promises):
         self.anchor: Target | None = None
         self.tracker: Tracker | None = None
         self.preface: list[bytes] = []
+        self.prefaced: list[bytes] = []
         self.permitted: list[bytes] = []
         self.is_fenced = False
         self.surveyed: list[bytes] = []
@@ -138,6 +141,14 @@ class Client(Promises):
         """As whom, and with which protocol and database, the client's requests are executed."""
         session = self.session
         return Identity(self.user, self.password, session.protocol, session.db.index)
+
+    def note_request(self, command: Command, argv: list[bytes]) -> None:
+        """Keep the preface for one request or transaction, which may have to begin again."""
+        if not self.prefaced:
+            if command.name != b"multi" and not command.name.startswith(b"client|"):
+                self.prefaced = argv
+        elif self.prefaced is not argv:
+            self.preface = []
 
     def note_loss(self, target: Target | None) -> None:
         """Note that its own connection to a node has ended, or with None all of them."""
@@ -248,6 +259,8 @@ class Guard:
         if not client.is_settled:
             if not client.is_known and self.screen(client, command, argv) is not None:
                 return NO_REPLY
+            if client.preface:
+                client.note_request(command, argv)
             apart = client.is_apart or client.watched
             pool = self.part(client) if apart else self.dispatcher.find_pool(client.identity)
             if pool is not client.pool and client.count:

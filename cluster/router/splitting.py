@@ -14,7 +14,7 @@ from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.guard import NONE, Client, Guard, Handler
-from sentrio.cluster.router.upstream import Callback, Identity, Pool
+from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import READONLY, Command, KeySpec
 from sentrio.node.protocol.replies import ERROR, ReplySplitter
@@ -128,13 +128,16 @@ class Splitting:
     def scatter(self, client: Client, parts: Parts, merge: Merge, safe: bool) -> None:
         """Send a request to the owner of each slot, and promise the merged reply to the client."""
         portion, index = client.add()
-        self._send(
-            client.pool, parts, Gathering(len(parts), merge, partial(portion.give, index)), safe
-        )
+        gathering = Gathering(len(parts), merge, partial(portion.give, index))
+        self._send(client.pool, parts, gathering, safe, client.preface)
 
-    def _send(self, pool: Pool, parts: Parts, gathering: Gathering, safe: bool) -> None:
+    def _send(
+        self, pool: Pool, parts: Parts, gathering: Gathering, safe: bool, preface: list[bytes]
+    ) -> None:
         for number, (slot, words) in enumerate(parts):
             request = self._dispatcher.make(words, slot, safe)
+            if preface:
+                request.group = Group([preface, words], False)
             request.receiver = Callback(partial(gathering.take, number))
             self._dispatcher.send(pool, request)
 
@@ -176,7 +179,7 @@ class Splitting:
         replicas = dispatcher.replicas if ALL_NODES in tips else []
         gathering = Gathering(len(parts) + len(replicas), merge, end)
         gathering.tolerant = "response_policy:one_succeeded" in tips
-        self._send(pool, parts, gathering, bool(command.flags & READONLY))
+        self._send(pool, parts, gathering, bool(command.flags & READONLY), [])
         for number, target in enumerate(replicas, len(parts)):
             request = dispatcher.make(argv, 0, False)
             request.bound = True

@@ -238,7 +238,8 @@ class Transactions:
         """Send one piece. If ``watched``, only the connection that watches keys can execute it."""
         piece = joint.pieces[number]
         request = self._dispatcher.make([], piece.slot, False)
-        request.group = Group([[b"MULTI"], *piece.requests, [b"EXEC"]], False)
+        preface = [client.preface] if client.preface else []
+        request.group = Group([*preface, [b"MULTI"], *piece.requests, [b"EXEC"]], False)
         request.bound = watched
 
         def take(wire: bytes) -> None:

@@ -365,6 +365,27 @@ def test_client_side_caching(router: Entrance, client: Client) -> None:
         assert isinstance(error, Error), words
 
 
+@pytest.mark.parametrize(
+    ("mode", "requests"),
+    [
+        ("OPTIN", "CLIENT CACHING YES; MULTI; PTTL a; GET a; EXEC; GET b"),
+        ("OPTIN", "CLIENT CACHING YES; MGET c a; GET b"),
+        ("OPTOUT", "CLIENT CACHING NO; MGET b c; GET a"),
+        ("OPTOUT", "CLIENT CACHING NO; PING; GET a"),
+    ],
+)
+def test_caching_is_chosen_for_the_next_request_of_any_kind(
+    router: Entrance, client: Client, mode: str, requests: str
+) -> None:
+    with router.connect(3) as reader:
+        assert reader("CLIENT", "TRACKING", "ON", mode) == OK
+        reader.pipeline([each.encode().split() for each in requests.split(";")])
+        assert client("SET", "b", "1") == OK
+        assert client("SET", "a", "1") == OK
+        assert reader("EXISTS", "a", "b") == Push([b"invalidate", [b"a"]])
+        assert reader.read() == 2
+
+
 def test_invalidations_for_another_client(router: Entrance, client: Client) -> None:
     channel = b"__redis__:invalidate"
     with router.connect() as listener, router.connect() as reader:
