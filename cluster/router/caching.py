@@ -71,33 +71,45 @@ class Caching:
         elif session.protocol != 3:
             return NEEDS_RESP3
         wait = self._guard.block(client, command, argv)
-        self._guard.close_own(client)
-        client.tracker = _Tracker(self._guard, client, target, argv)
-        own = self._guard.part(client)
+        former = client.tracker if isinstance(client.tracker, _Tracker) else None
+        if former is not None:
+            argv = argv + _list_prefixes(former.argv)  # a server adds the new ones to them
+        own = self._track(client, target, argv)
         # With BCAST, each node reports changes from the start. Otherwise one may judge the options.
         slots = [slot for slot, _ in self._dispatcher.masters()] if b"BCAST" in options else []
         slots = slots or [client.home]
-        gathering = Gathering(len(slots), take_first, partial(self._begin, client, wait))
+        gathering = Gathering(len(slots), take_first, partial(self._begin, client, wait, former))
         for number, slot in enumerate(slots):
             self._guard.ask(own, [b"PING"], slot, partial(gathering.take, number))
         return NO_REPLY
+
+    def _track(self, client: Client, target: Session, argv: list[bytes]) -> Pool:
+        """Give the client new connections that begin with ``argv``, and return them."""
+        self._guard.close_own(client)
+        client.tracker = _Tracker(self._guard, client, target, argv)
+        return self._guard.part(client)
 
     def _end(self, client: Client) -> None:
         if client.tracker is not None:
             self._guard.close_own(client)
             client.is_apart = False
 
-    def _begin(self, client: Client, wait: Wait, wire: bytes) -> None:
+    def _begin(self, client: Client, wait: Wait, former: _Tracker | None, wire: bytes) -> None:
         session = client.session
         if session.blocked is not wait:
             return
         reply: Reply = OK
         if wire[0] == ERROR:
             reply = Encoded(wire)
-            self._end(client)
+            if former is None:
+                self._end(client)
+            else:
+                self._track(client, former.target, former.argv)
         else:
             client.is_apart = True
             client.is_settled = False
+        if former is not None:
+            client.note_loss(None)  # what it has read was tracked for the former connections
         session.engine.blocking.end(wait, reply)
 
     def choose(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -116,6 +128,12 @@ class Caching:
         return NO_REPLY
 
 
+def _list_prefixes(argv: list[bytes]) -> list[bytes]:
+    """Return the options PREFIX of CLIENT TRACKING, with their values."""
+    words = iter(argv)
+    return [each for word in words if word.upper() == b"PREFIX" for each in (word, next(words))]
+
+
 class _Tracker(Tracker):
     """The tracking of one client. ``target`` gets the invalidations.
 
@@ -126,8 +144,8 @@ class _Tracker(Tracker):
         self._guard = guard
         self._dispatcher = guard.dispatcher
         self._client = client
-        self._target = target
-        self._argv = argv
+        self.target = target
+        self.argv = argv
         self._is_broadcast = b"BCAST" in (word.upper() for word in argv)
         self._recovered_ns = -1
         self._ear: Pool | None = None
@@ -140,7 +158,7 @@ class _Tracker(Tracker):
 
     def attach(self, own: Pool) -> None:
         if self._ear is None:
-            own.extras = [self._argv]
+            own.extras = [self.argv]
             own.on_push = self._tell
         else:
             own.prepare = partial(self._redirect, self._ear)
@@ -189,11 +207,11 @@ class _Tracker(Tracker):
             return request.argv  # the node refuses it again, and the client gets that error
         if replies[0][0] == ERROR:
             raise OSError(replies[0])
-        return [*self._argv, b"REDIRECT", replies[0][1:-2]]
+        return [*self.argv, b"REDIRECT", replies[0][1:-2]]
 
     def _tell(self, wire: bytes) -> None:
         """Pass an invalidation on, in the form that the target can receive."""
-        target = self._target
+        target = self.target
         if target.engine.sessions.get(target.id) is not target:
             return
         if target.protocol == 3:

@@ -250,6 +250,35 @@ def test_tracking_outlasts_a_login(router: Entrance, client: Client) -> None:
         assert reader.read() == Push([b"invalidate", [b"a"]])
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "is_accepted"),
+    [
+        ("ON", "ON NOLOOP", True),
+        ("ON BCAST PREFIX a", "ON BCAST PREFIX b", True),
+        ("ON", "ON ?", False),
+    ],
+)
+def test_tracking_outlasts_further_options(
+    router: Entrance, client: Client, first: str, second: str, is_accepted: bool
+) -> None:
+    with router.connect(3) as reader:
+        assert reader("CLIENT", "TRACKING", *first.split()) == OK
+        assert reader("GET", "a") == NULL
+        assert reader("CLIENT", "TRACKING", *second.split()) == EVERYTHING
+        assert (read_news(reader) == OK) == is_accepted
+        reader.send("GET", "a")
+        assert read_news(reader) == NULL
+        assert client("SET", "a", "1") == OK
+        assert read_news(reader) == Push([b"invalidate", [b"a"]])
+
+
+def read_news(reader: Client) -> Reply:
+    """Return the next reply or message, except those that invalidate everything."""
+    while (message := reader.read()) == EVERYTHING:
+        pass
+    return message
+
+
 def test_connections_of_former_logins_are_closed(cluster: Cluster, process: Router) -> None:
     def count_connections() -> int:
         infos = [parse_fields(node.do("INFO", "clients")) for node in cluster.nodes]
