@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.guard import Client, Guard
-from sentrio.cluster.router.logins import REFUSALS
 from sentrio.cluster.router.splitting import read_items, read_text
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.node.engine.session import GATE_SUBSCRIBED
@@ -192,14 +191,14 @@ class Subscriptions:
     def _insist(self, client: Client, errors: list[bytes]) -> None:
         """Go on until the cluster has recovered, however long that takes.
 
-        A client that has lost the right to a subscription is disconnected, as by a node.
+        A client is disconnected if a node refuses it, for lack of a right or of room.
         """
         session = client.session
-        if any(error.startswith(REFUSALS) for error in errors):
+        if not all(error.startswith(b"-CLUSTERDOWN") for error in errors):
             session.killed = True
             if session.wake is not None:
                 session.wake()
-        elif errors and errors[0].startswith(b"-CLUSTERDOWN"):
+        elif errors:
             self.repeat(client)
 
     def meet_masters(self, client: Client) -> None:

@@ -91,6 +91,20 @@ def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
         assert client("PUBSUB", "NUMSUB", "__keys") == [b"__keys", 1]
 
 
+def test_a_subscriber_that_a_node_refuses_is_disconnected() -> None:
+    """Otherwise it would wait for messages that never come."""
+    with (
+        Cluster([OURS]) as cluster,
+        Router(cluster.form(1).nodes) as router,
+        router.connect(3) as subscriber,
+        cluster[0].connect() as admin,
+    ):
+        assert subscriber("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
+        assert admin("CONFIG", "SET", "maxclients", 1) == OK
+        assert admin("CLIENT", "KILL", "TYPE", "pubsub") == 1
+        assert subscriber.read_rest() == b""
+
+
 def test_a_watch_outlasts_the_connection_to_a_replica(cluster: Cluster) -> None:
     with Router(cluster.nodes) as router, router.connect() as client:
         assert client("WATCH", "a") == OK
