@@ -111,7 +111,8 @@ class Logins:
         """Note the credentials of a client that the engine will accept."""
         assert self._users is not None
         found = self._users.find(user or b"default")
-        if found is not None and found.accepts(password):
+        # Without a name, AUTH fails if no password is needed.
+        if found is not None and found.accepts(password) and (user or not found.needs_no_password):
             client.user = user
             client.password = password
             client.is_settled = False

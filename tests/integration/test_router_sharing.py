@@ -240,6 +240,12 @@ def test_a_watch_is_not_forgotten(router: Entrance, client: Client, words: str) 
         assert replies[2] in (NULL, NULL_ARRAY)
 
 
+def test_a_superfluous_password_is_not_kept(client: Client) -> None:
+    """Some libraries only warn of this error, and go on."""
+    assert b"without any password configured" in text_of(client("AUTH", "superfluous"))
+    assert client("MSET", "a", 1, "b", 2) == OK
+
+
 def test_tracking_outlasts_a_login(router: Entrance, client: Client) -> None:
     with router.connect(3) as reader:
         assert reader("CLIENT", "TRACKING", "ON") == OK
