@@ -20,7 +20,7 @@ from sentrio.cluster.router.subscriptions import Subscriptions
 from sentrio.cluster.router.transactions import Transactions
 from sentrio.cluster.router.waiting import Waiting
 from sentrio.node.engine.component import Component
-from sentrio.node.protocol.replies import ERROR, NotReplies, ReplySplitter
+from sentrio.node.protocol.replies import ERROR, NotReplies
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.system.network import CONNECT_SECONDS
 from sentrio.node.system.wire import SocketWire
@@ -210,13 +210,16 @@ async def _greet(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
     is_anonymous = not requests
     requests = requests or [[b"HELLO"]]
     await stream.send_all(b"".join(map(encode_request, requests)))
-    splitter = ReplySplitter()
     replies: list[bytes] = []
     while len(replies) < len(requests):
         data = await stream.receive_some(READ_SIZE)
         if not data:
             raise OSError("connection closed")
-        replies += splitter.feed(bytes(data))
+        replies += upstream.splitter.feed(bytes(data))
+    # With BCAST, messages may follow at once. The splitter keeps the beginning of the last one.
+    for wire in replies[len(requests) :]:
+        if pool.on_push is not None and not upstream.is_closed:
+            pool.on_push(wire)
     if is_anonymous and replies[0].startswith(b"-NOAUTH"):
         return b""  # each request gets the usual text for that
     refusal = next((reply for reply in replies if reply[0] == ERROR), b"")

@@ -292,11 +292,11 @@ class Upstream:
         "holds",
         "heard_ns",
         "release",
+        "splitter",
         "_wire",
         "_fd",
         "_marked",
         "_unsent",
-        "_splitter",
     )
 
     def __init__(self, pool: Pool, target: Target) -> None:
@@ -312,11 +312,11 @@ class Upstream:
         self.holds: list[Hold] = []  # requests that wait for this connection's replies
         self.heard_ns = 0  # when the node last sent anything, or had nothing to answer
         self.release: Callable[[], None] | None = None  # closes what else belongs to the socket
+        self.splitter = ReplySplitter()
         self._wire: Wire | None = None
         self._fd = -1
         self._marked = False  # the dispatcher will call `flush`
         self._unsent = b""  # what the socket has not accepted yet
-        self._splitter = ReplySplitter()
 
     @property
     def is_busy(self) -> bool:
@@ -409,7 +409,7 @@ class Upstream:
         self.heard_ns = self.dispatcher.engine.ended_ns
         sent = self._sent
         at: i64 = self._answered
-        for wire in self._splitter.feed(data):
+        for wire in self.splitter.feed(data):
             kind = wire[0]
             if kind == PUSH:
                 if self.pool.on_push is not None:

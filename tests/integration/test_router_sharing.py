@@ -285,6 +285,22 @@ def read_news(reader: Client) -> Reply:
     return message
 
 
+def test_broadcasts_may_begin_at_once(cluster: Cluster, process: Router) -> None:
+    """The beginning of a long message arrives with the node's reply to CLIENT TRACKING."""
+    writes = [[b"SET", b"{a}%5000d" % number, b""] for number in range(300)]
+    with cluster[1].connect() as writer:
+        for _ in range(10):
+            with process.connect(3) as reader:
+                reader.send("CLIENT", "TRACKING", "ON", "BCAST")
+                writer.pipeline(writes)
+                reader.send("ECHO", "last")
+                replies: list[Reply] = []
+                while b"last" not in replies:
+                    replies.append(reader.read())
+                assert EVERYTHING not in replies  # which would follow a broken connection
+                assert OK in replies
+
+
 def test_connections_of_former_logins_are_closed(cluster: Cluster, process: Router) -> None:
     def count_connections() -> int:
         infos = [parse_fields(node.do("INFO", "clients")) for node in cluster.nodes]
