@@ -198,6 +198,7 @@ class RemoteRunner(Runner):
     async def _go_on(self) -> None:
         await trio.lowlevel.checkpoint()
         self._switch(None)
+        self._guard.dispatcher.flush()  # no batch of the hub is running, which would do it
 
     # The scripts.
 

@@ -135,6 +135,13 @@ def test_a_script_of_the_router_can_be_killed(router: Entrance, client: Client) 
         assert looping("EVAL", "return 1", 2, "a", "b") == 1
 
 
+def test_commands_of_a_long_script_are_sent_at_once(cluster: Cluster) -> None:
+    """If each waited for the router's periodic work, the client would time out."""
+    script = "for i = 1, 100 do for j = 1, 2e6 do end redis.call('SET', KEYS[1], i) end return 1"
+    with Router(cluster.nodes, "--hz", "1") as quiet, quiet.connect() as client:
+        assert client("EVAL", script, 2, "a", "b") == 1
+
+
 @pytest.mark.parametrize("is_first", [True, False])
 def test_waiting_for_replicas_ends_with_the_client(
     router: Entrance, client: Client, is_first: bool
