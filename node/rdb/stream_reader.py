@@ -14,7 +14,7 @@ from sentrio.node.rdb.packed import decode_listpack
 from sentrio.node.values.collection import Limits
 from sentrio.node.values.consumer_group import Consumer, ConsumerGroup, Pending
 from sentrio.node.values.entry_block import read_block
-from sentrio.node.values.entry_id import HALF
+from sentrio.node.values.entry_id import GREATEST, HALF
 from sentrio.node.values.entry_stream import Stream
 
 if TYPE_CHECKING:
@@ -124,9 +124,10 @@ class StreamReader:
         groups = source.read_length()
         if length != stream.length:
             raise ValueError("Stream length inconsistent with its nodes")
-        if stream.blocks and stream.blocks[-1].last > last:
+        # Deleted entries may follow it, if XSETID has lowered it.
+        if stream.blocks and stream.blocks[-1].last > last and stream.read(last + 1, GREATEST, 1):
             raise ValueError("Stream entry after the last ID")
-        stream.last = last
+        stream.set_last(last)
         stream.deleted = deleted
         stream.added = added
         self._groups = groups

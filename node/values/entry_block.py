@@ -431,6 +431,18 @@ class Block:
         self.dead += deleted
         return deleted
 
+    def cut_after(self, last: int) -> None:
+        """Remove the entries after an ID. They must be deleted ones, and another must remain."""
+        data = self.data
+        end: i64 = len(data)
+        while self.last > last:
+            self.items -= read_integer(data, find_start(data, end)) + 1
+            self.dead -= 1
+            end = self._retreat(end)
+            self.end_at(self._identify(self._retreat(end)))
+        self._data = data[:end]
+        self._length = end
+
     def identify_live(self) -> list[int]:
         """Return the IDs of the live entries."""
         data = self.data

@@ -301,9 +301,16 @@ class Stream(Collection):
 
     def set_last(self, identifier: int) -> None:
         """Set the greatest ID that was ever used. It must not be lower than that of any entry."""
-        if not self.length and identifier < self.last:
-            # The IDs of deleted entries may be used again, so the blocks would not be in order.
-            self._drop(0, len(self.blocks))
+        blocks = self.blocks
+        # The IDs of deleted entries may be used again, so the entries would not be in order.
+        while blocks and blocks[-1].last > identifier:
+            block = blocks[-1]
+            if block.live:
+                before = block.memory
+                block.cut_after(identifier)
+                self.memory += block.memory - before
+            else:
+                self._drop(len(blocks) - 1, len(blocks))
         self.last = identifier
 
     # Idempotent producers.

@@ -66,6 +66,22 @@ def test_sequence_numbers_end(client: LocalClient) -> None:
     assert b"equal or smaller" in reply.text
 
 
+@pytest.mark.parametrize("kept", [1, 2, 99, 100, 101])
+def test_ids_of_deleted_entries_may_be_used_again(client: LocalClient, kept: int) -> None:
+    """The stream can still be loaded, and its entries are still found."""
+    for number in range(1, 151):
+        client("XADD", "s", number, *([b"f", b"v"] if number % 3 else [b"a", b"b", b"c", b"d"]))
+    assert client("XDEL", "s", *range(kept + 1, 151)) == 150 - kept
+    assert client("XSETID", "s", 150, "MAXDELETEDID", 1) == OK
+    for request in (("XSETID", "s", kept), ("XADD", "s", f"{kept}-1", "f", "v")):
+        assert not isinstance(client(*request), Error)
+        payload = client("DUMP", "s")
+        assert isinstance(payload, bytes)
+        assert client("RESTORE", "copy", 0, payload, "REPLACE") == OK
+        assert client("XRANGE", "copy", "-", "+") == client("XRANGE", "s", "-", "+")
+    assert client("XRANGE", "s", f"{kept}-1", kept) == [entry(b"%d-1" % kept)]
+
+
 # --- newer versions ------------------------------------------------------------------------------
 
 

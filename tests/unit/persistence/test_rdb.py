@@ -326,6 +326,23 @@ def test_encodings_follow_the_limits_at_loading() -> None:
     ]
 
 
+def test_deleted_entries_after_the_last_id_of_a_stream() -> None:
+    """Redis keeps them in their node when XSETID lowers the ID."""
+    node = stream_node(b"1 1 1 f 0 2 0 0 v 4 3 5 0 v 4")
+    value = read_twice(entry(15, b"k", node + b"\x01\x00\x01\x00"))
+    value.add(2, [b"f", b"v"])
+    assert [found.id for found in value.read(2, 2)] == [2]
+
+
+def read_twice(record: bytes) -> Stream:
+    """Return the stream in a record, after it was read, written and read again."""
+    (first,) = read(file(14, SELECT_0, record))
+    (second,) = read(write([(first.key, first.value)]))
+    assert value_digest(second.value) == value_digest(first.value)
+    assert isinstance(second.value, Stream)
+    return second.value
+
+
 # --- what is refused -----------------------------------------------------------------------------
 
 
