@@ -499,17 +499,18 @@ def read_block(first: int, packed: bytes, items: int) -> Block:
     """
     end: i64 = len(packed) - 1
     at: i64 = 6
+    start = at  # of the last count, which may have a longer form than it needs
     counts: list[int] = []
     while len(counts) < 3:
         if at >= end:
             raise ValueError("Stream node without a head")
+        start = at
         counts.append(read_integer(packed, at))
         at = find_end(packed, at)
     fields = counts[2]
     if items < 4 or not 0 <= fields <= items - 4:
         raise ValueError("Stream node with a wrong number of fields")
-    data = packed[at - measure_number(fields) : end]
-    block = Block(first, first, counts[0], counts[1], items - 2, data)
+    block = Block(first, first, counts[0], counts[1], items - 2, packed[start:end])
     _check(block, fields)
     return block
 
@@ -520,8 +521,6 @@ def _check(block: Block, fields: i64) -> None:
     end: i64 = len(data)
     # The items that are left. Each step needs some, so no position exceeds the data.
     left: i64 = block.items - fields - 2
-    if read_integer(data, 0) != fields:
-        raise ValueError("Stream node with a wrong number of fields")
     at: i64 = find_end(data, 0)
     for _ in range(fields):
         at = find_end(data, at)

@@ -334,6 +334,15 @@ def test_deleted_entries_after_the_last_id_of_a_stream() -> None:
     assert [found.id for found in value.read(2, 2)] == [2]
 
 
+@pytest.mark.parametrize("fields", [b"\xc0\x01\x02", b"\xf1\x01\x00\x03"])
+def test_a_number_of_fields_in_a_longer_form_than_it_needs(fields: bytes) -> None:
+    usual = encode_listpack(b"1 0 1 f 0 2 0 0 v 4".split())
+    rest = usual[4:10] + fields + usual[12:]
+    node = string(bytes(15) + b"\x01") + string(struct.pack("<I", 4 + len(rest)) + rest)
+    value = read_twice(entry(15, b"k", b"\x01" + node + b"\x01\x00\x01\x00"))
+    assert [found.words for found in value.read(0, 1)] == [[b"f", b"v"]]
+
+
 def read_twice(record: bytes) -> Stream:
     """Return the stream in a record, after it was read, written and read again."""
     (first,) = read(file(14, SELECT_0, record))
