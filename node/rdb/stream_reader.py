@@ -16,6 +16,7 @@ from sentrio.node.values.consumer_group import Consumer, ConsumerGroup, Pending
 from sentrio.node.values.entry_block import read_block
 from sentrio.node.values.entry_id import GREATEST, HALF
 from sentrio.node.values.entry_stream import Stream
+from sentrio.node.values.number import MAX_INTEGER
 
 if TYPE_CHECKING:
     from sentrio.node.rdb.reader import RdbReader
@@ -111,6 +112,10 @@ class StreamReader:
         upper = source.read_length()
         return upper << 64 | source.read_length()
 
+    def _read_count(self, source: RdbReader) -> int:
+        """Read a counter. It is limited, so that it can be written again after it has grown."""
+        return min(source.read_length(), MAX_INTEGER)
+
     def _read_counters(self, source: RdbReader) -> None:
         stream = self._stream
         length = source.read_length()
@@ -120,7 +125,7 @@ class StreamReader:
         if self._kind != STREAM:
             self._read_id(source)  # of the first entry, which is known from the nodes
             deleted = self._read_id(source)
-            added = source.read_length()
+            added = self._read_count(source)
         groups = source.read_length()
         if length != stream.length:
             raise ValueError("Stream length inconsistent with its nodes")
@@ -153,7 +158,7 @@ class StreamReader:
     def _read_pending(self, source: RdbReader) -> None:
         identifier = int.from_bytes(source.take(16), "big")
         time = int.from_bytes(source.take(8), "little", signed=True)
-        count = source.read_length()
+        count = self._read_count(source)
         pending = self._group.pending
         if pending.get(identifier) is not None:
             raise ValueError("Duplicated global PEL entry loading stream consumer group")
@@ -225,8 +230,8 @@ class StreamReader:
         self._left -= 1
 
     def _end_producers(self, source: RdbReader) -> None:
-        added = source.read_length()
-        duplicates = source.read_length()
+        added = self._read_count(source)
+        duplicates = self._read_count(source)
         if added or duplicates or self._stream.producers is not None:
             producers = self._stream.open_producers()
             producers.added = added

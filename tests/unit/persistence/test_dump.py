@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_KEYEVENT
-from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.format import STREAM_4, RdbError
 from sentrio.node.rdb.payload import DumpError, dump, load
 from sentrio.node.rdb.reader import Value
 from sentrio.node.values.collection import Collection
@@ -16,6 +16,7 @@ from sentrio.node.values.digest import value_digest
 from sentrio.node.values.hash import Hash
 from tests.differential.families.dumps import REAL, WRONG, signed
 from tests.inprocess import LocalServer, follow_log, read_log
+from tests.rdb_files import length
 from tests.unit.persistence.drawn import LIMITS, values
 from tests.wire import NULL, OK, Error
 
@@ -73,6 +74,25 @@ def test_damaged_payloads(name: str) -> None:
             continue
         assert not isinstance(value, Collection) or len(value)
         assert value_digest(load(dump(value, True), LIMITS)) == value_digest(value)
+
+
+@pytest.mark.parametrize("count", [1 << 63, (1 << 64) - 1])
+def test_streams_with_huge_counters_can_be_saved(node: LocalServer, count: int) -> None:
+    counter = length(count)
+    identifier = bytes(15) + b"\x01"
+    pending = b"\x01" + identifier + bytes(8) + counter
+    consumers = b"\x01\x01c" + bytes(16) + b"\x01" + identifier
+    groups = b"\x01\x01g" + bytes(3) + pending + consumers
+    producers = length(100) + length(100) + b"\x00" + counter + counter
+    payload = signed(bytes([STREAM_4]) + bytes(8) + counter + groups + producers, 13)
+    client = node.connect()
+    assert client("RESTORE", "s", 0, payload) == OK
+    for _ in range(2):
+        assert isinstance(client("XADD", "s", "IDMP", "p", "once", "*", "f", "v"), bytes)
+    saved = client("DUMP", "s")
+    assert isinstance(saved, bytes)
+    assert client("RESTORE", "copy", 0, saved) == OK
+    assert client("XLEN", "copy") == 1
 
 
 def test_versions() -> None:
