@@ -105,6 +105,8 @@ def decode_listpack(data: bytes) -> list[bytes]:
             at = stop + 1
         else:
             back = encode_backward_length(length)
+            if not back[0] and data[stop]:
+                back = b"\x7f" + back[2:]  # the form of newer servers
             at = stop + len(back)
             if at > last or data[stop:at] != back:
                 raise ValueError("listpack entry with a wrong backward length")

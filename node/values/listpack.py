@@ -2,6 +2,9 @@
 
 An entry is an integer or a text, followed by its own length, so that a listpack can be read from
 both ends. The sizes decide how a list is encoded. A stream keeps its contents as such entries.
+
+The greatest length that fits into two, three or four bytes has two forms. Older servers take one
+byte more and begin with a zero, like this module. Redis 8.8 and Valkey 9.1 do not. Both are read.
 """
 
 from __future__ import annotations
@@ -147,18 +150,19 @@ def find_end(data: bytes, at: i64) -> i64:
         size: i64 = 2 + ((head & 15) << 8 | data[at + 1])
     else:
         size = 5 + _read_size(data, at + 1)
-    return at + size + _measure_length(size)
+    at += size
+    return at + _measure_length(size) + (0 if data[at] else 1)
 
 
 def _measure_length(size: i64) -> i64:
-    """Return how many bytes the length of an entry takes after the entry."""
+    """Return how many bytes the length of an entry takes after the entry, without a zero."""
     if size < 128:
         return 1
-    if size < 16383:
+    if size < 16384:
         return 2
-    if size < 2097151:
+    if size < 2097152:
         return 3
-    return 4 if size < 268435455 else 5
+    return 4 if size < 268435456 else 5
 
 
 def find_start(data: bytes, end: i64) -> i64:

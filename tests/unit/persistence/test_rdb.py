@@ -343,6 +343,19 @@ def test_a_number_of_fields_in_a_longer_form_than_it_needs(fields: bytes) -> Non
     assert [found.words for found in value.read(0, 1)] == [[b"f", b"v"]]
 
 
+@pytest.mark.parametrize(("size", "backward"), [(16378, b"\x7f\xff"), (2097146, b"\x7f\xff\xff")])
+def test_shorter_backward_lengths_of_newer_servers(size: int, backward: bytes) -> None:
+    """Redis 8.8 and Valkey 9.1 write them with one byte less than older servers."""
+    text = b"x" * size
+    usual = encode_listpack([*b"2 0 1 f 0 2 0 0".split(), text, *b"4 2 0 1 v 4".split()])
+    rest = usual[4:].replace(b"x\x00" + b"\xff" * len(backward), b"x" + backward)
+    assert len(rest) == len(usual) - 5
+    node = string(bytes(15) + b"\x01") + string(struct.pack("<I", 4 + len(rest)) + rest)
+    value = read_twice(entry(15, b"k", b"\x01" + node + b"\x02\x00\x02\x00"))
+    assert [found.words[1] for found in value.read(0, 2)] == [text, b"v"]
+    assert [found.words[1] for found in value.read_back(0, 2)] == [b"v", text]
+
+
 def read_twice(record: bytes) -> Stream:
     """Return the stream in a record, after it was read, written and read again."""
     (first,) = read(file(14, SELECT_0, record))
