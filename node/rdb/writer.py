@@ -34,6 +34,7 @@ from sentrio.node.rdb.format import (
     LIST_QUICKLIST_2,
     MAGIC,
     NODE_PACKED,
+    NODE_PLAIN,
     RESIZE,
     SELECT,
     SET,
@@ -81,6 +82,9 @@ BUFFER: Final = 65536
 
 SHORT_SET: Final = 64
 """Sets of up to this many members are encoded at once."""
+
+DISPUTED: Final = (16378, 2097146, 268435450)
+"""Sizes of texts whose listpacks newer servers do not read (see values/listpack.py)."""
 
 EIGHTHS: Final = 1e9
 """Up to this value, a multiple of 1/8 has few enough digits for "%.17g" to print it exactly."""
@@ -181,8 +185,13 @@ def encode_portions(value: Value, compress: bool, valkey: bool = False) -> Itera
         write_length(out, len(counts))
         elements = iter(value)
         for count in counts:
-            out.append(NODE_PACKED)
-            write_string(out, encode_listpack(list(islice(elements, count))), compress)
+            node = list(islice(elements, count))
+            if count == 1 and len(node[0]) in DISPUTED:
+                out.append(NODE_PLAIN)
+                write_string(out, node[0], compress)
+            else:
+                out.append(NODE_PACKED)
+                write_string(out, encode_listpack(node), compress)
             yield take(out)
     elif isinstance(value, Hash):
         expires = value.soonest != NO_DEADLINE

@@ -98,6 +98,21 @@ def test_payloads(node: Server, newest: Server) -> None:
             assert pending == [[b"1-1", b"", -1, 1]]
 
 
+@pytest.mark.parametrize("size", [16378, 2097146])
+def test_lists_with_elements_whose_listpacks_differ(
+    node: Server, newest: Server, size: int
+) -> None:
+    with node.connect() as ours, newest.connect() as theirs:
+        assert theirs("CONFIG", "SET", "sanitize-dump-payload", "yes") == OK
+        elements = [b"first", b"x" * size, b"last"]
+        assert ours("RPUSH", "list", *elements) == 3
+        payload = ours("DUMP", "list")
+        assert isinstance(payload, bytes)
+        for client in (ours, theirs):
+            assert client("RESTORE", "copy", 0, payload) == OK
+            assert client("LRANGE", "copy", 0, -1) == elements
+
+
 @pytest.mark.parametrize("leader", ["node", "newest"])
 def test_replication(node: Server, newest: Server, leader: str) -> None:
     """The replica gets fields with their deadlines, and follows when they expire."""
