@@ -508,7 +508,7 @@ def read_block(first: int, packed: bytes, items: int) -> Block:
         counts.append(read_integer(packed, at))
         at = find_end(packed, at)
     fields = counts[2]
-    if items < 4 or not 0 <= fields <= items - 4:
+    if items < 4 or not 0 < fields <= items - 4:
         raise ValueError("Stream node with a wrong number of fields")
     block = Block(first, first, counts[0], counts[1], items - 2, packed[start:end])
     _check(block, fields)
@@ -543,7 +543,7 @@ def _check(block: Block, fields: i64) -> None:
         if not flags & SAME:
             count = read_integer(data, at)
             # The double of a huge number could overflow.
-            count = count * 2 + 1 if 0 <= count < left else left
+            count = count * 2 + 1 if 0 < count < left else left
         if count + 4 > left:
             raise ValueError("Stream entry with a wrong number of fields")
         left -= count + 4

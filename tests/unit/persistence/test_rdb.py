@@ -387,6 +387,8 @@ REFUSED = [
             (b"1 0 1 f 0 0 0 0 9 f v 4", "wrong number of fields"),
             (b"1 0 1 f 0 0 0 0 4611686018427387904 f v 4", "wrong number of fields"),
             (b"1 0 1 f 0 0 0 0 9223372036854775807 f v 4", "wrong number of fields"),
+            (b"2 0 1 f 0 0 0 0 0 4 2 0 1 v 4", "wrong number of fields"),
+            (b"2 0 0 0 2 0 0 3 0 0 1 1 f v 6", "wrong number of fields"),
             (b"2 0 1 f 0 2 0 0 v 4", "wrong number of entries"),
             (b"2 0 1 f 0 2 1 0 v 4 2 0 0 v 4", "ascending order"),
             (b"1 0 1 f 0 2 x 0 v 4", "text instead of an integer"),
