@@ -141,11 +141,13 @@ class Dispatcher:
         return pool
 
     def close_pool(self, pool: Pool) -> None:
-        """Close all connections of a pool. Requests without a reply get none."""
-        self.pools.pop(pool, None)
+        """Close all connections of a pool, unless it is kept. Requests without a reply get none."""
         if self.shared.get(pool.identity.key) is pool:
             del self.shared[pool.identity.key]
-        pool.close()
+        pool.is_given_up = True
+        if not pool.keepers:
+            self.pools.pop(pool, None)
+            pool.close()
 
     def flush(self) -> None:
         """Send what is queued. The hub calls this before it sends the replies of a batch."""
@@ -324,34 +326,43 @@ class Dispatcher:
 
     # Slots.
 
-    def move(self, slot: int, target: Target | None) -> None:
+    def move(self, slot: int, target: Target) -> None:
         """Note that a slot has another owner."""
-        old = self.owners[slot]
-        if old is target:
-            return
-        self.owners[slot] = target
-        if target is not None:
-            target.is_importing = False
-        if old is None:
-            return
-        old.is_importing = False
-        for pool in self.pools:
-            upstream = pool.upstreams.get(old)
-            if upstream is not None and pool.on_move is not None:
-                pool.on_move(slot)
-            if upstream is not None and upstream.is_busy and slot not in pool.holds:
-                hold = pool.holds[slot] = Hold(pool, slot, upstream)
-                hold.serial = self._serial
-                upstream.holds.append(hold)
+        self._reassign({slot: target})
+
+    def _reassign(self, owners: dict[int, Target | None]) -> None:
+        """Note new owners. Hold a slot's requests while its old owner has earlier ones."""
+        lost: dict[Target, set[int]] = {}
+        for slot, target in owners.items():
+            old = self.owners[slot]
+            if old is target:
+                continue
+            self.owners[slot] = target
+            if target is not None:
+                target.is_importing = False
+            if old is not None:
+                old.is_importing = False
+                lost.setdefault(old, set()).add(slot)
+        for old, slots in lost.items():
+            for pool in list(self.pools):
+                upstream = pool.upstreams.get(old)
+                if upstream is None:
+                    continue
+                if pool.on_move is not None:
+                    for slot in slots:
+                        pool.on_move(slot)
+                for slot in slots & upstream.find_slots():
+                    if slot not in pool.holds:
+                        hold = pool.holds[slot] = Hold(pool, slot, upstream)
+                        hold.serial = self._serial
+                        upstream.holds.append(hold)
 
     def assign(self, owners: list[Target | None]) -> None:
         """Note the owners of all slots."""
         if owners == self.owners:
             return
         known = set(self.owners)
-        for slot in range(SLOTS):
-            if owners[slot] is not self.owners[slot]:
-                self.move(slot, owners[slot])
+        self._reassign(dict(enumerate(owners)))
         if not known.issuperset(owners):
             self.on_masters()
         self.flush()

@@ -228,6 +228,7 @@ class Pool:
     on_loss   is called with the node when a connection ends, unless the pool is closed
     on_move   is called with a slot that moves away from a node that there is a connection to
     rights    commands that a node has let the identity call (:mod:`.logins`)
+    keepers   how many tasks need the connections, even if the pool is given up meanwhile
     """
 
     __slots__ = (
@@ -241,6 +242,8 @@ class Pool:
         "on_loss",
         "on_move",
         "rights",
+        "keepers",
+        "is_given_up",
     )
 
     def __init__(self, dispatcher: Dispatcher, identity: Identity) -> None:
@@ -254,6 +257,8 @@ class Pool:
         self.on_loss: Callable[[Target], None] | None = None
         self.on_move: Callable[[int], None] | None = None
         self.rights: set[bytes] = set()
+        self.keepers = 0
+        self.is_given_up = False
 
     def open(self, target: Target) -> Upstream:
         """Return the connection to a node. It may yet have to be opened."""
@@ -329,6 +334,10 @@ class Upstream:
         if self._answered < len(self._sent):
             return self._sent[self._answered]
         return self.queue[0] if self.queue else None
+
+    def find_slots(self) -> set[int]:
+        """Return the slots of all requests without a reply."""
+        return {request.slot for request in self._sent[self._answered :] + self.queue}
 
     def take_sent(self) -> list[Request]:
         """Remove and return the requests that were sent and not answered."""

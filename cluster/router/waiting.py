@@ -10,6 +10,7 @@ to be told when one of them changes, and tries without blocking whenever that ha
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Final
@@ -44,7 +45,7 @@ from sentrio.node.protocol.resp import (
 from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
 
     from sentrio.cluster.router.dispatcher import Dispatcher
     from sentrio.cluster.router.upstream import Request
@@ -389,6 +390,19 @@ class _Attempt(_Conversation):
             return write_items([encode(key, 2), *items])
         return NULLS[0]
 
+    @contextmanager
+    def _outlast_client(self) -> Iterator[None]:
+        """Go on, over the same connections, even if the client leaves."""
+        pool = self._pool
+        pool.keepers += 1
+        try:
+            with trio.CancelScope(shield=True):
+                yield
+        finally:
+            pool.keepers -= 1
+            if pool.is_given_up:
+                self._dispatcher.close_pool(pool)
+
     async def _move(self, command: Command, argv: list[bytes]) -> bytes:
         """Copy an element to the target, and then remove it from the source.
 
@@ -407,7 +421,7 @@ class _Attempt(_Conversation):
                 return found
             element = read_text(found)
             await trio.lowlevel.checkpoint_if_cancelled()
-            with trio.CancelScope(shield=True):  # or the element would stay in both lists
+            with self._outlast_client():  # or the element would stay in both lists
                 pushed = await self._call(key_slot(target), push, target, element)
                 if pushed[0] == ERROR:
                     return pushed

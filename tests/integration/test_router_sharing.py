@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 
+import psutil
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
@@ -176,6 +178,49 @@ def test_nothing_is_popped_for_a_client_that_has_left(
         cluster[1].do("CLIENT", "UNPAUSE")
     wait_until(lambda: not is_observed(), "the end of the router's attempt")
     assert client("LLEN", "b") == 1
+
+
+@pytest.mark.parametrize("is_apart", [False, True])
+def test_a_move_is_completed_for_a_client_that_has_left(
+    cluster: Cluster, router: Entrance, client: Client, is_apart: bool
+) -> None:
+    """It leaves while the router adds the element to the target."""
+    assert client("RPUSH", "b", "job") == 1
+    cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
+    try:
+        with router.connect() as leaving:
+            assert not is_apart or leaving("WAIT", 0, 0) == 0
+            leaving.send("BRPOPLPUSH", "b", "a", 0)
+            cluster.wait(cluster[1].count_blocked, "the paused LPUSH")
+            leaving.socket.shutdown(socket.SHUT_WR)
+            assert leaving.read_rest() == b"*-1\r\n"
+    finally:
+        cluster[1].do("CLIENT", "UNPAUSE")
+    wait_until(lambda: client("LLEN", "b") == 0, "the end of the move")
+    assert client("LRANGE", "a", 0, -1) == [b"job"]
+
+
+def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
+    """Each of them has a connection to the old owner, on which a request waits."""
+    with (
+        Cluster([OURS] * 2) as cluster,
+        Router(cluster.form(2).nodes) as router,
+        router.connect() as client,
+        ExitStack() as stack,
+    ):
+        for _ in range(200):
+            stack.enter_context(router.connect()).send("BLPOP", "a", 0)
+        cluster.wait(lambda: cluster[1].count_blocked() == 200, "the blocked clients")
+        process = psutil.Process(router.pid)
+        before = process.memory_info().rss
+        slots = ("SLOTSRANGE", 8192, 15000, "NODE", cluster[0].id)
+        assert cluster[1].do("CLUSTER", "MIGRATESLOTS", *slots) == OK
+        cluster.wait(lambda: cluster.master_of(15000) is cluster[0], "the move")
+        cluster.await_agreement()
+        assert key_slot(b"key") in range(8192, 15001)
+        assert client("SET", "key", 1) == OK
+        assert client("DBSIZE") == 1
+        assert process.memory_info().rss - before < 20_000_000
 
 
 def test_a_client_that_does_not_read_can_leave(router: Entrance, client: Client) -> None:
