@@ -79,6 +79,7 @@ class Client(Promises):
     watched     the slots of keys that it watches
     is_torn     a watched key may have changed without notice, because its connection was lost
     user        its name and password, as it has sent them. Empty: it has not authenticated.
+    borrowed    connections for its blocking commands. None: it has sent none.
     is_known    A node has let it in, with a password or without.
     home        the slot whose owner executes its requests without keys
     feed        connections for messages to which the client has subscribed. None: it has not.
@@ -101,6 +102,7 @@ class Client(Promises):
         "is_torn",
         "user",
         "password",
+        "borrowed",
         "is_known",
         "home",
         "feed",
@@ -124,6 +126,7 @@ class Client(Promises):
         self.is_torn = False
         self.user = b""
         self.password = b""
+        self.borrowed: Pool | None = None
         self.is_known = False
         self.home = session.id * 101 % SLOTS
         self.feed: Pool | None = None

@@ -128,6 +128,7 @@ class Relay(Component):
         client = session.promises
         if isinstance(client, Client):
             self._subscriptions.forget(client)
+            self._waiting.take_back(client)
             self.guard.close_own(client)
 
     def _start(self, task: Callable[[], Awaitable[None]]) -> None:

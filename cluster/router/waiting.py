@@ -1,8 +1,8 @@
 """Blocking commands of the router's clients, and moves of elements between slots.
 
-While a command blocks, it has a connection to the node for itself. If the node fails, the command
-is sent to its successor, although it may have been served in the last moment: mostly it has only
-waited.
+A client borrows connections for its blocking commands, and keeps them until it leaves, because WAIT
+has to ask there, too. If the node fails, the command is sent to its successor, although it may have
+been served in the last moment: mostly it has only waited.
 
 A node cannot wait for keys in several slots, as BRPOP of Celery's workers does. So the router asks
 to be told when one of them changes, and tries without blocking whenever that happens.
@@ -90,7 +90,7 @@ class Waiting:
         self._splitting = splitting
         self._dispatcher = guard.dispatcher
         self._start = start
-        # Connections that no command uses at the moment, by identity.
+        # Connections that no client has borrowed, by identity.
         self._idle: dict[tuple[bytes, bytes, int, int], list[Pool]] = {}
         guard.wait = self.wait
         guard.handlers |= {
@@ -132,33 +132,36 @@ class Waiting:
     ) -> None:
         limit = timeout + GRACE_MS if timeout else 0
         wait = self._guard.block(client, command, argv, limit, NULL_ARRAY)
-        pool = self._borrow(client.identity)
-        wait.on_end = partial(self._abandon, pool)
-        self._guard.ask(pool, argv, slot, partial(self._end, client, wait, pool))
+        wait.on_end = lambda _: self.take_back(client)  # so the node forgets the command
+        self._guard.ask(self._borrow(client), argv, slot, partial(self._end, client, wait))
 
-    def _end(self, client: Client, wait: Wait, pool: Pool, wire: bytes) -> None:
+    def _end(self, client: Client, wait: Wait, wire: bytes) -> None:
         if client.session.blocked is wait:
             wait.on_end = None
-            self._return(pool)
             client.session.engine.blocking.end(wait, Encoded(wire))
 
-    def _abandon(self, pool: Pool, wait: Wait) -> None:
-        """Make the node forget a command whose client has left or does not wait any more."""
-        self._dispatcher.close_pool(pool)
+    def _borrow(self, client: Client) -> Pool:
+        identity = client.identity
+        if client.borrowed is None or client.borrowed.identity.key != identity.key:
+            self.take_back(client)
+            idle = self._idle.get(identity.key)
+            client.borrowed = idle.pop() if idle else self._dispatcher.open_pool(identity)
+        return client.borrowed
 
-    def _borrow(self, identity: Identity) -> Pool:
-        idle = self._idle.get(identity.key)
-        return idle.pop() if idle else self._dispatcher.open_pool(identity)
-
-    def _return(self, pool: Pool) -> None:
+    def take_back(self, client: Client) -> None:
+        """Keep the client's borrowed connections for others. Close them if a request waits."""
+        pool = client.borrowed
+        if pool is None:
+            return
+        client.borrowed = None
         idle = self._idle.setdefault(pool.identity.key, [])
-        if len(idle) < MOST_IDLE:
+        if len(idle) < MOST_IDLE and not pool.is_busy:
             idle.append(pool)
         else:
             self._dispatcher.close_pool(pool)
 
     def close_idle(self) -> None:
-        """Close the connections that no command uses, unless their identity still has clients."""
+        """Close the connections that no client has borrowed, unless their identity has clients."""
         for key in self._idle.keys() - self._dispatcher.shared.keys():
             for pool in self._idle.pop(key):
                 self._dispatcher.close_pool(pool)
@@ -258,7 +261,7 @@ class _Poll(_Conversation):
         super().__init__(dispatcher, client, wait)
         self._slots = slots
         # The connections that may have carried its writes.
-        self._pools = [] if client.own is None else [client.own]
+        self._pools = [pool for pool in (client.own, client.borrowed) if pool is not None]
         if not client.is_apart or client.own is None:
             self._pools.append(dispatcher.find_pool(client.identity))
         self._scope = trio.CancelScope()
@@ -268,9 +271,9 @@ class _Poll(_Conversation):
         self._scope.cancel()
 
     async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
-        """Add a node's encoded reply. Only over the client's own connection, the node waits."""
+        """Add a node's encoded reply. Over a shared connection, the node does not wait."""
         words = self._wait.argv[:-1]
-        if pool is self._client.own:
+        if pool in (self._client.own, self._client.borrowed):
             words.append(b"%d" % max(1, min(seconds, LONGEST_SECONDS) * 1000))
             replies.append(await self._await(pool, self._dispatcher.make(words, slot, True)))
             return

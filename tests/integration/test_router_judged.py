@@ -185,3 +185,24 @@ def test_without_splitting_no_transaction_concerns_all_masters(strict_router: Ro
     with strict_router.connect() as client:
         reply = client.pipeline([[b"MULTI"], [b"FLUSHALL"], [b"EXEC"]])[-1]
     assert reply == Error(b"CROSSSLOT Keys in request don't hash to the same slot")
+
+
+@pytest.mark.parametrize("is_apart", [False, True])
+def test_wait_covers_blocking_commands(command: list[str], is_apart: bool) -> None:
+    """These servers wait only for writes of the connection that carries WAIT."""
+    with (
+        Cluster([REAL] * 2, command) as cluster,
+        Router(cluster.form(1, {1: 0}).nodes) as router,
+        router.connect() as client,
+    ):
+        replica = cluster[1]
+        assert client("RPUSH", "a", "job") == 1
+        cluster.await_synchronized(replica)
+        assert not is_apart or client("WAIT", 1, 0) == 1
+        replica.do("CLIENT", "PAUSE", 600_000, "WRITE")
+        try:
+            assert client("BLPOP", "a", 0) == [b"a", b"job"]
+            assert client("WAIT", 1, 100) == 0
+        finally:
+            replica.do("CLIENT", "UNPAUSE")
+        assert client("WAIT", 1, 0) == 1
