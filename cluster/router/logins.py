@@ -13,6 +13,7 @@ from sentrio.cluster.router.guard import NONE, Client, Guard
 from sentrio.cluster.router.splitting import URGENT
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
+from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Reply, encode, encode_error
 from sentrio.node.values.number import parse_integer
 
@@ -92,7 +93,7 @@ class Logins:
         if session.blocked is not wait or session.retry is None:
             return
         blocking = session.engine.blocking
-        if wire[0] == 45:
+        if wire[0] == ERROR:
             blocking.end(wait, Encoded(NO_LOGIN if wire.startswith(REFUSALS) else wire))
             return
         client.is_known = True
@@ -143,12 +144,12 @@ class Logins:
         """Take on the identity of ``pool``, or reply with the node's error."""
         session = client.session
         count = len(session.engine.keyspace.databases)
-        if wire[0] != 45 and pool.identity.db >= count:
+        if wire[0] != ERROR and pool.identity.db >= count:
             wire = encode_error(
                 b"ERR DB index is out of range: the router has %d databases. Start it with as many "
                 b"as the nodes have (--databases)." % count
             )
-        if wire[0] != 45:
+        if wire[0] != ERROR:
             pool.rights.add(b"ping")
             client.user = pool.identity.user
             client.password = pool.identity.password
@@ -159,7 +160,7 @@ class Logins:
             return
         blocking = session.engine.blocking
         rest = _without_credentials(wait.argv)
-        if wire[0] != 45 and rest is not None and session.retry is not None:
+        if wire[0] != ERROR and rest is not None and session.retry is not None:
             blocking.cancel(wait)
             session.retry(rest)  # the other options of HELLO
         else:
@@ -242,7 +243,7 @@ class Logins:
         if wait.command.flags & ADMIN:
             is_allowed = wire.startswith(ADMITTED)  # asked each time, since rights change
         else:
-            is_allowed = wire[0] != 45 or (right == b"ping" and wire.startswith(DENIED))
+            is_allowed = wire[0] != ERROR or (right == b"ping" and wire.startswith(DENIED))
             if is_allowed:
                 pool.rights.add(right)
         if not is_allowed:

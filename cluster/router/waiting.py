@@ -10,6 +10,7 @@ to be told when one of them changes, and tries without blocking whenever that ha
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from contextlib import contextmanager
 from functools import partial
 from itertools import product
@@ -215,7 +216,7 @@ class Waiting:
         return NO_REPLY
 
 
-class _Conversation:
+class _Conversation(ABC):
     """Several requests to nodes, on behalf of a client that waits."""
 
     def __init__(self, dispatcher: Dispatcher, client: Client, wait: Wait) -> None:
@@ -223,6 +224,20 @@ class _Conversation:
         self._client = client
         self._wait = wait
         self._pool = client.pool
+        self._scope = trio.CancelScope()
+
+    def cancel(self, wait: Wait) -> None:
+        """Stop, because the client does not wait any more."""
+        self._scope.cancel()
+
+    async def run(self) -> None:
+        """Send the requests, until the client has its reply or does not wait any more."""
+        with self._scope:
+            await self._converse()
+
+    @abstractmethod
+    async def _converse(self) -> None:
+        """Send the requests, and call :meth:`_finish`."""
 
     def _finish(self, reply: bytes) -> None:
         """End the wait with a reply."""
@@ -264,11 +279,6 @@ class _Poll(_Conversation):
         self._pools = [pool for pool in (client.own, client.borrowed) if pool is not None]
         if not client.is_apart or client.own is None:
             self._pools.append(dispatcher.find_pool(client.identity))
-        self._scope = trio.CancelScope()
-
-    def cancel(self, wait: Wait) -> None:
-        """Stop asking, because the client does not wait any more."""
-        self._scope.cancel()
 
     async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
         """Add a node's encoded reply. Over a shared connection, the node does not wait."""
@@ -283,12 +293,8 @@ class _Poll(_Conversation):
         wire = await self._await(pool, request)
         replies.append(wire if wire[0] == ERROR else read_items(wire)[0])
 
-    async def run(self) -> None:
+    async def _converse(self) -> None:
         """Ask until all have enough, or the timeout has passed."""
-        with self._scope:
-            await self._ask_all()
-
-    async def _ask_all(self) -> None:
         argv = self._wait.argv
         deadline = trio.current_time() + (int(argv[-1]) / 1000 or 1e9)
         while True:
@@ -319,19 +325,10 @@ class _Attempt(_Conversation):
     def __init__(self, dispatcher: Dispatcher, client: Client, wait: Wait, timeout: float) -> None:
         super().__init__(dispatcher, client, wait)
         self._timeout = timeout
-        self._scope = trio.CancelScope()
         self._changed = trio.Event()
 
-    def cancel(self, wait: Wait) -> None:
-        """Stop trying, because the client does not wait any more."""
-        self._scope.cancel()
-
-    async def run(self) -> None:
+    async def _converse(self) -> None:
         """Try, and wait for a change, until there is a reply."""
-        with self._scope:
-            await self._try()
-
-    async def _try(self) -> None:
         command, argv = self._wait.command, self._wait.argv
         identity = self._client.identity
         observer = None

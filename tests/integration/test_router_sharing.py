@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import psutil
 import pytest
@@ -156,6 +156,22 @@ def test_waiting_for_replicas_ends_with_the_client(
     wait_until(lambda: client("CLIENT", "LIST", "ID", number) == b"", "the end of the client")
 
 
+@contextmanager
+def abandoned(cluster: Cluster, router: Entrance, is_apart: bool, *words: str) -> Iterator[None]:
+    """Let a client leave while the second node, which stays paused, holds up its request."""
+    cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
+    try:
+        with router.connect() as leaving:
+            assert not is_apart or leaving("WAIT", 0, 0) == 0
+            leaving.send(*words, 0)
+            cluster.wait(cluster[1].count_blocked, "the paused write")
+            leaving.socket.shutdown(socket.SHUT_WR)
+            assert leaving.read_rest() == b"*-1\r\n"
+        yield
+    finally:
+        cluster[1].do("CLIENT", "UNPAUSE")
+
+
 @pytest.mark.parametrize("is_apart", [False, True])
 def test_nothing_is_popped_for_a_client_that_has_left(
     cluster: Cluster, router: Entrance, client: Client, is_apart: bool
@@ -165,17 +181,8 @@ def test_nothing_is_popped_for_a_client_that_has_left(
     def is_observed() -> bool:
         return parse_fields(cluster[0].do("INFO", "clients"))["tracking_clients"] != "0"
 
-    cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
-    try:
-        with router.connect() as leaving:
-            assert not is_apart or leaving("WAIT", 0, 0) == 0
-            leaving.send("BLPOP", "a", "b", 0)
-            cluster.wait(cluster[1].count_blocked, "the paused LPOP")
-            leaving.socket.shutdown(socket.SHUT_WR)
-            assert leaving.read_rest() == b"*-1\r\n"
+    with abandoned(cluster, router, is_apart, "BLPOP", "a", "b"):
         assert client("RPUSH", "b", "job") == 1
-    finally:
-        cluster[1].do("CLIENT", "UNPAUSE")
     wait_until(lambda: not is_observed(), "the end of the router's attempt")
     assert client("LLEN", "b") == 1
 
@@ -186,16 +193,8 @@ def test_a_move_is_completed_for_a_client_that_has_left(
 ) -> None:
     """It leaves while the router adds the element to the target."""
     assert client("RPUSH", "b", "job") == 1
-    cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
-    try:
-        with router.connect() as leaving:
-            assert not is_apart or leaving("WAIT", 0, 0) == 0
-            leaving.send("BRPOPLPUSH", "b", "a", 0)
-            cluster.wait(cluster[1].count_blocked, "the paused LPUSH")
-            leaving.socket.shutdown(socket.SHUT_WR)
-            assert leaving.read_rest() == b"*-1\r\n"
-    finally:
-        cluster[1].do("CLIENT", "UNPAUSE")
+    with abandoned(cluster, router, is_apart, "BRPOPLPUSH", "b", "a"):
+        assert client("LLEN", "b") == 1
     wait_until(lambda: client("LLEN", "b") == 0, "the end of the move")
     assert client("LRANGE", "a", 0, -1) == [b"job"]
 
