@@ -1,11 +1,11 @@
-/* The arrays of the key table. A large one has a range of addresses of its own, in huge pages. So it
-   grows without being moved, which takes long for a hundred million keys, and a look-up misses the
-   cache less often. */
+/* The arrays of the key table. A large one has a range of addresses of its own, in huge pages. So
+   it grows without being moved, which takes long for a hundred million keys, and a look-up misses
+   the cache less often. */
 
 #include "../system/pages.h"
 
-#define LARGE_ARRAY ((size_t)4 << 20)  /* bytes */
-#define RANGE ((size_t)64 << 30)       /* bytes; more than any array can have */
+#define LARGE_ARRAY ((size_t)4 << 20) /* bytes */
+#define RANGE ((size_t)64 << 30)      /* bytes; more than any array can have */
 
 static void
 free_array(void *array, int is_reserved)
@@ -36,8 +36,8 @@ resize_range(char *array, size_t before, size_t after)
 
 #endif
 
-/* Return an array with its first bytes and another size, or NULL if there is no memory; then the old
-   one remains. `is_reserved` tells whether it is in a range. */
+/* Return an array with its first bytes and another size, or NULL if there is no memory; then the
+   old one remains. `is_reserved` tells whether it is in a range. */
 static void *
 resize_array(void *array, size_t before, size_t after, char *is_reserved)
 {

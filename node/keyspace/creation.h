@@ -1,8 +1,9 @@
-/* How the key table stores the elements that a command gives a new key as a packed value (packing.h).
+/* How the key table stores the elements that a command gives a new key as a packed value
+   (packing.h).
 
-   To make an object of them first costs several times as much, and most keys that are created one after
-   the other, above all by an append-only file, are not needed again soon. The value is the one that
-   packing this object would give. Whatever is unusual is left to the command. */
+   To make an object of them first costs several times as much, and most keys that are created one
+   after the other, above all by an append-only file, are not needed again soon. The value is the
+   one that packing this object would give. Whatever is unusual is left to the command. */
 
 typedef struct {
     PyObject *const *words; /* the elements in a request */
@@ -100,9 +101,9 @@ create_packed(Packed *packed, int kind, const Content *from)
                                 : create_list(packed, from);
 }
 
-/* Create a collection. The arguments are its type, a request whose second word is the key and whose others
-   are elements, the most elements and their longest size, and the time. Return how many elements there
-   are, or 0. */
+/* Create a collection. The arguments are its type, a request whose second word is the key and whose
+   others are elements, the most elements and their longest size, and the time. Return how many
+   elements there are, or 0. */
 static PyObject *
 table_create(KeyTable *self, PyObject *const *arguments, Py_ssize_t count)
 {
@@ -117,7 +118,8 @@ table_create(KeyTable *self, PyObject *const *arguments, Py_ssize_t count)
     while (kind >= 0 && arguments[0] != (PyObject *)self->kinds[kind].type)
         kind--;
     int has_pairs = kind == HASH || kind == SORTED_SET;
-    if (!PyList_Check(words) || PyList_GET_SIZE(words) < 3 || (has_pairs && PyList_GET_SIZE(words) % 2)) {
+    if (!PyList_Check(words) || PyList_GET_SIZE(words) < 3
+        || (has_pairs && PyList_GET_SIZE(words) % 2)) {
         PyErr_SetString(PyExc_TypeError, "expected a request with a key and elements");
         return NULL;
     }

@@ -2,16 +2,16 @@
 
    entries.pyi describes the table for its users, and key_table.py has a version in Python.
 
-   An entry is one block of memory with the key and, if it is a short string, the value. So reading a
-   key needs one or two cache misses, and writes nothing but its access clock: a snapshot's child
+   An entry is one block of memory with the key and, if it is a short string, the value. So reading
+   a key needs one or two cache misses, and writes nothing but its access clock: a snapshot's child
    shares the memory. Long strings and collections are objects; the entry then has a pointer in the
    value's place. Small ones that have not been needed for a while are packed into the entry.
 
    Each slot has a chain of entries. The table uses Python's keyed hash, and grows and shrinks by
-   linear hashing: one slot is split or merged at a time, so that no insertion stops the server for a
-   rehash (values/table.py explains it). Entries with a deadline are also in an array, and each entry
-   knows its place there. So active expiry and eviction find such keys, in sequence or at random,
-   without examining the others. */
+   linear hashing: one slot is split or merged at a time, so that no insertion stops the server for
+   a rehash (values/table.py explains it). Entries with a deadline are also in an array, and each
+   entry knows its place there. So active expiry and eviction find such keys, in sequence or at
+   random, without examining the others. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -30,15 +30,15 @@
 
 enum { SLOTS, TIMED, DEADLINES }; /* the arrays, in `reserved` */
 
-#define LOAD 1      /* A slot is split when there are more entries for each slot, */
-#define SPARSE 4    /* and slots are merged when there are more slots for each entry. */
-#define CROWDED 2   /* entries for each slot, beyond which slots are split even during a save */
+#define LOAD 1        /* A slot is split when there are more entries for each slot, */
+#define SPARSE 4      /* and slots are merged when there are more slots for each entry. */
+#define CROWDED 2     /* entries for each slot, beyond which slots are split even during a save */
 #define MOST_SPLIT 2  /* slots for each insertion */
 #define MOST_MERGED 8 /* slots for each deletion */
 #define MOST_SPARE 64 /* places for deadlines that are kept in any case */
 #define MOST_RESERVED (1 << 20)
-#define AT_ONCE 32  /* keys whose cache misses overlap */
-#define SOON 8      /* slots between one that is split now, and one that is loaded for that */
+#define AT_ONCE 32 /* keys whose cache misses overlap */
+#define SOON 8     /* slots between one that is split now, and one that is loaded for that */
 #define SLOT_MEMORY 9
 #define TIMED_MEMORY 18
 
@@ -67,7 +67,8 @@ is_entry_of(const Entry *entry, Py_hash_t hash, const void *key, size_t size)
            && !memcmp(entry->data, key, size);
 }
 
-/* Return the address of the pointer to a key's entry. There, it is NULL if the key does not exist. */
+/* Return the address of the pointer to a key's entry. There, it is NULL if the key does not exist.
+ */
 static Entry **
 seek_text(KeyTable *self, Py_hash_t hash, const void *key, size_t size)
 {
@@ -138,7 +139,8 @@ has_expired(const KeyTable *self, const Entry *entry, int64_t now)
     return entry->place >= 0 && self->deadlines[entry->place] <= now;
 }
 
-static int is_shared; /* A child process shares the memory, and each page that is changed is copied. */
+static int
+    is_shared; /* A child process shares the memory, and each page that is changed is copied. */
 
 static void
 touch(Entry *entry, int64_t now)
@@ -381,8 +383,8 @@ table_take(KeyTable *self, PyObject *const *arguments, Py_ssize_t count)
     Entry **link = seek(self, key), *entry = *link;
     if (entry == NULL)
         Py_RETURN_NONE;
-    PyObject *value = is_packed(entry) && arguments[1] == Py_True ? restore(self, entry)
-                                                                   : load_value(entry);
+    PyObject *value =
+        is_packed(entry) && arguments[1] == Py_True ? restore(self, entry) : load_value(entry);
     if (value == NULL)
         return NULL;
     link = seek(self, key);
@@ -498,8 +500,8 @@ table_find_many(KeyTable *self, PyObject *const *arguments, Py_ssize_t count)
     PyObject *found = PyList_New(total > 1 ? total - 1 : 0);
     if (found == NULL)
         return NULL;
-    /* Looking up many keys is bound by cache misses. So each step is a short loop over several keys,
-       which lets the processor overlap their misses. */
+    /* Looking up many keys is bound by cache misses. So each step is a short loop over several
+       keys, which lets the processor overlap their misses. */
     while (at < total) {
         Entry *entries[AT_ONCE];
         Py_hash_t hashes[AT_ONCE];
@@ -564,8 +566,8 @@ table_warm(KeyTable *self, PyObject *words)
     Py_RETURN_NONE;
 }
 
-/* Let the cache misses of up to AT_ONCE requests overlap. `arguments` are a list of requests, which mostly
-   have a key as their second word, and the first of these requests. */
+/* Let the cache misses of up to AT_ONCE requests overlap. `arguments` are a list of requests, which
+   mostly have a key as their second word, and the first of these requests. */
 static PyObject *
 table_expect(KeyTable *self, PyObject *const *arguments, Py_ssize_t count)
 {
@@ -715,7 +717,8 @@ read_packer(KeyTable *self, PyObject *packer)
     self->unpack = PyObject_GetAttrString(packer, "unpack");
     self->limits = PyObject_GetAttrString(packer, "limits");
     PyObject *types = PyObject_GetAttrString(packer, "types");
-    int is_well = self->packing != NULL && self->unpack != NULL && self->limits != NULL && types != NULL;
+    int is_well =
+        self->packing != NULL && self->unpack != NULL && self->limits != NULL && types != NULL;
     if (is_well && (!PyTuple_Check(types) || PyTuple_GET_SIZE(types) != KINDS)) {
         PyErr_Format(PyExc_TypeError, "a packer needs a tuple of %d types", KINDS);
         is_well = 0;

@@ -1,10 +1,10 @@
 /* An entry of the key table: a key, its value, and what belongs to them. */
 
-#define SMALL 512   /* Python's allocator is fast up to this size. */
-#define SHORT 64    /* Strings up to this size are always in the entry. */
+#define SMALL 512 /* Python's allocator is fast up to this size. */
+#define SHORT 64  /* Strings up to this size are always in the entry. */
 
-/* `value_size` is the size of a value in the entry, below 1 << KIND_SHIFT. A packed value has its kind
-   and PACKED beside it. If the value lies apart, it has APART in place of the size. */
+/* `value_size` is the size of a value in the entry, below 1 << KIND_SHIFT. A packed value has its
+   kind and PACKED beside it. If the value lies apart, it has APART in place of the size. */
 enum { KIND_SHIFT = 9, PACKED = 0x4000, APART = 0x8000, OBJECT = APART | 1 };
 
 /* The values of one type that may be packed (packing.h). */
@@ -17,12 +17,12 @@ typedef struct {
 typedef struct Entry {
     PyObject_HEAD
     struct Entry *next;
-    uint32_t hash_bits;   /* the low bits of the key's hash */
+    uint32_t hash_bits; /* the low bits of the key's hash */
     uint32_t clock;
-    int32_t place;        /* in the arrays of entries with a deadline, or -1 */
-    int32_t index_place;  /* for the database's key index */
+    int32_t place;       /* in the arrays of entries with a deadline, or -1 */
+    int32_t index_place; /* for the database's key index */
     uint32_t key_size;
-    uint16_t room;        /* for the value */
+    uint16_t room; /* for the value */
     uint16_t value_size;
     unsigned char data[]; /* the key, then the value */
 } Entry;
@@ -30,16 +30,16 @@ typedef struct Entry {
 typedef struct {
     PyObject_HEAD
     Entry **slots;
-    Py_ssize_t size;       /* slots */
-    Py_ssize_t capacity;   /* of the array of slots */
-    Py_ssize_t mask;       /* the smallest 2**k - 1 that is not below `size`, at least 1 */
-    Py_ssize_t count;      /* entries */
-    Entry **timed;         /* the entries with a deadline, in no particular order */
-    int64_t *deadlines;    /* theirs, in Unix milliseconds */
+    Py_ssize_t size;     /* slots */
+    Py_ssize_t capacity; /* of the array of slots */
+    Py_ssize_t mask;     /* the smallest 2**k - 1 that is not below `size`, at least 1 */
+    Py_ssize_t count;    /* entries */
+    Entry **timed;       /* the entries with a deadline, in no particular order */
+    int64_t *deadlines;  /* theirs, in Unix milliseconds */
     Py_ssize_t volatiles;
     Py_ssize_t timed_capacity;
-    char reserved[3];      /* whether each array is in a range of its own (arrays.h) */
-    Py_ssize_t memory;     /* without values that are objects */
+    char reserved[3];  /* whether each array is in a range of its own (arrays.h) */
+    Py_ssize_t memory; /* without values that are objects */
     Kind kinds[KINDS];
     const Packing *packing; /* one for each kind, or NULL if nothing is packed */
     PyObject *unpack;

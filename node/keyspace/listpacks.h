@@ -1,8 +1,8 @@
 /* How the small collections of an RDB file become packed values (packing.h) without being objects.
 
-   A collection is refused if it is damaged, or would not be packed: then rdb/reader.py makes an object
-   of it, or says what is wrong. So every check here is at least as strict as those of rdb/packed.py and
-   rdb/values.py, and the result is what packing that object would give. */
+   A collection is refused if it is damaged, or would not be packed: then rdb/reader.py makes an
+   object of it, or says what is wrong. So every check here is at least as strict as those of
+   rdb/packed.py and rdb/values.py, and the result is what packing that object would give. */
 
 #define LISTPACK_HEAD 6
 /* The thresholds below which collections are packed. They are named like their directives. */
@@ -48,7 +48,8 @@ read_count(Text from)
     return from.text[4] | from.text[5] << 8;
 }
 
-/* Read an element. `end` is the place of the end mark. Return the place behind the element, or NULL. */
+/* Read an element. `end` is the place of the end mark. Return the place behind the element, or
+ * NULL. */
 static const unsigned char *
 read_element(const unsigned char *at, const unsigned char *end, Element *found)
 {
@@ -97,7 +98,8 @@ copy_element(unsigned char *to, const Element *element)
     return element->size;
 }
 
-/* Read an element, and write its text. Return the place behind it, or NULL if that is impossible. */
+/* Read an element, and write its text. Return the place behind it, or NULL if that is impossible.
+ */
 static const unsigned char *
 move_element(const unsigned char *at, const unsigned char *end, unsigned char *to, size_t *size)
 {

@@ -1,7 +1,7 @@
 /* How the key table reads strings and small collections from an RDB file.
 
-   Whatever is incomplete, damaged, large or of another type is left to the caller (rdb/reader.py), which
-   also reports what is wrong. */
+   Whatever is incomplete, damaged, large or of another type is left to the caller (rdb/reader.py),
+   which also reports what is wrong. */
 
 /* Decompress LZF. Return the size, or 0 if the data is damaged or has more than LARGE bytes. */
 static size_t
@@ -53,8 +53,8 @@ read_size(const unsigned char *at, const unsigned char *end, size_t *size)
     return at + bytes;
 }
 
-/* Read a string of up to LARGE bytes, which may be written to `buffer`. Return the place behind it, or
-   NULL. */
+/* Read a string of up to LARGE bytes, which may be written to `buffer`. Return the place behind it,
+   or NULL. */
 static const unsigned char *
 read_text(const unsigned char *at, const unsigned char *end, unsigned char *buffer, Text *text)
 {
@@ -84,7 +84,8 @@ read_text(const unsigned char *at, const unsigned char *end, unsigned char *buff
     return at + compressed;
 }
 
-/* Read the members of a set that are strings of their own. Return the place behind them, or NULL. */
+/* Read the members of a set that are strings of their own. Return the place behind them, or NULL.
+ */
 static const unsigned char *
 read_members(Packed *packed, const unsigned char *at, const unsigned char *end,
              const Thresholds *limits)
@@ -214,15 +215,15 @@ read_record(KeyTable *self, const Source *source, const unsigned char *at, Newco
         return 0;
     if (type != STRING_TYPE)
         mark_packed(found->entry, packed.kind);
-    found->entry->clock = (source->clock < 0 ? source->now / 1000 : source->clock - (int64_t)idle)
-                          & 0xFFFFFF;
+    found->entry->clock =
+        (source->clock < 0 ? source->now / 1000 : source->clock - (int64_t)idle) & 0xFFFFFF;
     found->hash = hash_bytes(key.text, key.size);
     found->end = at;
     return 1;
 }
 
-/* Insert up to AT_ONCE keys, whose cache misses overlap, and append their entries to a list, if there
-   is one. Return how many there were before one that exists, or before an exception. */
+/* Insert up to AT_ONCE keys, whose cache misses overlap, and append their entries to a list, if
+   there is one. Return how many there were before one that exists, or before an exception. */
 static int
 insert_all(KeyTable *self, const Newcomer *found, int count, PyObject *entries)
 {

@@ -2,11 +2,12 @@
 
    The objects of a small hash take more memory than its fields. So the fields are packed into the
    entry, like a string, unless the hash is one of the last that were needed. Using those costs
-   nothing more. The same goes for all types in values/packer.py. Each has objects of its own in use.
+   nothing more. The same goes for all types in values/packer.py. Each has objects of its own in
+   use.
 
-   The owner of the table accounts for objects. `memory` makes up for those that it has not seen come
-   or go: what it accounts for is subtracted when a value is packed, and added when it is an object
-   again. */
+   The owner of the table accounts for objects. `memory` makes up for those that it has not seen
+   come or go: what it accounts for is subtracted when a value is packed, and added when it is an
+   object again. */
 
 #define IN_USE 1024 /* small values of a type that are objects */
 #define TRIES 4     /* to find one that is not in use at the moment */
@@ -47,8 +48,8 @@ accounted(PyObject *value)
     return memory;
 }
 
-/* Return a new reference to the elements of a value if they are all that there is to it, or None, or
-   NULL with an exception. */
+/* Return a new reference to the elements of a value if they are all that there is to it, or None,
+   or NULL with an exception. */
 static PyObject *
 find_elements(PyObject *value)
 {
@@ -58,8 +59,8 @@ find_elements(PyObject *value)
     return PyObject_GetAttr(value, name);
 }
 
-/* Return a new reference to the value. A packed one remains packed, so the result is only for reading.
-   `unpack` is Python code, so pointers to slots and entries may be invalid afterwards. */
+/* Return a new reference to the value. A packed one remains packed, so the result is only for
+   reading. `unpack` is Python code, so pointers to slots and entries may be invalid afterwards. */
 static PyObject *
 view_value(KeyTable *self, Entry *entry)
 {
@@ -73,8 +74,8 @@ view_value(KeyTable *self, Entry *entry)
     return found;
 }
 
-/* Return the address of the pointer to an entry with these hash bits whose value is an object of this
-   kind, or NULL. */
+/* Return the address of the pointer to an entry with these hash bits whose value is an object of
+   this kind, or NULL. */
 static Entry **
 find_unpacked(KeyTable *self, int kind, uint32_t hash_bits)
 {
@@ -166,8 +167,8 @@ restore(KeyTable *self, Entry *entry)
     return value;
 }
 
-/* Store a packed value in place of its object, whose reference is the caller's then. The entry is replaced
-   if it is too small. Return 0 with an exception. */
+/* Store a packed value in place of its object, whose reference is the caller's then. The entry is
+   replaced if it is too small. Return 0 with an exception. */
 static int
 store_packed(KeyTable *self, Entry **link, int kind, const unsigned char *packed, size_t size)
 {
@@ -186,8 +187,8 @@ store_packed(KeyTable *self, Entry **link, int kind, const unsigned char *packed
     return 1;
 }
 
-/* Let an object, which has the elements of another value, become the value of a packed entry. It takes
-   over the reference. Return 0 with an exception. */
+/* Let an object, which has the elements of another value, become the value of a packed entry. It
+   takes over the reference. Return 0 with an exception. */
 static int
 load_packed(KeyTable *self, Entry *entry, PyObject *value, PyObject *elements)
 {

@@ -7,8 +7,15 @@
 #define LARGE 1024          /* Longer keys are left to the caller. */
 #define LONGEST_RECORD 4096 /* with all that belongs to the key */
 
-enum { STRING_TYPE = 0, SET_TYPE = 2, SET_INTSET_TYPE = 11, HASH_LISTPACK_TYPE = 16,
-       ZSET_LISTPACK_TYPE = 17, LIST_QUICKLIST_2_TYPE = 18, SET_LISTPACK_TYPE = 20 };
+enum {
+    STRING_TYPE = 0,
+    SET_TYPE = 2,
+    SET_INTSET_TYPE = 11,
+    HASH_LISTPACK_TYPE = 16,
+    ZSET_LISTPACK_TYPE = 17,
+    LIST_QUICKLIST_2_TYPE = 18,
+    SET_LISTPACK_TYPE = 20
+};
 #define LISTPACK_NODE 2
 enum { IDLE_MARK = 248, DEADLINE_MARK = 252 };
 
@@ -34,13 +41,13 @@ write_literals(unsigned char *to, const unsigned char *from, const unsigned char
     return to;
 }
 
-/* Compress up to LONGEST_RECORD bytes. Return the size, or 0 if that saves too little. `to` must have
-   room for an eighth more than there is. */
+/* Compress up to LONGEST_RECORD bytes. Return the size, or 0 if that saves too little. `to` must
+   have room for an eighth more than there is. */
 static size_t
 compress(const unsigned char *from, size_t size, unsigned char *to)
 {
-    /* The last place of each sequence of three bytes, by its hash. Places count on from one string to
-       the next, so those of earlier strings need not be removed. */
+    /* The last place of each sequence of three bytes, by its hash. Places count on from one string
+       to the next, so those of earlier strings need not be removed. */
     static uint32_t places[1 << PLACE_BITS], origin = 1;
     if (origin > UINT32_MAX - 2 * LONGEST_RECORD) {
         memset(places, 0, sizeof places);
@@ -202,7 +209,8 @@ write_elements(unsigned char *to, const unsigned char *elements, size_t size)
     unsigned char *begin = to;
     size_t count = 0;
     to += 6;
-    for (const unsigned char *end = elements + size; elements < end; elements += 1 + *elements, count++)
+    for (const unsigned char *end = elements + size; elements < end;
+         elements += 1 + *elements, count++)
         to = write_element(to, elements + 1, *elements);
     return end_listpack(begin, to, count);
 }
@@ -316,7 +324,8 @@ write_record(const KeyTable *self, Entry *entry, int64_t clock, int may_compress
         size = (type == HASH_LISTPACK_TYPE      ? write_listpack
                 : type == ZSET_LISTPACK_TYPE    ? write_scores
                 : type == LIST_QUICKLIST_2_TYPE ? write_elements
-                                                : write_intset)(whole, value, size) - whole;
+                                                : write_intset)(whole, value, size)
+               - whole;
         value = whole;
     }
     if (type == LIST_QUICKLIST_2_TYPE) {
@@ -326,8 +335,9 @@ write_record(const KeyTable *self, Entry *entry, int64_t clock, int may_compress
     return write_text(to, value, size, may_compress);
 }
 
-/* Write keys from a slot on, until there are enough, or enough others. Return the next slot, how many
-   keys were written, what was written, and a list of the others with all that belongs to them. */
+/* Write keys from a slot on, until there are enough, or enough others. Return the next slot, how
+   many keys were written, what was written, and a list of the others with all that belongs to them.
+ */
 static PyObject *
 write_keys(KeyTable *self, Py_ssize_t at, Py_ssize_t most, int64_t clock, int may_compress,
            unsigned char *(*write)(const KeyTable *, Entry *, int64_t, int, unsigned char *))

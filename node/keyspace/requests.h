@@ -1,7 +1,7 @@
 /* How the key table writes its keys as the commands that recreate them.
 
-   This is for the same keys as records.h. Others are written by persistence/key_writer.py, in the same
-   form. */
+   This is for the same keys as records.h. Others are written by persistence/key_writer.py, in the
+   same form. */
 
 #define ELEMENTS 64 /* of each command */
 
@@ -82,7 +82,8 @@ write_collection(unsigned char *to, Entry *entry)
 }
 
 static unsigned char *
-write_requests(const KeyTable *self, Entry *entry, int64_t clock, int may_compress, unsigned char *to)
+write_requests(const KeyTable *self, Entry *entry, int64_t clock, int may_compress,
+               unsigned char *to)
 {
     if (is_packed(entry)) {
         to = write_collection(to, entry);

@@ -13,9 +13,9 @@ typedef struct {
 typedef struct {
     int kind;
     size_t size, count;
-    Text names[ONE_BUCKET]; /* of its elements */
-    uint64_t seen[4];       /* a bit for some bytes of each name */
-    Scored last;            /* the last member of a sorted set */
+    Text names[ONE_BUCKET];                     /* of its elements */
+    uint64_t seen[4];                           /* a bit for some bytes of each name */
+    Scored last;                                /* the last member of a sorted set */
     unsigned char bytes[SMALL + 3 * MOST_TEXT]; /* The last element may be too large. */
 } Packed;
 
@@ -34,7 +34,8 @@ has_room(const Packed *packed)
     return (packed->count < ONE_BUCKET || packed->kind == LIST) && packed->size <= SMALL;
 }
 
-/* Note the name of another element, which is in `bytes` already. Return 0 if there is an equal one. */
+/* Note the name of another element, which is in `bytes` already. Return 0 if there is an equal one.
+ */
 static int
 add_name(Packed *packed, const unsigned char *text, size_t size)
 {

@@ -1,7 +1,7 @@
 /* How the key table is iterated, sampled and scanned. */
 
 #define LONGEST_CHAIN 16
-#define VISITS 10   /* the most slots that a sample or a scan visits for each key */
+#define VISITS 10 /* the most slots that a sample or a scan visits for each key */
 #define POSITION_BITS 48
 #define SPAN ((int64_t)1 << POSITION_BITS)
 
@@ -109,12 +109,12 @@ table_pick(KeyTable *self, PyObject *random)
 static PyObject *
 describe_row(KeyTable *self, Entry *entry)
 {
-    return Py_BuildValue("NNNk", load_key(entry), view_value(self, entry), load_deadline(self, entry),
-                         (unsigned long)entry->clock);
+    return Py_BuildValue("NNNk", load_key(entry), view_value(self, entry),
+                         load_deadline(self, entry), (unsigned long)entry->clock);
 }
 
-/* Append keys (with all that belongs to them, or alone) from a slot on. Return the next slot and the
-   list. */
+/* Append keys (with all that belongs to them, or alone) from a slot on. Return the next slot and
+   the list. */
 static PyObject *
 walk(KeyTable *self, PyObject *arguments, int is_whole)
 {

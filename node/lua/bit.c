@@ -43,13 +43,13 @@ bit_bswap(lua_State *L)
 }
 
 /* These take any number of arguments. BitOp checks them from the last to the second. */
-#define COMBINE(name, operator)                  \
-    static int name(lua_State *L)                \
-    {                                            \
-        uint32_t bits = check_bits(L, 1);        \
-        for (int i = lua_gettop(L); i > 1; i--)  \
-            bits operator check_bits(L, i);      \
-        return push_bits(L, bits);               \
+#define COMBINE(name, operator)                 \
+    static int name(lua_State *L)               \
+    {                                           \
+        uint32_t bits = check_bits(L, 1);       \
+        for (int i = lua_gettop(L); i > 1; i--) \
+            bits operator check_bits(L, i);     \
+        return push_bits(L, bits);              \
     }
 
 COMBINE(bit_band, &=)
@@ -57,12 +57,12 @@ COMBINE(bit_bor, |=)
 COMBINE(bit_bxor, ^=)
 
 /* The last five bits of the second argument are the distance. */
-#define SHIFT(name, result)                          \
-    static int name(lua_State *L)                    \
-    {                                                \
-        uint32_t bits = check_bits(L, 1);            \
-        unsigned distance = check_bits(L, 2) & 31;   \
-        return push_bits(L, result);                 \
+#define SHIFT(name, result)                        \
+    static int name(lua_State *L)                  \
+    {                                              \
+        uint32_t bits = check_bits(L, 1);          \
+        unsigned distance = check_bits(L, 2) & 31; \
+        return push_bits(L, result);               \
     }
 
 #define BACK ((32 - distance) & 31)
@@ -95,9 +95,18 @@ bit_tohex(lua_State *L)
 }
 
 static const Entry functions[] = {
-    {"arshift", bit_arshift}, {"band", bit_band},     {"bnot", bit_bnot},   {"bor", bit_bor},
-    {"bswap", bit_bswap},     {"bxor", bit_bxor},     {"lshift", bit_lshift}, {"rol", bit_rol},
-    {"ror", bit_ror},         {"rshift", bit_rshift}, {"tobit", bit_tobit}, {"tohex", bit_tohex},
+    {"arshift", bit_arshift},
+    {"band", bit_band},
+    {"bnot", bit_bnot},
+    {"bor", bit_bor},
+    {"bswap", bit_bswap},
+    {"bxor", bit_bxor},
+    {"lshift", bit_lshift},
+    {"rol", bit_rol},
+    {"ror", bit_ror},
+    {"rshift", bit_rshift},
+    {"tobit", bit_tobit},
+    {"tohex", bit_tohex},
     {NULL, NULL},
 };
 

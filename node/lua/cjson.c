@@ -625,13 +625,13 @@ cjson_encode_sparse_array(lua_State *L)
     return 3;
 }
 
-#define SETTER(name, set, ...)          \
-    static int name(lua_State *L)       \
-    {                                   \
+#define SETTER(name, set, ...)             \
+    static int name(lua_State *L)          \
+    {                                      \
         Options *options = get_options(L); \
-        take_arguments(L, 1);           \
-        set(L, 1, __VA_ARGS__);         \
-        return 1;                       \
+        take_arguments(L, 1);              \
+        set(L, 1, __VA_ARGS__);            \
+        return 1;                          \
     }
 
 SETTER(cjson_encode_max_depth, set_integer, &options->encode_depth, 1, INT_MAX)

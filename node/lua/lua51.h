@@ -48,64 +48,64 @@ typedef void (*lua_Hook)(lua_State *L, Event *event);
 #define LUA_MULTRET (-1)
 #define LUA_REGISTRYINDEX (-10000)
 #define lua_upvalueindex(i) (-10002 - (i))
-#define lua_pop(L, count) lua_settop(L, -(count)-1)
+#define lua_pop(L, count) lua_settop(L, -(count) - 1)
 
-#define LUA_FUNCTIONS(F)                                                                              \
-    F(void, lua_call, (lua_State * L, int arguments, int results))                                    \
-    F(int, lua_checkstack, (lua_State * L, int slots))                                                \
-    F(void, lua_createtable, (lua_State * L, int elements, int fields))                               \
-    F(int, lua_error, (lua_State * L))                                                                \
-    F(int, lua_gc, (lua_State * L, int what, int data))                                               \
-    F(lua_Alloc, lua_getallocf, (lua_State * L, void **context))                                      \
-    F(void, lua_getfield, (lua_State * L, int index, const char *name))                               \
-    F(int, lua_getinfo, (lua_State * L, const char *what, Event *event))                              \
-    F(int, lua_getstack, (lua_State * L, int level, Event *event))                                    \
-    F(int, lua_gettop, (lua_State * L))                                                               \
-    F(void, lua_insert, (lua_State * L, int index))                                                   \
-    F(int, lua_isnumber, (lua_State * L, int index))                                                  \
-    F(void *, lua_newuserdata, (lua_State * L, size_t size))                                          \
-    F(int, lua_next, (lua_State * L, int index))                                                      \
-    F(size_t, lua_objlen, (lua_State * L, int index))                                                 \
-    F(int, lua_pcall, (lua_State * L, int arguments, int results, int handler))                       \
-    F(void, lua_pushboolean, (lua_State * L, int value))                                              \
-    F(void, lua_pushcclosure, (lua_State * L, lua_CFunction function, int upvalues))                  \
-    F(const char *, lua_pushfstring, (lua_State * L, const char *format, ...))                        \
-    F(void, lua_pushinteger, (lua_State * L, ptrdiff_t value))                                        \
-    F(void, lua_pushlightuserdata, (lua_State * L, void *pointer))                                    \
-    F(void, lua_pushlstring, (lua_State * L, const char *text, size_t length))                        \
-    F(void, lua_pushnil, (lua_State * L))                                                             \
-    F(void, lua_pushnumber, (lua_State * L, double value))                                            \
-    F(void, lua_pushstring, (lua_State * L, const char *text))                                        \
-    F(void, lua_pushvalue, (lua_State * L, int index))                                                \
-    F(void, lua_rawget, (lua_State * L, int index))                                                   \
-    F(void, lua_rawgeti, (lua_State * L, int index, int element))                                     \
-    F(void, lua_rawset, (lua_State * L, int index))                                                   \
-    F(void, lua_rawseti, (lua_State * L, int index, int element))                                     \
-    F(void, lua_replace, (lua_State * L, int index))                                                  \
-    F(void, lua_setallocf, (lua_State * L, lua_Alloc function, void *context))                        \
-    F(int, lua_setfenv, (lua_State * L, int index))                                                   \
-    F(void, lua_setfield, (lua_State * L, int index, const char *name))                               \
-    F(int, lua_sethook, (lua_State * L, lua_Hook function, int mask, int count))                      \
-    F(void, lua_settable, (lua_State * L, int index))                                                 \
-    F(void, lua_settop, (lua_State * L, int index))                                                   \
-    F(int, lua_toboolean, (lua_State * L, int index))                                                 \
-    F(lua_CFunction, lua_tocfunction, (lua_State * L, int index))                                     \
-    F(const char *, lua_tolstring, (lua_State * L, int index, size_t *length))                        \
-    F(double, lua_tonumber, (lua_State * L, int index))                                               \
-    F(void *, lua_touserdata, (lua_State * L, int index))                                             \
-    F(int, lua_type, (lua_State * L, int index))                                                      \
-    F(const char *, lua_typename, (lua_State * L, int type))                                          \
-    F(int, luaL_argerror, (lua_State * L, int argument, const char *message))                         \
-    F(ptrdiff_t, luaL_checkinteger, (lua_State * L, int argument))                                    \
-    F(const char *, luaL_checklstring, (lua_State * L, int argument, size_t *length))                 \
-    F(double, luaL_checknumber, (lua_State * L, int argument))                                        \
-    F(int, luaL_checkoption,                                                                          \
-      (lua_State * L, int argument, const char *standard, const char *const options[]))               \
-    F(void, luaL_checkstack, (lua_State * L, int slots, const char *message))                         \
-    F(void, luaL_checktype, (lua_State * L, int argument, int type))                                  \
-    F(int, luaL_error, (lua_State * L, const char *format, ...))                                      \
-    F(ptrdiff_t, luaL_optinteger, (lua_State * L, int argument, ptrdiff_t standard))                  \
-    F(int, luaL_ref, (lua_State * L, int table))                                                      \
+#define LUA_FUNCTIONS(F)                                                                \
+    F(void, lua_call, (lua_State * L, int arguments, int results))                      \
+    F(int, lua_checkstack, (lua_State * L, int slots))                                  \
+    F(void, lua_createtable, (lua_State * L, int elements, int fields))                 \
+    F(int, lua_error, (lua_State * L))                                                  \
+    F(int, lua_gc, (lua_State * L, int what, int data))                                 \
+    F(lua_Alloc, lua_getallocf, (lua_State * L, void **context))                        \
+    F(void, lua_getfield, (lua_State * L, int index, const char *name))                 \
+    F(int, lua_getinfo, (lua_State * L, const char *what, Event *event))                \
+    F(int, lua_getstack, (lua_State * L, int level, Event *event))                      \
+    F(int, lua_gettop, (lua_State * L))                                                 \
+    F(void, lua_insert, (lua_State * L, int index))                                     \
+    F(int, lua_isnumber, (lua_State * L, int index))                                    \
+    F(void *, lua_newuserdata, (lua_State * L, size_t size))                            \
+    F(int, lua_next, (lua_State * L, int index))                                        \
+    F(size_t, lua_objlen, (lua_State * L, int index))                                   \
+    F(int, lua_pcall, (lua_State * L, int arguments, int results, int handler))         \
+    F(void, lua_pushboolean, (lua_State * L, int value))                                \
+    F(void, lua_pushcclosure, (lua_State * L, lua_CFunction function, int upvalues))    \
+    F(const char *, lua_pushfstring, (lua_State * L, const char *format, ...))          \
+    F(void, lua_pushinteger, (lua_State * L, ptrdiff_t value))                          \
+    F(void, lua_pushlightuserdata, (lua_State * L, void *pointer))                      \
+    F(void, lua_pushlstring, (lua_State * L, const char *text, size_t length))          \
+    F(void, lua_pushnil, (lua_State * L))                                               \
+    F(void, lua_pushnumber, (lua_State * L, double value))                              \
+    F(void, lua_pushstring, (lua_State * L, const char *text))                          \
+    F(void, lua_pushvalue, (lua_State * L, int index))                                  \
+    F(void, lua_rawget, (lua_State * L, int index))                                     \
+    F(void, lua_rawgeti, (lua_State * L, int index, int element))                       \
+    F(void, lua_rawset, (lua_State * L, int index))                                     \
+    F(void, lua_rawseti, (lua_State * L, int index, int element))                       \
+    F(void, lua_replace, (lua_State * L, int index))                                    \
+    F(void, lua_setallocf, (lua_State * L, lua_Alloc function, void *context))          \
+    F(int, lua_setfenv, (lua_State * L, int index))                                     \
+    F(void, lua_setfield, (lua_State * L, int index, const char *name))                 \
+    F(int, lua_sethook, (lua_State * L, lua_Hook function, int mask, int count))        \
+    F(void, lua_settable, (lua_State * L, int index))                                   \
+    F(void, lua_settop, (lua_State * L, int index))                                     \
+    F(int, lua_toboolean, (lua_State * L, int index))                                   \
+    F(lua_CFunction, lua_tocfunction, (lua_State * L, int index))                       \
+    F(const char *, lua_tolstring, (lua_State * L, int index, size_t *length))          \
+    F(double, lua_tonumber, (lua_State * L, int index))                                 \
+    F(void *, lua_touserdata, (lua_State * L, int index))                               \
+    F(int, lua_type, (lua_State * L, int index))                                        \
+    F(const char *, lua_typename, (lua_State * L, int type))                            \
+    F(int, luaL_argerror, (lua_State * L, int argument, const char *message))           \
+    F(ptrdiff_t, luaL_checkinteger, (lua_State * L, int argument))                      \
+    F(const char *, luaL_checklstring, (lua_State * L, int argument, size_t *length))   \
+    F(double, luaL_checknumber, (lua_State * L, int argument))                          \
+    F(int, luaL_checkoption,                                                            \
+      (lua_State * L, int argument, const char *standard, const char *const options[])) \
+    F(void, luaL_checkstack, (lua_State * L, int slots, const char *message))           \
+    F(void, luaL_checktype, (lua_State * L, int argument, int type))                    \
+    F(int, luaL_error, (lua_State * L, const char *format, ...))                        \
+    F(ptrdiff_t, luaL_optinteger, (lua_State * L, int argument, ptrdiff_t standard))    \
+    F(int, luaL_ref, (lua_State * L, int table))                                        \
     F(void, luaL_unref, (lua_State * L, int table, int reference))
 
 #define DECLARE(result, name, parameters) extern result(*name) parameters;

@@ -77,8 +77,8 @@ allocate(void *context, void *block, size_t old, size_t new)
 {
     Machine *self = context;
     Py_ssize_t grown = (Py_ssize_t)new - (Py_ssize_t)old;
-    if (grown > 0 && self->running && !self->exempt &&
-        (self->starving || (self->limit && self->used + grown > self->limit)))
+    if (grown > 0 && self->running && !self->exempt
+        && (self->starving || (self->limit && self->used + grown > self->limit)))
         return NULL;
     void *result = self->allocate(self->allocator, block, old, new);
     if (result != NULL || new == 0)
@@ -145,9 +145,9 @@ take_dictionary(lua_State *L, int table, int depth)
     return fields;
 }
 
-/* Return an argument of a function: text as bytes, a number as a float. Textual functions get numbers
-   as text, and None for all but text. Registering ones get a function as the integer by which `run`
-   knows it, and a table as a dictionary. */
+/* Return an argument of a function: text as bytes, a number as a float. Textual functions get
+   numbers as text, and None for all but text. Registering ones get a function as the integer by
+   which `run` knows it, and a table as a dictionary. */
 static PyObject *
 take_argument(lua_State *L, int index, int kind, int depth)
 {
@@ -194,8 +194,8 @@ static void
 end_script(lua_State *L, Machine *self)
 {
     lua_sethook(L, look_at_clock, LUA_MASKLINE | LUA_MASKCOUNT, INSTRUCTIONS);
-    /* For any other error, Lua would call the handler of the script's xpcall, without this hook: the
-       script could stay there for ever. */
+    /* For any other error, Lua would call the handler of the script's xpcall, without this hook:
+       the script could stay there for ever. */
     self->starving = 1;
     lua_newuserdata(L, 1);
 }
@@ -446,8 +446,8 @@ take(Machine *self, lua_State *L, int depth)
     return result;
 }
 
-/* Pop an error that interpreter.lua has explained. Return its text, whether it has been counted, and,
-   if they are known, the source and the line.
+/* Pop an error that interpreter.lua has explained. Return its text, whether it has been counted,
+   and, if they are known, the source and the line.
 
    The table may be the script's, with metamethods. They are not called: an error in them could end
    the process. */
@@ -474,8 +474,7 @@ take_failure(lua_State *L)
     PyObject *counted = lua_toboolean(L, table + 2) ? Py_True : Py_False;
     const char *source = lua_tolstring(L, table + 3, NULL);
     int line = (int)lua_tonumber(L, table + 4);
-    PyObject *failure =
-        Py_BuildValue("(y#Oyi)", text, (Py_ssize_t)length, counted, source, line);
+    PyObject *failure = Py_BuildValue("(y#Oyi)", text, (Py_ssize_t)length, counted, source, line);
     lua_settop(L, table - 1);
     return failure;
 }

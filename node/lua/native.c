@@ -278,10 +278,10 @@ connect_lua(PyObject *module, PyObject *argument)
     if (library == NULL)
         return PyErr_Format(PyExc_ImportError, "%s", dlerror());
     void *symbol;
-#define FIND(result, name, parameters)                                                          \
-    symbol = dlsym(library, #name);                                                             \
-    if (symbol == NULL)                                                                         \
-        return PyErr_Format(PyExc_ImportError, "%s does not export %s", path, #name);           \
+#define FIND(result, name, parameters)                                                \
+    symbol = dlsym(library, #name);                                                   \
+    if (symbol == NULL)                                                               \
+        return PyErr_Format(PyExc_ImportError, "%s does not export %s", path, #name); \
     memcpy(&name, &symbol, sizeof symbol);
     LUA_FUNCTIONS(FIND)
 #undef FIND

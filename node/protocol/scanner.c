@@ -1,5 +1,5 @@
-/* The work on the bytes of every request: splitting what clients send, encoding a request again for the
-   command log or another server, and finding the slot of its key.
+/* The work on the bytes of every request: splitting what clients send, encoding a request again for
+   the command log or another server, and finding the slot of its key.
 
    scanner.pyi describes the interface, and names the versions in Python. */
 
@@ -13,9 +13,10 @@
 
 #define COUNT_DIGITS 7 /* Longer numbers are left to the slow parser. */
 #define SIZE_DIGITS 10
-#define SHORTEST 6     /* bytes of an empty argument */
+#define SHORTEST 6 /* bytes of an empty argument */
 
-/* The names of the commands that were sent last, by `find_place`. Their hashes are known already. */
+/* The names of the commands that were sent last, by `find_place`. Their hashes are known already.
+ */
 #define NAMES 256
 #define LONGEST_NAME 16
 static PyObject *names[NAMES];
@@ -64,8 +65,8 @@ make_name(const unsigned char *name, Py_ssize_t size)
     return Py_NewRef(*place);
 }
 
-/* Parse a request at `*at`, and move it to the end. Return a new list, or NULL, with an exception if there
-   is no memory. */
+/* Parse a request at `*at`, and move it to the end. Return a new list, or NULL, with an exception
+   if there is no memory. */
 static PyObject *
 read_request(const unsigned char *data, Py_ssize_t *at, Py_ssize_t end, Py_ssize_t largest)
 {
@@ -182,7 +183,8 @@ encode_request(PyObject *module, PyObject *argv)
         PyObject *word = PyList_GET_ITEM(argv, i);
         size = Py_SIZE(word);
         to = write_head(to, '$', size);
-        memcpy(to, PyBytes_Check(word) ? PyBytes_AS_STRING(word) : PyByteArray_AS_STRING(word), size);
+        memcpy(to, PyBytes_Check(word) ? PyBytes_AS_STRING(word) : PyByteArray_AS_STRING(word),
+               size);
         memcpy(to + size, "\r\n", 2);
         to += size + 2;
     }
@@ -194,8 +196,8 @@ encode_request(PyObject *module, PyObject *argv)
 #define SLOTS 16384
 #define POLYNOMIAL 0x1021 /* of CRC16 (XMODEM) */
 
-/* crcs[n][byte] is the CRC of a byte with n zeros after it. So four bytes are looked up at once, where
-   each would otherwise wait for the one before. */
+/* crcs[n][byte] is the CRC of a byte with n zeros after it. So four bytes are looked up at once,
+   where each would otherwise wait for the one before. */
 static uint16_t crcs[4][256];
 
 static void

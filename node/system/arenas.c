@@ -1,8 +1,8 @@
-/* Puts the data into huge pages, where Linux offers them. With ten million keys, a fork then takes 5 ms
-   instead of 14.
+/* Puts the data into huge pages, where Linux offers them. With ten million keys, a fork then takes
+   5 ms instead of 14.
 
-   Python's allocator gets its memory in arenas. After the first FEW of them, so that small servers remain
-   small, they come from one range of addresses, which the system fills with huge pages. */
+   Python's allocator gets its memory in arenas. After the first FEW of them, so that small servers
+   remain small, they come from one range of addresses, which the system fills with huge pages. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -67,8 +67,8 @@ release(void *context, void *arena, size_t size)
     }
     spare[page] |= 1u << offset % HUGE / size;
     lowest = Py_MIN(lowest, page);
-    /* A huge page that is freed in parts leaves a table of small pages, with which it would be filled
-       again. Since 6.14, Linux drops the table if it is told to free the whole. */
+    /* A huge page that is freed in parts leaves a table of small pages, with which it would be
+       filled again. Since 6.14, Linux drops the table if it is told to free the whole. */
     if (spare[page] == all_parts())
         madvise(begin + page * HUGE, HUGE, MADV_DONTNEED);
     else

@@ -1,10 +1,10 @@
 /* Fast versions of the system calls that the hub makes for every request: recv, send, epoll_wait.
 
-   Python's socket.recv, socket.send and epoll.poll compute timeouts, allocate memory for the largest
-   possible result, and release the interpreter's lock. For a request of a few bytes, that costs more
-   than its execution. Here timeouts are whole milliseconds, and data is read into a static buffer
-   until their length is known. Only epoll_wait releases the lock, and the hub calls it between any
-   two batches, so other threads get their turn.
+   Python's socket.recv, socket.send and epoll.poll compute timeouts, allocate memory for the
+   largest possible result, and release the interpreter's lock. For a request of a few bytes, that
+   costs more than its execution. Here timeouts are whole milliseconds, and data is read into a
+   static buffer until their length is known. Only epoll_wait releases the lock, and the hub calls
+   it between any two batches, so other threads get their turn.
 
    sockets.pyi describes the interface. Without this module, wire.py and poller.py use Python's own
    calls. */
@@ -98,7 +98,8 @@ wire_fill(Wire *wire, PyObject *const *arguments, Py_ssize_t count)
     Py_buffer view;
     if (PyObject_GetBuffer(arguments[0], &view, PyBUF_WRITABLE) < 0)
         return NULL;
-    ssize_t size = recv(wire->fd, view.buf, (size_t)Py_MAX(0, Py_MIN(most, view.len)), MSG_DONTWAIT);
+    ssize_t size =
+        recv(wire->fd, view.buf, (size_t)Py_MAX(0, Py_MIN(most, view.len)), MSG_DONTWAIT);
     int error = errno;
     PyBuffer_Release(&view);
     errno = error;
@@ -261,7 +262,8 @@ poll_busily(Epoll *self, struct epoll_event *events, long long until)
     return found;
 }
 
-/* Return whether other processes need this thread's processor, so that polling delays their work. */
+/* Return whether other processes need this thread's processor, so that polling delays their work.
+ */
 static int
 is_contested(Epoll *self, long long now)
 {
@@ -375,8 +377,8 @@ PyInit_sockets(void)
         return NULL;
     }
 #ifdef __linux__
-    if (PyType_Ready(&epoll_type) < 0 ||
-        PyModule_AddObjectRef(module, "Epoll", (PyObject *)&epoll_type) < 0) {
+    if (PyType_Ready(&epoll_type) < 0
+        || PyModule_AddObjectRef(module, "Epoll", (PyObject *)&epoll_type) < 0) {
         Py_DECREF(module);
         return NULL;
     }

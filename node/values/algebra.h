@@ -78,8 +78,8 @@ has_member(const Target *target, Word *word)
     return find_member(target->set, word, &at) != NULL;
 }
 
-/* Find the members of a set that all targets have, or that none has. If there is an index, leave out
-   those that it has, and add the others to it. */
+/* Find the members of a set that all targets have, or that none has. If there is an index, leave
+   out those that it has, and add the others to it. */
 static void
 select_members(Buckets *set, const Target *targets, Py_ssize_t count, int are_shared, Index *seen,
                Found *found)
@@ -129,7 +129,8 @@ index_targets(Target *targets, Py_ssize_t count, Py_ssize_t many)
     return 1;
 }
 
-/* Find all members of a set, and those of others that it does not have. Return 0 with an exception. */
+/* Find all members of a set, and those of others that it does not have. Return 0 with an exception.
+ */
 static int
 unite(Target *self, const Target *others, Py_ssize_t count, Py_ssize_t total, Found *found)
 {
@@ -145,7 +146,8 @@ unite(Target *self, const Target *others, Py_ssize_t count, Py_ssize_t total, Fo
 
 /* Find the members of a set that all others have, or that none has. Return 0 with an exception. */
 static int
-compare(Target *self, Target *others, Py_ssize_t count, Py_ssize_t total, int are_shared, Found *found)
+compare(Target *self, Target *others, Py_ssize_t count, Py_ssize_t total, int are_shared,
+        Found *found)
 {
     Py_ssize_t size = get_count(self->set);
     if (!are_shared && size + total < size * count) {
@@ -225,8 +227,8 @@ read_targets(PyObject *others, Target *targets, Py_ssize_t *total, int *are_inte
     return 1;
 }
 
-/* Find the result of an operation: the arguments are its number and a list of other sets. `entries` is
-   the caller's afterwards. That of intsets is in ascending order. Return 0 with an exception. */
+/* Find the result of an operation: the arguments are its number and a list of other sets. `entries`
+   is the caller's afterwards. That of intsets is in ascending order. Return 0 with an exception. */
 static int
 compute(Buckets *self, PyObject *const *arguments, Py_ssize_t count, Found *found)
 {

@@ -52,8 +52,8 @@ bits_count(PyObject *module, PyObject *arguments)
     return PyLong_FromSsize_t(total);
 }
 
-/* Combine `size` bytes of a source with the result. What is beyond the source's end counts as zeros,
-   which change the result only of AND. */
+/* Combine `size` bytes of a source with the result. What is beyond the source's end counts as
+   zeros, which change the result only of AND. */
 static void
 combine_one(int operation, unsigned char *restrict result, unsigned char *restrict twice,
             const unsigned char *restrict source, Py_ssize_t size, Py_ssize_t length)
@@ -198,7 +198,8 @@ bits_raise_dense(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
 {
     char *data;
     Py_ssize_t size;
-    if (count != 2 || !PyByteArray_Check(arguments[0]) || PyByteArray_GET_SIZE(arguments[0]) != 12304) {
+    if (count != 2 || !PyByteArray_Check(arguments[0])
+        || PyByteArray_GET_SIZE(arguments[0]) != 12304) {
         PyErr_SetString(PyExc_TypeError, "raise_dense takes the bytearray of a dense HyperLogLog");
         return NULL;
     }
@@ -279,8 +280,8 @@ bits_read_estimate(PyObject *module, PyObject *value)
     return PyLong_FromUnsignedLongLong(found);
 }
 
-/* Return the middle of a column or row of the grid of geohashes, whose number is in the even bits. The
-   steps are those of geohash.py, so that the results are equal to the last digit. */
+/* Return the middle of a column or row of the grid of geohashes, whose number is in the even bits.
+   The steps are those of geohash.py, so that the results are equal to the last digit. */
 static double
 find_middle(uint64_t bits, double limit)
 {
@@ -312,7 +313,8 @@ bits_find_near(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
     const double radian = 3.14159265358979323846 / 180, earth = 6372797.560856;
     double numbers[3];
     if (count != 7 || !PyList_Check(arguments[1]) || !PyList_Check(arguments[5])) {
-        PyErr_SetString(PyExc_TypeError, "find_near takes keys, a list, numbers, a list and a bool");
+        PyErr_SetString(PyExc_TypeError,
+                        "find_near takes keys, a list, numbers, a list and a bool");
         return NULL;
     }
     for (int at = 0; at < 3; at++) {
@@ -353,7 +355,8 @@ bits_find_near(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
         if (distance > radius)
             continue;
         PyObject *member = PyList_GET_ITEM(members, at);
-        PyObject *item = plain ? Py_NewRef(member) : Py_BuildValue("Odd", member, score[at], distance);
+        PyObject *item =
+            plain ? Py_NewRef(member) : Py_BuildValue("Odd", member, score[at], distance);
         int failed = item == NULL || PyList_Append(found, item) < 0;
         Py_XDECREF(item);
         if (failed) {

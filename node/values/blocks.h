@@ -48,8 +48,9 @@ weigh_object(PyObject *object)
     return weigh(PyBytes_GET_SIZE(object) + 33);
 }
 
-/* A snapshot's child shares the memory, and the system copies each page that either process changes.
-   The number of references to a text is in its object, so the child reads copies of texts instead. */
+/* A snapshot's child shares the memory, and the system copies each page that either process
+   changes. The number of references to a text is in its object, so the child reads copies of texts
+   instead. */
 static int copies_texts;
 
 #define LONGEST_COPIED (1 << 16) /* Of a longer text, one page is a small part. */

@@ -5,14 +5,15 @@
    entries, one bucket at a time, as table.py explains: no change waits for more than a few dozen
    entries.
 
-   Functions that depend on what an entry looks like take a Layout, and are inlined into those of each
-   type. So the compiler replaces the calls through it. */
+   Functions that depend on what an entry looks like take a Layout, and are inlined into those of
+   each type. So the compiler replaces the calls through it. */
 
 #define LOAD 8   /* A bucket is split when the average is above this, */
 #define SPARSE 2 /* and two are merged when it is below this. */
 #define LEAST 8  /* the smallest capacity for several buckets */
-/* Buckets move to other blocks as they grow and are split, and the allocator cannot fill all the holes that
-   they leave. With 0.5 to 3 million elements, the process grows by 6 to 20% more than the blocks take. */
+/* Buckets move to other blocks as they grow and are split, and the allocator cannot fill all the
+   holes that they leave. With 0.5 to 3 million elements, the process grows by 6 to 20% more than
+   the blocks take. */
 #define HOLES 10 /* So many bytes of several buckets count as one more. */
 #define INLINE static inline __attribute__((always_inline))
 
@@ -24,7 +25,7 @@ typedef struct {
 
 /* Several buckets. */
 typedef struct {
-    Bucket **buckets;    /* `size` of them. An empty one is NULL. */
+    Bucket **buckets; /* `size` of them. An empty one is NULL. */
     Py_ssize_t size;
     Py_ssize_t mask;     /* the smallest 2**k - 1 that is not below `size` */
     Py_ssize_t capacity; /* of the array of buckets */
@@ -194,7 +195,8 @@ release_all(Buckets *self, const Layout *layout, Bucket *bucket)
 
 /* The number of buckets. */
 
-/* Let the array have room for an eighth more buckets than there are. Return 0 if there is no memory. */
+/* Let the array have room for an eighth more buckets than there are. Return 0 if there is no
+ * memory. */
 static int
 resize_array(Buckets *self)
 {
@@ -355,8 +357,8 @@ grow(Buckets *self, const Layout *layout, Py_ssize_t at)
             spread->peak = spread->buckets[at]->count;
 }
 
-/* Prepare an empty collection for many entries. `settle` must follow, since some may be equal. Without
-   memory for this, the collection grows as it needs. */
+/* Prepare an empty collection for many entries. `settle` must follow, since some may be equal.
+   Without memory for this, the collection grows as it needs. */
 static void
 reserve(Buckets *self, Py_ssize_t count)
 {
@@ -444,8 +446,8 @@ choose(Buckets *self, PyObject *number, Py_ssize_t *first, Py_ssize_t *end)
     return bucket == NULL ? 0 : bucket->count;
 }
 
-/* Find the entry at a place from 0 to below 1, and its bucket. Return 0 with an exception. All entries
-   have equal shares, and there are places without one, for which it is NULL. */
+/* Find the entry at a place from 0 to below 1, and its bucket. Return 0 with an exception. All
+   entries have equal shares, and there are places without one, for which it is NULL. */
 INLINE int
 draw(Buckets *self, const Layout *layout, PyObject *number, Py_ssize_t *at, unsigned char **entry)
 {

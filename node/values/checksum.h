@@ -1,6 +1,7 @@
 /* The checksum of RDB files: rdb/crc64.py describes it, and has a slower version.
 
-   It is computed for eight bytes at a time. `checksums[n][byte]` is that of a byte before n zeros. */
+   It is computed for eight bytes at a time. `checksums[n][byte]` is that of a byte before n zeros.
+ */
 
 #define REFLECTED 0x95AC9329AC4BC9B5
 

@@ -28,8 +28,8 @@ static void
 reconsider_elements(Elements *self, long fill)
 {
     if (!self->compact && self->count)
-        self->compact = fill < 0 ? self->weight <= find_limit(fill) / 2
-                                 : self->count <= (fill ? fill : 1) / 2;
+        self->compact =
+            fill < 0 ? self->weight <= find_limit(fill) / 2 : self->count <= (fill ? fill : 1) / 2;
 }
 
 /* Arguments. */
@@ -114,8 +114,8 @@ load_element(const unsigned char *entry)
 
 /* The ends. */
 
-/* Return the room if the owner does not know it yet, or else None. The list has changed already, so a lack
-   of memory only means that the owner is told later. */
+/* Return the room if the owner does not know it yet, or else None. The list has changed already, so
+   a lack of memory only means that the owner is told later. */
 static PyObject *
 tell_room(Elements *self)
 {
@@ -174,7 +174,8 @@ elements_pop(Elements *self, PyObject *number, int is_left)
     release_element(self, entry);
     cut_elements(self, at, entry - begin, element_size(entry), 1);
     reconsider_elements(self, fill);
-    PyObject *room = tell_room(self), *pair = room == Py_None ? NULL : PyTuple_Pack(2, element, room);
+    PyObject *room = tell_room(self),
+             *pair = room == Py_None ? NULL : PyTuple_Pack(2, element, room);
     if (room != Py_None && pair == NULL) {
         PyErr_Clear();
         self->told = -1;
@@ -266,7 +267,8 @@ elements_set(Elements *self, PyObject *const *arguments, Py_ssize_t count)
     Py_RETURN_TRUE;
 }
 
-/* Read two indexes from 0 to the number of elements, in ascending order. Return 0 with an exception. */
+/* Read two indexes from 0 to the number of elements, in ascending order. Return 0 with an
+ * exception. */
 static int
 read_span(const Elements *self, PyObject *const *arguments, Py_ssize_t *start, Py_ssize_t *stop)
 {
@@ -360,7 +362,8 @@ elements_encode(Elements *self, PyObject *const *arguments, Py_ssize_t count)
         Word word = read_entry(read_element(&ahead, 0));
         most += word.size < LONG ? 0 : word.size + 24;
     }
-    /* A small reply is copied: to allocate its exact size is faster than to resize a larger object. */
+    /* A small reply is copied: to allocate its exact size is faster than to resize a larger object.
+     */
     char small[8192], *begin = small;
     PyObject *reply = NULL;
     if (most > sizeof small) {
@@ -473,7 +476,8 @@ elements_find(Elements *self, PyObject *arguments)
     enter_piece(&reader, is_reverse);
     reach = reach ? Py_MIN(reach, self->count) : self->count;
     for (Py_ssize_t at = 0; at < reach; at++) {
-        const unsigned char *entry = is_reverse ? read_element(&reader, 1) : read_element(&reader, 0);
+        const unsigned char *entry =
+            is_reverse ? read_element(&reader, 1) : read_element(&reader, 0);
         if (!is_element(entry, &word) || (skipped && skipped--))
             continue;
         PyObject *index = PyLong_FromSsize_t(is_reverse ? self->count - 1 - at : at);
@@ -495,7 +499,8 @@ static PyObject *
 elements_copy(Elements *self, PyObject *unused)
 {
     Elements *other = (Elements *)elements_new(Py_TYPE(self), NULL, NULL);
-    if (other == NULL || (self->index != NULL && (other->index = copy_strip(self->index)) == NULL)) {
+    if (other == NULL
+        || (self->index != NULL && (other->index = copy_strip(self->index)) == NULL)) {
         Py_XDECREF(other);
         return NULL;
     }
@@ -597,7 +602,8 @@ elements_unpack(Elements *self, PyObject *packed)
         return NULL;
     }
     const unsigned char *from = (unsigned char *)PyBytes_AS_STRING(packed);
-    return load_elements((PyObject *)self, from, PyBytes_GET_SIZE(packed)) ? Py_NewRef(Py_None) : NULL;
+    return load_elements((PyObject *)self, from, PyBytes_GET_SIZE(packed)) ? Py_NewRef(Py_None)
+                                                                           : NULL;
 }
 
 static PyObject *

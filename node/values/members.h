@@ -3,8 +3,8 @@
    An entry in a bucket is the size of a member, as a byte, and the member. One of 255 bytes or more
    remains a bytes object, and the entry has a pointer to it behind the byte LONG.
 
-   There is no tag, unlike that of a hash's field: the last character tells most members apart, and in
-   a small set no hash is needed then. */
+   There is no tag, unlike that of a hash's field: the last character tells most members apart, and
+   in a small set no hash is needed then. */
 
 #define LONG 255
 
@@ -52,8 +52,8 @@ static Py_hash_t
 hash_word(Word *word)
 {
     if (word->hash == -1) /* An object keeps its hash, so a long text is read once. */
-        word->hash = word->size < LONG ? hash_bytes(word->text, word->size)
-                                       : PyObject_Hash(word->object);
+        word->hash =
+            word->size < LONG ? hash_bytes(word->text, word->size) : PyObject_Hash(word->object);
     return word->hash;
 }
 
@@ -115,8 +115,9 @@ search(unsigned char *entry, const unsigned char *end, const Word *word)
     const char last[2] = {size > 1 ? word->text[size - 2] : 1, word->text[size - 1]};
     uint16_t wanted, found;
     memcpy(&wanted, last, 2);
-    /* Most entries are as long as the one before. The processor predicts this, and looks at several at a
-       time, unless the compiler finds out that the condition for a new `step` changes nothing. */
+    /* Most entries are as long as the one before. The processor predicts this, and looks at several
+       at a time, unless the compiler finds out that the condition for a new `step` changes nothing.
+     */
     for (size_t step = 0; entry < end; entry += step) {
         if (*entry != size) {
             size_t needed = member_size(entry);
@@ -324,8 +325,8 @@ members_survey(Buckets *self, PyObject *unused)
     for (Walk walk = {self}; (entry = step(&walk)) != NULL;) {
         Word word = read_entry(entry);
         longest = Py_MAX(longest, (Py_ssize_t)word.size);
-        are_integers = are_integers
-                       && parse_integer((const unsigned char *)word.text, word.size, &number);
+        are_integers =
+            are_integers && parse_integer((const unsigned char *)word.text, word.size, &number);
         integers += are_integers;
     }
     return Py_BuildValue("nn", longest, integers);
@@ -395,8 +396,8 @@ members_pop(Buckets *self, PyObject *number)
     return name;
 }
 
-/* How a small set becomes bytes, and back (packer.py). They are the entries of its only bucket. If all
-   are integers, the first byte has this bit, too. */
+/* How a small set becomes bytes, and back (packer.py). They are the entries of its only bucket. If
+   all are integers, the first byte has this bit, too. */
 
 static size_t
 save_members(PyObject *members, unsigned char *to, size_t most)

@@ -1,5 +1,5 @@
-/* The elements of hashes, sets, sorted sets and lists, packed: fields.py, members.py, short_scores.py,
-   ranking.py and list_elements.py describe them, and have versions in Python. */
+/* The elements of hashes, sets, sorted sets and lists, packed: fields.py, members.py,
+   short_scores.py, ranking.py and list_elements.py describe them, and have versions in Python. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>

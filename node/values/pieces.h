@@ -1,13 +1,13 @@
 /* How the elements of a list lie in memory (elements.h has the type).
 
-   They are in strips, one after the other. An entry is the size of an element as a byte, the element, and
-   the size again, so that a strip can be read from both ends. An element of 255 bytes or more remains a
-   bytes object, and the entry has a pointer to it between two bytes LONG. Apart from the second size,
-   entries are those of a set (members.h).
+   They are in strips, one after the other. An entry is the size of an element as a byte, the
+   element, and the size again, so that a strip can be read from both ends. An element of 255 bytes
+   or more remains a bytes object, and the entry has a pointer to it between two bytes LONG. Apart
+   from the second size, entries are those of a set (members.h).
 
-   A strip with the number of its elements is a *piece*. If there are several pieces, they are in an index,
-   which is a strip, too. So whatever happens at an end of a list moves next to nothing, and an element is
-   found by its index without looking into other pieces. */
+   A strip with the number of its elements is a *piece*. If there are several pieces, they are in an
+   index, which is a strip, too. So whatever happens at an end of a list moves next to nothing, and
+   an element is found by its index without looking into other pieces. */
 
 #include "strip.h"
 
@@ -18,20 +18,21 @@ typedef struct {
 
 typedef struct {
     PyObject_HEAD
-    Piece only;        /* while there is no index */
-    Strip *index;      /* several pieces, or NULL */
-    Py_ssize_t count;  /* elements */
-    int64_t weight;    /* bytes of a listpack of all elements */
-    Py_ssize_t room;   /* bytes beyond this object */
-    Py_ssize_t told;   /* what the owner knows of `room` */
-    uint32_t longs;    /* elements that are objects */
-    char compact;      /* The encoding is a listpack. */
+    Piece only;       /* while there is no index */
+    Strip *index;     /* several pieces, or NULL */
+    Py_ssize_t count; /* elements */
+    int64_t weight;   /* bytes of a listpack of all elements */
+    Py_ssize_t room;  /* bytes beyond this object */
+    Py_ssize_t told;  /* what the owner knows of `room` */
+    uint32_t longs;   /* elements that are objects */
+    char compact;     /* The encoding is a listpack. */
 } Elements;
 
 static Piece *
 get_pieces(const Elements *self)
 {
-    return self->index == NULL ? (Piece *)&self->only : (Piece *)(self->index->data + self->index->begin);
+    return self->index == NULL ? (Piece *)&self->only
+                               : (Piece *)(self->index->data + self->index->begin);
 }
 
 static size_t
@@ -78,15 +79,20 @@ weigh_in_listpack(const Word *word)
             return 2;
         if (number >= -4096 && number < 4096)
             return 3;
-        return number == (int16_t)number                        ? 4
-               : number >= -(1 << 23) && number < 1 << 23       ? 5
-               : number == (int32_t)number                      ? 6
-                                                                : 10;
+        return number == (int16_t)number                  ? 4
+               : number >= -(1 << 23) && number < 1 << 23 ? 5
+               : number == (int32_t)number                ? 6
+                                                          : 10;
     }
     if (size < 64)
         return size + 2;
     size += size < 4096 ? 2 : 5;
-    return size + (size <= 127 ? 1 : size <= 16382 ? 2 : size <= 2097150 ? 3 : size <= 268435454 ? 4 : 5);
+    return size
+           + (size <= 127         ? 1
+              : size <= 16382     ? 2
+              : size <= 2097150   ? 3
+              : size <= 268435454 ? 4
+                                  : 5);
 }
 
 /* Reading. */
@@ -293,7 +299,8 @@ push_element(Elements *self, const Word *word, int is_left)
     return 0;
 }
 
-/* Add an element at an offset in a piece, which is divided if it is full. Return 0 with an exception. */
+/* Add an element at an offset in a piece, which is divided if it is full. Return 0 with an
+ * exception. */
 static int
 insert_element(Elements *self, size_t at, size_t offset, const Word *word)
 {
@@ -358,8 +365,8 @@ shorten_elements(Elements *self, Py_ssize_t count, int is_left, int is_weighed)
     }
 }
 
-/* Remove elements of a piece that equal a word: the first ones, or the last ones if `is_reverse`. Return
-   how many there were. */
+/* Remove elements of a piece that equal a word: the first ones, or the last ones if `is_reverse`.
+   Return how many there were. */
 static Py_ssize_t
 remove_elements(Elements *self, size_t at, const Word *word, Py_ssize_t most, int is_reverse)
 {

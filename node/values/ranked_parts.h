@@ -24,10 +24,10 @@ typedef struct {
 typedef struct {
     PyObject_HEAD
     Part *parts;
-    Ranked *last;        /* the last entry of each part */
+    Ranked *last; /* the last entry of each part */
     Py_ssize_t *groups;
-    Py_ssize_t known;    /* groups whose numbers are right */
-    Py_ssize_t size;     /* parts */
+    Py_ssize_t known; /* groups whose numbers are right */
+    Py_ssize_t size;  /* parts */
     Py_ssize_t capacity;
     Py_ssize_t count;    /* entries */
     Py_ssize_t largest;  /* A part with more entries is split. */
@@ -48,12 +48,13 @@ static int
 is_before(PyObject *member, const char *text, size_t size)
 {
     size_t own = PyBytes_GET_SIZE(member);
-    int order = text == NULL ? -1 : memcmp(PyBytes_AS_STRING(member), text, own < size ? own : size);
+    int order =
+        text == NULL ? -1 : memcmp(PyBytes_AS_STRING(member), text, own < size ? own : size);
     return order ? order < 0 : own < size;
 }
 
-/* Return the place of the first entry that does not precede a score with a text. If there is none, it
-   is behind the last entry. */
+/* Return the place of the first entry that does not precede a score with a text. If there is none,
+   it is behind the last entry. */
 static Spot
 search_ranked(const Ranking *self, double score, const char *text, size_t size)
 {

@@ -18,8 +18,8 @@ write_resp_head(char *to, char kind, size_t number)
 
 #define BULK_SPARE 16 /* bytes behind a reply that may be overwritten */
 
-/* Write a string of up to BULK_SPARE bytes, where so many may be read: most strings are short, and copying
-   a fixed size takes two instructions. */
+/* Write a string of up to BULK_SPARE bytes, where so many may be read: most strings are short, and
+   copying a fixed size takes two instructions. */
 static inline char *
 write_short_bulk(char *to, const unsigned char *text, size_t size)
 {

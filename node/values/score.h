@@ -78,7 +78,8 @@ compare_scored(const void *one, const void *other)
     return order ? order : (first->size > second->size) - (first->size < second->size);
 }
 
-#define MOST_DIGITS 15 /* of a number that is exact as a double, and so is the power of ten beside it */
+#define MOST_DIGITS \
+    15 /* of a number that is exact as a double, and so is the power of ten beside it */
 
 /* Read a plain decimal of up to MOST_DIGITS digits. Return 0 for any other text (number.py). */
 static inline int

@@ -18,9 +18,9 @@ typedef struct {
 
 typedef struct {
     PyObject_HEAD
-    ScoreHead *heads;    /* the block, or NULL */
+    ScoreHead *heads; /* the block, or NULL */
     uint32_t count;
-    uint32_t size;  /* of the block */
+    uint32_t size; /* of the block */
 } Scores;
 
 static double
@@ -99,7 +99,8 @@ find_rank(const Scores *self, double score, const void *text, size_t size)
     while (low < high) {
         size_t middle = (low + high) / 2;
         double found = get_score(self, middle);
-        if (found < score || (found == score && (text == NULL || compare_member(self, middle, text, size) < 0)))
+        if (found < score
+            || (found == score && (text == NULL || compare_member(self, middle, text, size) < 0)))
             low = middle + 1;
         else
             high = middle;

@@ -1,5 +1,5 @@
-/* The scores of a large sorted set by member: score_map.py describes them. Each member is an entry in
-   a bucket:
+/* The scores of a large sorted set by member: score_map.py describes them. Each member is an entry
+   in a bucket:
 
        tag: a byte of the member's hash
        the score: a double
@@ -34,7 +34,10 @@ score_entry_objects(const unsigned char *entry, PyObject **found)
 }
 
 static const Layout score_layout = {
-    score_entry_size, score_entry_hash, score_entry_name, score_entry_objects,
+    score_entry_size,
+    score_entry_hash,
+    score_entry_name,
+    score_entry_objects,
 };
 
 /* Find the entry of a member, or NULL, and its bucket. Return 0 with an exception. */
@@ -53,7 +56,8 @@ seek_score(Buckets *self, PyObject *member, Py_ssize_t *at, unsigned char **entr
     if (bucket == NULL)
         return 1;
     size_t size = PyBytes_GET_SIZE(member);
-    for (unsigned char *each = bucket->data; each < bucket->data + bucket->size; each += SCORE_ENTRY) {
+    for (unsigned char *each = bucket->data; each < bucket->data + bucket->size;
+         each += SCORE_ENTRY) {
         if (*each != tag)
             continue;
         PyObject *own = load_object(each + MEMBER_PLACE);

@@ -13,8 +13,10 @@ static int
 read_scores(PyObject *const *arguments, Py_ssize_t count, int most, int has_member, double *scores)
 {
     if (count != most + has_member || (has_member && !PyBytes_Check(arguments[most]))) {
-        PyErr_Format(PyExc_TypeError, has_member ? "expected %d scores and a member, which is bytes"
-                                                 : "expected %d scores", most);
+        PyErr_Format(PyExc_TypeError,
+                     has_member ? "expected %d scores and a member, which is bytes"
+                                : "expected %d scores",
+                     most);
         return 0;
     }
     for (int at = 0; at < most; at++) {
@@ -59,7 +61,8 @@ static Py_ssize_t
 require_scored(const Scores *self, double score, PyObject *member)
 {
     size_t size = PyBytes_GET_SIZE(member), at = find_rank(self, score, member_text(member), size);
-    if (at < self->count && get_score(self, at) == score && !compare_member(self, at, member_text(member), size))
+    if (at < self->count && get_score(self, at) == score
+        && !compare_member(self, at, member_text(member), size))
         return at;
     PyErr_SetObject(PyExc_KeyError, member);
     return -1;
@@ -240,7 +243,8 @@ static PyObject *
 load_member(const Scores *self, size_t at)
 {
     size_t begin = find_scored_text(self, at);
-    return PyBytes_FromStringAndSize((char *)scored_texts(self) + begin, self->heads[at].end - begin);
+    return PyBytes_FromStringAndSize((char *)scored_texts(self) + begin,
+                                     self->heads[at].end - begin);
 }
 
 /* Return a pair, and take over its parts. */

@@ -1,5 +1,5 @@
-/* A strip: bytes in memory with free room at both ends, so that growing and shrinking there moves nothing.
-   Between the ends, the fewer bytes are moved. */
+/* A strip: bytes in memory with free room at both ends, so that growing and shrinking there moves
+   nothing. Between the ends, the fewer bytes are moved. */
 
 #define FULL 4096 /* bytes. Beyond that, the elements of a list go into another strip. */
 
@@ -62,8 +62,8 @@ move_strip(Strip **place, Strip *target, size_t begin, Py_ssize_t *memory)
     }
 }
 
-/* Add `size` bytes at an offset, and return their address: there is nothing in them yet. Return NULL with
-   an exception, and change nothing, if there is no memory. */
+/* Add `size` bytes at an offset, and return their address: there is nothing in them yet. Return
+   NULL with an exception, and change nothing, if there is no memory. */
 static unsigned char *
 widen(Strip **place, size_t at, size_t size, Py_ssize_t *memory)
 {
