@@ -352,8 +352,9 @@ scores_encode(Scores *self, PyObject *const *arguments, Py_ssize_t count)
     if (reply == NULL)
         return NULL;
     char *begin = PyBytes_AS_STRING(reply), *to = write_resp_head(begin, '*', stop - start);
-    const unsigned char *end = (unsigned char *)self->heads + self->size;
     for (size_t step = start; step < stop; step++) {
+        /* Only here: without members, `heads` is NULL, to which nothing may be added. */
+        const unsigned char *end = (unsigned char *)self->heads + self->size;
         size_t at = arguments[2] == Py_True ? start + stop - 1 - step : step;
         size_t from = find_scored_text(self, at), size = self->heads[at].end - from;
         to = write_bulk(to, scored_texts(self) + from, size, end);
