@@ -259,7 +259,7 @@ class Search:
                 at += 1 + 2 * len(polygon)
             else:
                 raise ReplyError(SYNTAX_ERROR)
-        name = argv[0].lower()
+        name = argv[0]  # Redis repeats it as the client has written it
         shown = self.with_distance or self.with_hash or self.with_place
         if shown and (kind == FOR_STORE or self.target is not None):
             what = b"GEOSEARCHSTORE" if kind == FOR_STORE else b"STORE option in GEORADIUS"
