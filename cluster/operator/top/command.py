@@ -14,13 +14,15 @@ import click
 import trio
 
 from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import EXIT_DONE, run_to_end
+from sentrio.cluster.operator.tool.errors import EXIT_DONE, ToolError, run_to_end
 from sentrio.cluster.operator.tool.options import ADDRESS, common
 from sentrio.cluster.operator.tool.run import Run
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import CONNECTING, Node, Survey
 from sentrio.cluster.operator.top.table import format_lines
 from sentrio.cluster.operator.top.terminal import is_interactive
+from sentrio.cluster.operator.up.folder import DEFAULT, read_size
+from sentrio.cluster.operator.up.plan import FIRST_PORT, HOST
 from sentrio.help import Command
 from sentrio.node.protocol.cluster_nodes import find_ranges
 
@@ -44,15 +46,15 @@ SENTINEL_LIMIT: Final = 3.0
         4: "ENTRY is a sentinel that does not monitor any master.",
     },
 )
-@click.argument("entry", type=ADDRESS)
+@click.argument("entry", type=ADDRESS, required=False)
 @common
-def top(entry: Address, **options: Any) -> None:
+def top(entry: Address | None, **options: Any) -> None:
     """Show the live state of a cluster, or of a master with its replicas.
 
-    ENTRY is any node or sentinel, as host:port. A port alone means this machine. Without a
-    terminal, the state is printed once.
+    ENTRY is any node or sentinel, as host:port. A port alone means this machine. The default is
+    the first node of `sentrio up`. Without a terminal, the state is printed once.
     """
-    run = Run(options, entry)
+    run = Run(options, entry or find_local_entry())
 
     async def enter() -> Observer:
         await run.log_in()
@@ -73,6 +75,15 @@ def top(entry: Address, **options: Any) -> None:
         return int(app.run_app(app.Top(partial(observe, observer))))
 
     click.get_current_context().exit(run_to_end(work, partial(click.echo, err=True)))
+
+
+def find_local_entry() -> Address:
+    """Return the first node of the cluster that `sentrio up` keeps in the working directory."""
+    try:
+        port = read_size(DEFAULT).get("port", FIRST_PORT)
+    except ToolError as error:
+        raise click.UsageError(f"{error} Name a node: sentrio top HOST:PORT") from None
+    return Address(HOST, port)
 
 
 async def observe(observer: Observer, app: Any) -> int:
