@@ -41,7 +41,8 @@ LOOK_INTERVAL: Final = 0.5
 RECEIVE_SIZE: Final = 65536
 NODE: Final = "node"
 SENTINEL: Final = "sentinel"
-OWN_PROGRAMS: Final = {NODE: "run_node", SENTINEL: "run_sentinel"}
+ROUTER: Final = "router"
+OWN_PROGRAMS: Final = {NODE: "run_node", SENTINEL: "run_sentinel", ROUTER: "run_router"}
 
 
 class Keeper:
@@ -86,7 +87,6 @@ class Keeper:
         """Import our own servers, in such a way that their processes share the memory."""
         import_trio()
         import_module("sentrio.programs")
-        import_module("sentrio.testing.faults")
         gc.collect()
         gc.freeze()
 
@@ -99,19 +99,20 @@ class Keeper:
     ) -> int:
         """Start a process in ``folder``, and return its ID. Its output is added to the log there.
 
-        ``program`` is `node`, `sentinel`, or the path of another program, and ``variables`` are
-        added to the environment. Raises OSError.
+        ``program`` is `node`, `sentinel`, `router`, or the path of another program. ``variables``
+        are added to the environment. Raises OSError.
         """
         if program in OWN_PROGRAMS:
             import_module("sentrio.programs")
-            faults = import_module("sentrio.testing.faults")
-            variables = {**variables, **faults.prepare_clock(Path(folder), ours=True)}
         if program == SENTINEL:
             import_module("sentrio.sentinel.composition")
+        if program == ROUTER:
+            import_module("sentrio.cluster.router.composition")
         pid = os.fork()
         if not pid:
             self._channel.close()
-            os.environ.update(variables)
+            # Only what differs: setproctitle finds the command line from the variables' addresses.
+            os.environ.update(variables.items() - os.environ.items())
             _become(program, words, folder)
         self._codes[pid] = None
         return pid

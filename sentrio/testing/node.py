@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.testing.errors import StartFailed
+from sentrio.testing.faults import prepare_clock
 from sentrio.testing.keeper import LOG_NAME, OWN_PROGRAMS
 from sentrio.testing.ports import HOST, release_port, reserve_port
 from sentrio.testing.processes import get_processes
@@ -142,7 +143,9 @@ class Node(Target):
     def launch(self) -> None:
         """Start the process without waiting for it. Raises StartFailed."""
         try:
-            self.pid = self._processes.start(self.program, self.words, self.folder, self.variables)
+            variables = prepare_clock(self.folder, ours=True) if self.is_ours else {}
+            variables |= self.variables
+            self.pid = self._processes.start(self.program, self.words, self.folder, variables)
         except OSError as error:
             raise StartFailed(f"{self.name} cannot be started: {error}") from None
 
