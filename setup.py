@@ -1,12 +1,16 @@
-"""Compiles the synchronous core with mypyc if there is a C compiler.
+"""Builds the C extensions, and compiles the synchronous core with mypyc.
 
-The package's metadata is in pyproject.toml.
+The package's metadata is in pyproject.toml. What is built depends on the installation:
 
-The core's modules are ordinary Python. They run uncompiled in an editable install, with
-``SENTRIO_PURE=1``, and after a failed compilation. Since pip hides the warnings of a build, the
-reason is also installed, and the program shows it (`sentrio/node/system/compilation.py`).
-``SENTRIO_COMPILE=1`` forces compilation and makes its failure an error. It also applies to an
-editable install, where every change to the core then needs another build.
+- A regular installation builds both.
+- An editable installation builds only the C extensions, so that changes to Python code take effect
+  at once.
+- Without a C compiler, nothing is built. pip hides the warnings of a build, so the reason is
+  installed for the program to show (`sentrio/node/system/compilation.py`). ``SENTRIO_COMPILE=1``
+  makes a missing compiler an error.
+- ``SENTRIO_PURE=1`` builds nothing.
+
+If there is a compiler and the build fails, so does the installation.
 """
 
 from __future__ import annotations
@@ -117,11 +121,13 @@ HOT = (
 )
 # Calls between modules need no detour through tables if no other library can see the functions.
 COMMON = ["-w", "-fvisibility=hidden", "-fno-asynchronous-unwind-tables"]
-# Partial redundancies are rare in code that mypyc writes, and looking for them takes long.
-FAST = [*COMMON, "-O2", "-fno-tree-pre", "-fno-gcse"]
+FAST = [*COMMON, "-O2"]
+# Partial redundancies are rare in code that mypyc writes, and looking for them takes long. Clang
+# refuses these options.
+FAST_GCC = [*FAST, "-fno-tree-pre", "-fno-gcse"]
 QUICK = [*COMMON, "-Og"]
 LIBRARY = "sentrio__mypyc"
-# The reason of a failed compilation, in the installed package.
+# Says why nothing was compiled, in the installed package.
 REASON = "sentrio/node/system/uncompiled.txt"
 
 
@@ -131,12 +137,17 @@ def core_modules() -> list[str]:
     return sorted(map(str, found))
 
 
+def find_compiler() -> list[str]:
+    """Return the command of the C compiler that setuptools uses."""
+    return shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+
+
 def require_compiler() -> None:
     """Raise OSError unless a file that includes Python.h can be compiled.
 
     mypyc needs most of a minute before it calls the compiler.
     """
-    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+    compiler = find_compiler()
     headers = {sysconfig.get_path("include"), sysconfig.get_path("platinclude")}
     options = [*(f"-I{folder}" for folder in headers), "-fsyntax-only", "-x", "c", "-"]
     try:
@@ -148,7 +159,7 @@ def require_compiler() -> None:
             check=False,
         )
     except FileNotFoundError:
-        raise OSError(f"there is no C compiler ({compiler[0]})") from None
+        raise OSError(f"{compiler[0]} was not found") from None
     if done.returncode:
         fault = done.stderr.partition("error: ")[2].partition("\n")[0]
         raise OSError(fault or f"{compiler[0]} does not work")
@@ -253,7 +264,9 @@ class ParallelBuild(build_ext):
                 # The other files are its runtime library, which is hot.
                 _, is_module, name = source.replace("___", "/").partition("__native_sentrio/")
                 (hot if not is_module or name.startswith(HOT) else cold).append(source)
-            jobs = [(path, FAST) for path in bundle(hot, "hot")]
+            macros = subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
+            fast = FAST if b"__clang__" in macros else FAST_GCC
+            jobs = [(path, fast) for path in bundle(hot, "hot")]
             jobs += [(path, QUICK) for path in bundle(cold, "cold")]
         with ThreadPoolExecutor(os.cpu_count()) as pool:
             for objects in pool.map(compile_one, jobs):
@@ -263,39 +276,40 @@ class ParallelBuild(build_ext):
 
 
 class BuildCore(build_ext):
-    """Compiles the whole core or nothing."""
+    """Builds everything that the installation needs, or nothing."""
 
     def run(self) -> None:
-        must = os.environ.get("SENTRIO_COMPILE") == "1"
-        if not self.inplace:
-            self._remove_compiled()  # left by an earlier build
-        if not must and (self.inplace or os.environ.get("SENTRIO_PURE") == "1"):
+        target = Path("." if self.inplace else self.build_lib)
+        reason = target / REASON
+        # Left by an earlier build.
+        suffix = sysconfig.get_config_var("EXT_SUFFIX")
+        for path in (reason, target / (LIBRARY + suffix), *target.glob(f"sentrio/*/*/*{suffix}")):
+            path.unlink(missing_ok=True)
+        if os.environ.get("SENTRIO_PURE") == "1":
             return
         try:
             require_compiler()
-            self._compile()
-        except (Exception, SystemExit) as error:  # mypyc exits on type errors
-            self._remove_compiled()
-            if must:
+        except OSError as error:
+            if os.environ.get("SENTRIO_COMPILE") == "1":
                 raise
-            self.warn(f"the core is not compiled and runs three to five times slower: {error}")
-            reason = Path(self.build_lib, REASON)
+            self.warn(f"Sentrio is not compiled, so it is 3 to 5 times slower: {error}")
             reason.parent.mkdir(parents=True, exist_ok=True)
             reason.write_text(f"{error}\n")
-
-    def _remove_compiled(self) -> None:
-        Path(self.build_lib, REASON).unlink(missing_ok=True)
-        for path in Path(self.build_lib).rglob("*" + sysconfig.get_config_var("EXT_SUFFIX")):
-            path.unlink()
+            return
+        try:
+            if self.inplace:
+                self._build(own_extensions())
+            else:
+                self._compile()
+        except (Exception, SystemExit):  # mypyc exits on type errors
+            self.warn("the build failed. SENTRIO_PURE=1 installs the slower Python code instead.")
+            raise
 
     def _compile(self) -> None:
         from mypyc.build import mypycify
 
         # `pip install -v` shows this, and then each call of the compiler.
-        print(
-            "Checking the types of the core and translating it to C, for up to a minute",
-            flush=True,
-        )
+        print("Checking the types of the core and translating it to C", flush=True)
         written = own_extensions()
         # A process of its own ends without freeing mypy's memory, which would take seconds.
         with ProcessPoolExecutor(1, get_context("fork")) as pool:

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
 from types import ModuleType
+from typing import Final
 
 _LIBRARY = "sentrio__mypyc"
 # pytest imports its plugin in every project, also where no test needs a server.
@@ -51,12 +52,19 @@ class CoreFinder:
         return spec
 
 
-def _find_core() -> None:
+def _find_core() -> bool:
+    """Let imports use the compiled core, and return whether there is one."""
     # pathlib would take a tenth of the time that a server's start takes.
     folder = __path__[0].rpartition("/")[0]
     path = f"{folder}/{_LIBRARY}{EXTENSION_SUFFIXES[0]}"
-    if os.access(path, os.R_OK):
-        sys.meta_path.insert(0, CoreFinder(path))
+    if not os.access(path, os.F_OK):
+        return False
+    sys.meta_path.insert(0, CoreFinder(path))
+    return True
 
 
-_find_core()
+IS_PURE: Final = os.environ.get("SENTRIO_PURE") == "1"
+"""Whether to ignore all compiled code. See `sentrio.node.system.compilation`."""
+
+IS_COMPILED: Final = not IS_PURE and _find_core()
+"""Whether the core runs as compiled by mypyc."""

@@ -14,7 +14,7 @@ from typing import Any, ClassVar, NoReturn
 import click
 
 from sentrio.help import Command, Group
-from sentrio.node.system.compilation import explain_failure
+from sentrio.node.system.compilation import BUILD, explain_fallback
 from sentrio.node.system.deferral import import_trio
 from sentrio.node.system.version import SENTRIO_VERSION
 
@@ -100,12 +100,11 @@ class _Programs(Group):
 
 
 def show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
-    """Print the version, and why the core is not compiled if that failed, and exit."""
+    """Print the version and which code is in use, with the reason for a fallback, and exit."""
     if wanted:
-        click.echo(f"sentrio, version {SENTRIO_VERSION}")
-        failure = explain_failure()
-        if failure:
-            click.echo(click.wrap_text(failure), err=True)
+        click.echo(f"sentrio, version {SENTRIO_VERSION} ({BUILD})")
+        if warning := explain_fallback():
+            click.echo(warning, err=True)
         context.exit()
 
 

@@ -26,7 +26,6 @@ from sentrio.node.config import (
     make_config,
 )
 from sentrio.node.config.syntax import SENTINEL_FLAG
-from sentrio.node.engine import engine
 from sentrio.node.engine.component import find_component
 from sentrio.node.persistence.child import KIND_REWRITE, KIND_SLOTS, KIND_SNAPSHOT, Child
 from sentrio.node.replication.replication import Replication
@@ -36,6 +35,7 @@ from sentrio.node.server.server import CannotListen, LoadFailed, Server, watch_s
 from sentrio.node.server.title import NAME, Title
 from sentrio.node.system.clock import Clock, choose_clock
 from sentrio.node.system.collector import tune_collector
+from sentrio.node.system.compilation import BUILD
 from sentrio.node.system.files import Files, choose_files
 from sentrio.node.system.log import ROLE_MASTER, ROLE_REPLICA, ROLE_SENTINEL, Log
 from sentrio.node.system.network import Network, SystemNetwork
@@ -138,8 +138,7 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
         print(
             f"Sentrio {program.title} v={SENTRIO_VERSION} redis_version={REDIS_VERSION} "
             f"bits={64 if sys.maxsize > 2**32 else 32} "
-            f"python={'.'.join(map(str, sys.version_info[:3]))} "
-            f"core={'interpreted' if engine.__file__.endswith('.py') else 'compiled'}"
+            f"python={'.'.join(map(str, sys.version_info[:3]))} {BUILD}"
         )
         return 0
     if first in ("--test-memory", "--check-system"):

@@ -36,7 +36,7 @@ def check_core() -> str:
     """Check that the core is compiled, and that the program has the package's version."""
     line = run("node", "--version")
     assert f" v={version('sentrio')} " in line, line
-    assert "core=compiled" in line, line
+    assert "core=compiled extensions=c" in line, line
     return line
 
 

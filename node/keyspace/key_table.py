@@ -9,11 +9,11 @@ methods of both.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.collection import Collection, Packable
 from sentrio.node.values.packer import Packer
 from sentrio.node.values.string import memory as string_memory
@@ -293,7 +293,7 @@ _copying: Final[list[Callable[[], None]]] = []
 share_tables: Callable[[bool], None] = _share
 make_table: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.keyspace import entries
     from sentrio.node.values import packed
 

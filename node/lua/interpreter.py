@@ -5,7 +5,6 @@ The work is done by ``native.Machine`` (machine.c), or by its slower equal in po
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, cast
 
@@ -15,8 +14,9 @@ from sentrio.node.lua.conversion import CompileError, Failure, Function, make_re
 from sentrio.node.lua.portable import PortableMachine
 from sentrio.node.lua.sandbox import Sandbox
 from sentrio.node.protocol.resp import Reply
+from sentrio.node.system.compilation import USE_C
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.lua.native import Machine
 
 NEVER: Final = (1 << 63) - 1
@@ -33,7 +33,7 @@ class Interpreter:
         make: Callable[[bytes, Any], Reply] = make_reply,
         *,
         library: Sequence[bytes] = (),
-        portable: bool = False,
+        portable: bool = not USE_C,
     ) -> None:
         """Create the state.
 

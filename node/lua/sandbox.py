@@ -7,22 +7,20 @@ without a C compiler.
 
 from __future__ import annotations
 
-import contextlib
 import os
 from pathlib import Path
 from typing import Final, NoReturn, cast
 
 from lupa import lua51
 
+from sentrio.node.system.compilation import USE_C
+
 _FOLDER: Final = Path(__file__).parent
 
-# The file of the compiled libraries, or None if they are not installed or do not work here.
-_compiled: bytes | None = None
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.lua import native
 
     native.connect(lua51.__file__)
-    _compiled = os.fsencode(native.__file__)
 
 
 def _refuse_attribute(owner: object, name: object, is_write: bool) -> NoReturn:
@@ -43,7 +41,7 @@ class Sandbox:
         sandbox.compile(b"return redis.sha1hex(KEYS[1])", b"@user_script")()
     """
 
-    def __init__(self, *, portable: bool = False) -> None:
+    def __init__(self, *, portable: bool = not USE_C) -> None:
         """Create the runtime. With ``portable``, do not use the compiled libraries."""
         self.runtime: Final = lua51.LuaRuntime(
             encoding=None,
@@ -55,9 +53,10 @@ class Sandbox:
             # if memory ends there, and not in a script, so does the process.
             max_memory=0,
         )
-        libraries = None if portable else self._load_compiled()
-        self.is_compiled: Final = libraries is not None
-        if libraries is None:
+        self.is_compiled: Final = not portable
+        if self.is_compiled:
+            libraries = self._load_compiled()
+        else:
             libraries = self.run_file(b"portable", self.run_file)
         # What interpreter.lua needs.
         self.machine: Final = cast("lua51.LuaTable", libraries)[b"machine"]
@@ -96,9 +95,6 @@ class Sandbox:
         return self.runtime.compile(text, name=b"=" + name)(*arguments)
 
     def _load_compiled(self) -> object:
-        """Return the compiled libraries, or None."""
-        if _compiled is None:
-            return None
-        # Where Lua cannot load libraries written in C, loadlib returns nil and the reason.
-        load = b"return (package.loadlib(...) or function() end)()"
-        return self.runtime.execute(load, _compiled, b"luaopen_native")
+        """Return the compiled libraries. Raises LuaError if Lua cannot load them."""
+        load = b"return assert(package.loadlib(...))()"
+        return self.runtime.execute(load, os.fsencode(native.__file__), b"luaopen_native")

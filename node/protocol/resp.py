@@ -23,6 +23,7 @@ from librt.strings import BytesWriter
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.protocol.words import split_words
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.number import format_double
 
 if TYPE_CHECKING:
@@ -385,11 +386,8 @@ class PlainArgument:
 
 
 def choose_version(name: str, plain: object) -> Any:
-    """Return what scanner.c calls ``name``, or its version in Python if there is no compiler."""
-    try:
-        return getattr(import_module("sentrio.node.protocol.scanner"), name)
-    except ImportError:
-        return plain
+    """Return what scanner.c calls ``name``, or its Python fallback."""
+    return getattr(import_module("sentrio.node.protocol.scanner"), name) if USE_C else plain
 
 
 encode_request: Final[Callable[[list[bytes]], bytes]] = choose_version(

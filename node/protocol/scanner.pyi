@@ -1,4 +1,4 @@
-"""The interface of scanner.c. The module may be missing, if it was not compiled."""
+"""The interface of scanner.c. Import it only if `compilation.USE_C` is true."""
 
 from typing_extensions import Buffer
 
@@ -12,6 +12,7 @@ class Argument(Buffer):
     def __init__(self, size: int, data: bytes, start: int, /) -> None:
         """Make one of ``size`` bytes. It begins with ``data`` from ``start`` on."""
 
+    def __buffer__(self, flags: int, /) -> memoryview: ...
     def add(self, data: bytes, /) -> int:
         """Fill in the next bytes. Return how many belong to the argument."""
 

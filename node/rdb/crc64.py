@@ -6,17 +6,18 @@ computes it otherwise.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from typing import Final
 
 from crcmod import mkCrcFun
 
+from sentrio.node.system.compilation import USE_C
+
 POLYNOMIAL: Final = 0x1AD93D23594C935A9
 
 _update: Callable[..., int] = mkCrcFun(POLYNOMIAL, initCrc=0, rev=True, xorOut=0)
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import bits
 
     _update = bits.checksum

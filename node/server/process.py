@@ -19,7 +19,7 @@ from collections.abc import Callable, MutableMapping
 from pathlib import Path
 from typing import Final
 
-from sentrio.node.system.compilation import explain_failure
+from sentrio.node.system.compilation import explain_fallback
 from sentrio.node.system.log import NOTICE, WARNING, Log
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
@@ -270,9 +270,8 @@ def greet(log: Log, configured: bool, program: str) -> None:
             "Warning: no config file specified, using the default config. In order to specify a "
             f"config file use {program} /path/to/sentrio.conf"
         )
-    failure = explain_failure()
-    if failure:
-        log.warning(failure)
+    if warning := explain_fallback():
+        log.warning(warning)
 
 
 def show_banner(log: Log, mode: str, port: int, always: bool) -> None:

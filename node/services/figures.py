@@ -21,6 +21,7 @@ from sentrio.node.protocol.numerals import human_size
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.server.hub import Hub
 from sentrio.node.services.statistics import PERIOD_NS, Rate, percentile
+from sentrio.node.system.compilation import CORE, EXTENSIONS
 from sentrio.node.system.usage import (
     ResidentMemory,
     children_times,
@@ -196,6 +197,8 @@ class CoreFigures:
             ("redis_git_dirty", 0),
             ("redis_build_id", f"{crc64(versions.encode()):016x}"),
             ("sentrio_version", SENTRIO_VERSION),
+            ("sentrio_core", CORE),
+            ("sentrio_extensions", EXTENSIONS),
             ("redis_mode", self.mode),
             ("os", f"{system.sysname} {system.release} {system.machine}"),
             ("arch_bits", 64 if sys.maxsize > 2**32 else 32),

@@ -6,12 +6,13 @@ trio task can wait for all clients at once.
 
 from __future__ import annotations
 
-import contextlib
 import select
 import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
+
+from sentrio.node.system.compilation import USE_C
 
 READABLE: Final = 1  # select.EPOLLIN
 WRITABLE: Final = 4  # select.EPOLLOUT
@@ -69,7 +70,7 @@ if sys.platform == "linux":
         return epoll.poll(timeout / 1000)
 
     open_poller: Callable[[], Poller] = _Epoll
-    with contextlib.suppress(ImportError):  # sockets.c may not be compiled
+    if USE_C:
         from sentrio.node.system.sockets import Epoll
 
         class _FastEpoll(_Epoll):

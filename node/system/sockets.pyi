@@ -1,4 +1,4 @@
-"""The interface of sockets.c. The module may be missing, if it was not compiled."""
+"""The interface of sockets.c. Import it only if `compilation.USE_C` is true."""
 
 import socket
 

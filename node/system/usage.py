@@ -13,8 +13,10 @@ from collections.abc import Callable, Iterator, Set
 from pathlib import Path
 from typing import Final
 
+from sentrio.node.system.compilation import USE_C
+
 use_huge_pages: Callable[[], bool] = bool  # returns False
-with contextlib.suppress(ImportError):  # arenas.c may not be compiled
+if USE_C:
     from sentrio.node.system import arenas
 
     use_huge_pages = arenas.use_huge_pages

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import socket
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
+
+from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
@@ -81,7 +82,7 @@ class DescriptorWire:
 
 # The cheapest wire that is available.
 open_wire: Callable[[socket.socket], Wire] = SocketWire
-with contextlib.suppress(ImportError):  # sockets.c may not be compiled
+if USE_C:
     from sentrio.node.system import sockets
 
     open_wire = sockets.Wire

@@ -5,11 +5,12 @@ Without a compiler they are in Python.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from functools import reduce
 from operator import or_
 from typing import Final
+
+from sentrio.node.system.compilation import USE_C
 
 AND: Final = 0
 OR: Final = 1
@@ -171,7 +172,7 @@ find_run: Callable[[bytearray, int], int] = _find_run
 # changed since, or -2 if the string is no HyperLogLog by its head and its size.
 read_estimate: Callable[[bytes | bytearray], int] = _read_estimate
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import bits
 
     count_bits = bits.count

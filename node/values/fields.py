@@ -10,12 +10,12 @@ is small, it has one, whose entries are in the order in which they were added.
 
 from __future__ import annotations
 
-import contextlib
 import sys
 from collections.abc import Callable
 from itertools import chain
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.collection import (
     ALIGNED,
     DICT_BYTES,
@@ -184,7 +184,7 @@ def _measure(text: bytes) -> int:
 
 make_fields: Callable[[], Fields] = cast("Callable[[], Fields]", PlainFields)
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import packed
 
     make_fields = packed.Fields

@@ -9,13 +9,14 @@ Angles are in degrees, distances in metres.
 
 from __future__ import annotations
 
-import contextlib
 import math
 from array import array
 from collections.abc import Callable
 from typing import Any, Final
 
 from mypy_extensions import i64
+
+from sentrio.node.system.compilation import USE_C
 
 HIGHEST_LATITUDE: Final = 85.05112878  # of the Mercator projection
 HIGHEST_LONGITUDE: Final = 180.0
@@ -185,7 +186,7 @@ def _find_near(
 # compiler.
 find_near: Callable[..., None] = _find_near
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import bits
 
     find_near = bits.find_near

@@ -9,13 +9,13 @@ ranges must exist, except for :meth:`PlainElements.get` and :meth:`PlainElements
 
 from __future__ import annotations
 
-import contextlib
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.collection import ALIGNED, OBJECT_BYTES, SMALL
 from sentrio.node.values.listpack import HEADER, SAFE_SIZE, SIZE_LIMITS, measure_entry
 
@@ -268,7 +268,7 @@ def _find_limit(fill: int) -> int:
 
 make_elements: Callable[[], Elements] = cast("Callable[[], Elements]", PlainElements)
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import packed
 
     make_elements = packed.Elements

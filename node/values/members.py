@@ -7,11 +7,11 @@ a few more in a large set. Without one, they are in a dict, or a Table, like the
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.fields import ALL, PlainFields, measure_empty
 from sentrio.node.values.number import is_integer
 
@@ -105,7 +105,7 @@ class PlainMembers(PlainFields):
 
 make_members: Callable[[], Members] = cast("Callable[[], Members]", PlainMembers)
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import packed
 
     make_members = packed.Members

@@ -8,7 +8,6 @@ KeyError if there is no such entry.
 
 from __future__ import annotations
 
-import contextlib
 import sys
 from array import array
 from collections.abc import Callable, Iterator
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from sortedcontainers import SortedList
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.collection import ALIGNED, OBJECT_BYTES
 
 if TYPE_CHECKING:
@@ -164,7 +164,7 @@ class PlainRanking:
 
 make_ranking: Callable[[], Ranking] = cast("Callable[[], Ranking]", PlainRanking)
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import packed
 
     make_ranking = packed.Ranking

@@ -7,11 +7,11 @@ the ranking.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from struct import Struct
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.fields import PlainFields, measure_empty
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ class PlainScoreMap:
 
 make_score_map: Callable[[], ScoreMap] = cast("Callable[[], ScoreMap]", PlainScoreMap)
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import packed
 
     make_score_map = packed.ScoreMap

@@ -9,7 +9,6 @@ no such entry.
 
 from __future__ import annotations
 
-import contextlib
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
@@ -17,6 +16,7 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.collection import ALIGNED, DICT_BYTES, OBJECT_BYTES, SMALL, measure_dict
 from sentrio.node.values.elements import resized
 from sentrio.node.values.ranking import MOVED, NO_ROOM, SAME, Entry
@@ -193,7 +193,7 @@ class PlainScores:
 
 make_scores: Callable[[], Scores] = cast("Callable[[], Scores]", PlainScores)
 
-with contextlib.suppress(ImportError):
+if USE_C:
     from sentrio.node.values import packed
 
     make_scores = packed.Scores

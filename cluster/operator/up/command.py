@@ -33,7 +33,7 @@ from sentrio.cluster.operator.up.options import (
 )
 from sentrio.cluster.operator.up.plan import FIRST_PORT, HOST, LAST_PORT, ROUTER_PORT
 from sentrio.help import Command
-from sentrio.node.system.compilation import explain_failure
+from sentrio.node.system.compilation import explain_fallback
 
 
 def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
@@ -208,9 +208,9 @@ def up(
                 show(trio.run(ask_running, folder, given, wait, tell))
             return
         plan = make_plan(context, folder, options, given)
-        failure = explain_failure()
-        if failure and not options["node_command"]:
-            click.echo(f"{click.wrap_text(failure)}\n", err=True)
+        warning = explain_fallback()
+        if warning and not options["node_command"]:
+            click.echo(f"{warning}\n", err=True)
         try:
             pid, connected = launch(plan, folder, "ready" if wait else "follow")
         except InUse:
