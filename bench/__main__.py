@@ -1,4 +1,4 @@
-"""The command line of the benchmarks: `python -m bench --help`."""
+"""The command line of the benchmarks: `./run bench --help`."""
 
 from __future__ import annotations
 
@@ -524,4 +524,4 @@ def _measure_writes(
 
 
 if __name__ == "__main__":
-    main()
+    main(prog_name="./run bench")

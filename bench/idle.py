@@ -12,7 +12,6 @@ import pty
 import shlex
 import statistics
 import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -24,7 +23,7 @@ import psutil
 
 from bench.duel import Duel
 from tests.sentinels import Sentinel
-from tests.servers import Server, environment
+from tests.servers import SENTRIO, Server, environment
 
 SENTINELS: Final = 3
 QUORUM: Final = 2
@@ -73,7 +72,7 @@ def examine_idle(servers: Commands, sentinel: list[str], seconds: float) -> list
 @contextmanager
 def _up(node: list[str], sentinels: int) -> Iterator[dict[str, Any]]:
     """Run a cluster of six such nodes in the background, and yield what `sentrio up` says of it."""
-    program = [sys.executable, "-m", "sentrio"]
+    program = SENTRIO
     with tempfile.TemporaryDirectory(prefix="sentrio-idle-") as folder:
         where = ["--dir", f"{folder}/cluster"]
         options = ["--node-command", shlex.join(node), "--sentinels", str(sentinels)]
@@ -113,7 +112,7 @@ def _monitor(stack: ExitStack, command: list[str], document: dict[str, Any]) -> 
 def _view(document: dict[str, Any]) -> Iterator[psutil.Process]:
     """Show the cluster on a terminal whose output is dropped."""
     address = f"{document['connect']['host']}:{document['connect']['port']}"
-    program = [sys.executable, "-m", "sentrio", "top", address]
+    program = [*SENTRIO, "top", address]
     master, terminal = pty.openpty()
     variables = {**environment(), "TERM": "xterm-256color", "COLUMNS": "100", "LINES": "30"}
     viewer = subprocess.Popen(

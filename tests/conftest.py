@@ -6,13 +6,16 @@ import os
 import shutil
 import signal
 from collections.abc import Callable, Generator, Iterator
+from pathlib import Path
+from typing import NoReturn
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from tests.installation import compiled, stale_modules
+import sentrio
+from sentrio.node.system.compilation import BUILD
+from tests.installation import stale_modules
 from tests.servers import (
-    PACKAGES,
     Server,
     launched,
     newest_command,
@@ -29,38 +32,37 @@ StartServer = Callable[..., Server]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-_SLOW_IS_FINE = [HealthCheck.too_slow, HealthCheck.data_too_large]
+Server.forks = True
+
+# The same examples each time, so that a run fails only if the code has changed.
 settings.register_profile(
-    "quick",
+    "short",
     deadline=None,
-    max_examples=200,
+    max_examples=40,
+    derandomize=True,
+    database=None,
     print_blob=True,
     # Explaining a failure takes longer than finding and shrinking it.
     phases=[Phase.explicit, Phase.reuse, Phase.generate, Phase.shrink],
-    suppress_health_check=_SLOW_IS_FINE,
+    suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
-# `tests/long examples` runs more.
+# For `tests/long examples`.
 settings.register_profile(
-    "ci", settings.get_profile("quick"), max_examples=60, derandomize=True, database=None
+    "deep", settings.get_profile("short"), max_examples=5000, derandomize=False
 )
-settings.register_profile("deep", settings.get_profile("quick"), max_examples=5000)
-settings.load_profile(
-    os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") == "true" else "quick")
-)
+settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "short"))
 
 
 def pytest_report_header() -> str:
     """Print what is under test; exit if the installed program differs from the checkout."""
-    if PACKAGES is None:
-        return "sentrio: the checkout, interpreted"
-    stale = stale_modules(PACKAGES)
+    stale = stale_modules(Path(sentrio.__path__[0]).parent)
     if stale:
         pytest.exit(
-            f"the installed sentrio is not this checkout's ({', '.join(stale[:5])}): "
-            "pip install it again, or with -e",
+            f"The installed Sentrio is not this checkout's ({', '.join(stale[:5])}). "
+            "Install it again, or let `./run test` do that.",
             returncode=4,
         )
-    return f"sentrio: {PACKAGES}, {'compiled' if compiled(PACKAGES) else 'interpreted'}"
+    return f"sentrio: {sentrio.__path__[0]}, {BUILD}"
 
 
 LOG_TAIL = 3000
@@ -74,15 +76,14 @@ def _start(command: list[str], *directives: str, name: str) -> Server:
 
 def require_oracle() -> list[str]:
     """Return the command of the real server. Without one, skip the test, or fail it in CI."""
-    command = oracle_command()
-    return [require_program("redis-server")] if command is None else command
+    return oracle_command() or _lack("redis-server 7.0")
 
 
 def require_newest() -> list[str]:
     """Return the command of a redis-server 8.8, or skip the test."""
     command = newest_command()
     if command is None:
-        pytest.skip("needs a redis-server 8.8, which NEWEST_REDIS_SERVER names")
+        pytest.skip("needs a redis-server 8.8, which `./run test --all` fetches")
     return command
 
 
@@ -90,25 +91,26 @@ def require_valkey() -> list[str]:
     """Return the command of a valkey-server 9, or skip the test."""
     command = valkey_command()
     if command is None:
-        pytest.skip("needs a valkey-server 9, which VALKEY_SERVER names")
+        pytest.skip("needs a valkey-server 9, which `./run test --all` fetches")
     return command
 
 
 def require_oracle_sentinel() -> list[str]:
     """Return the command of the real sentinel, without its file, as :func:`require_oracle`."""
-    command = oracle_sentinel_command()
-    return [require_program("redis-sentinel")] if command is None else command
+    return oracle_sentinel_command() or _lack("redis-sentinel 7.0")
 
 
 def require_program(name: str) -> str:
     """Return the path of one of Redis's programs. Without it, skip the test, or fail it in CI."""
-    path = shutil.which(name)
-    if path is None:
-        reason = f"needs {name} (Debian: apt-get install redis-server redis-sentinel redis-tools)"
-        if os.environ.get("CI") == "true":
-            pytest.fail(reason)
-        pytest.skip(reason)
-    return path
+    return shutil.which(name) or _lack(name)
+
+
+def _lack(program: str) -> NoReturn:
+    is_fetched = program.startswith("redis-")
+    reason = f"needs {program}{', which `./run test --all` fetches' if is_fetched else ''}"
+    if os.environ.get("CI") == "true":
+        pytest.fail(reason)
+    pytest.skip(reason)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -186,6 +188,12 @@ def start_node() -> Iterator[StartServer]:
     yield start
     for server in servers:
         server.stop()
+
+
+@pytest.fixture
+def without_forks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start servers as users do, for tests of how the process begins and ends."""
+    monkeypatch.setattr(Server, "forks", False)
 
 
 @pytest.fixture

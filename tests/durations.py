@@ -2,7 +2,7 @@
 
 It prints processor time beside elapsed time. This shows whether a file computes or waits, and does
 not depend on the machine's load. It includes the test process and the servers that ended during the
-tests. `.ci/run` also passes on how long the installation took.
+tests.
 """
 
 from __future__ import annotations
@@ -69,9 +69,6 @@ class Ledger:
         total = sum(cost.processor for _, cost in costs)
         seconds = sum(cost.seconds for _, cost in costs)
         terminalreporter.line(f"{seconds:7.1f}  {total:9.1f}  all {len(costs)} files")
-        installation = os.environ.get("SENTRIO_INSTALLATION")
-        if installation:
-            terminalreporter.line(f"{float(installation):7.1f}             the installation")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

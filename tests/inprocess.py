@@ -17,14 +17,15 @@ from sentrio.node.config import make_config
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
-from sentrio.node.keyspace.key_table import TIMED_MEMORY, entry_memory, make_table
+from sentrio.node.keyspace.key_table import TIMED_MEMORY, entry_memory
 from sentrio.node.system.clock import Clock
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from tests.wire import Argument, Client, Closed, to_bytes
 
-SLOT_MEMORY: Final = 0 if type(make_table()).__name__ == "PlainTable" else 9
+SLOT_MEMORY: Final = 9 if USE_C else 0
 """The bytes that each slot of a key table takes, but the first one."""
 
 

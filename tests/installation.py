@@ -13,11 +13,8 @@ ROOT = Path(__file__).resolve().parent.parent
 def installed_packages() -> Path | None:
     """Return the folder with the installed packages, or None if there is only the checkout.
 
-    An editable install counts: its folder holds a pointer to the checkout. With
-    ``SENTRIO_TEST_CHECKOUT=1`` the result is always None.
+    An editable install counts: its folder holds a pointer to the checkout.
     """
-    if os.environ.get("SENTRIO_TEST_CHECKOUT") == "1":
-        return None
     elsewhere = [path for path in sys.path if Path(path).resolve() != ROOT]
     for found in distributions(name="sentrio", path=elsewhere):
         return Path(str(found.locate_file(""))).resolve()
@@ -26,8 +23,6 @@ def installed_packages() -> Path | None:
 
 def stale_modules(folder: Path) -> list[str]:
     """Return the modules of the install in ``folder`` that differ from the checkout's."""
-    if not (folder / "sentrio").exists():
-        return []  # an editable install
     ours, installed = _sources(ROOT), _sources(folder)
     return sorted(name for name in ours | installed if ours.get(name) != installed.get(name))
 
@@ -40,8 +35,3 @@ def _sources(base: Path) -> dict[str, bytes]:
             if path.suffix in (".py", ".lua"):
                 found[str(path.relative_to(package))] = path.read_bytes()
     return found
-
-
-def compiled(folder: Path) -> bool:
-    """Return whether the core of the install in ``folder`` is compiled."""
-    return any(folder.glob("sentrio__mypyc.*.so"))

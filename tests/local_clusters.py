@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import Final
 
 from tests.pace import patience
 from tests.replicas import wait_until
-from tests.servers import LOWEST_PORT, environment, is_free
+from tests.servers import LOWEST_PORT, SENTRIO, environment, is_free
 
 LIMIT: Final = 90.0
 FAR: Final = 10_000  # from a node's port to its bus port, and from there to a sentinel's port
@@ -58,7 +57,7 @@ class Up:
 
 def up_words(command: str, port: int | str, folder: Path) -> list[str]:
     """Return the command line."""
-    words = [sys.executable, "-m", "sentrio", "up", "--node-command", command]
+    words = [*SENTRIO, "up", "--node-command", command]
     return [*words, "--port", str(port), "--dir", str(folder)]
 
 

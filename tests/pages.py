@@ -33,7 +33,8 @@ LIMIT: Final = 120.0
 
 _PARTS: Final = re.compile(r"^#+ ([^\n]*)$|^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 # A README that is tested elsewhere installs the program: here it is installed already.
-_INSTALLATION: Final = re.compile(r"\b(pip|pipx|uv|venv|activate|brew|apt|apt-get)\b")
+_INSTALLATION: Final = re.compile(r"\b(pip|pipx|uv|venv|activate|brew|apt|apt-get)\b|^\./run")
+_RUN: Final = re.compile(r"^\./run(?! (test|check|bench|sanitize|fuzz|install)\b)")
 
 _PROMPT: Final = re.compile(r"[\d.]+:\d+> ")
 
@@ -73,6 +74,8 @@ def list_command_lines(page: Path) -> list[CommandLine]:
         for number, command, output in commands:
             if _PROMPT.match(output):  # test_readme.py compares what redis-cli answers
                 output = ""
+            # The script installs the program, and runs it or the tests.
+            command = _RUN.sub("sentrio", re.sub(r"^\./run(?= *(#|$))", "./run up", command))
             kept = [each for each in command.split(" && ") if not _INSTALLATION.search(each)]
             if kept:
                 line = CommandLine(name, heading, first + number, " && ".join(kept), output)

@@ -11,6 +11,7 @@ from tests.servers import Server
 from tests.wire import Argument, Client, Closed, Error, Simple
 
 LIMIT = 60.0
+MAX_INTERVAL = 0.1
 FIRST_KEYS = 12
 
 
@@ -21,7 +22,8 @@ def wait_until(
 
     A condition does not hold while a server refuses or ends its connection, as a promotion does.
     """
-    deadline = time.monotonic() + patience(limit)
+    began = time.monotonic()
+    deadline = began + patience(limit)
     while True:
         lost: Exception | None = None
         try:
@@ -31,7 +33,8 @@ def wait_until(
             lost = error
         if time.monotonic() > deadline:
             raise TimeoutError(f"{what} did not come about in {limit:.0f} s") from lost
-        time.sleep(interval)
+        # Polling takes processor time from the servers, so a long wait polls less often.
+        time.sleep(max(interval, min((time.monotonic() - began) / 8, MAX_INTERVAL)))
 
 
 def info(client: Client, *sections: str) -> dict[str, str]:

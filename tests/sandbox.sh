@@ -69,8 +69,12 @@ $((16384 * at / masters))-$((16384 * (at + 1) / masters - 1))")
 
 # Kill a node of `sentrio up`: kill_node PORT
 kill_node() {
-    pkill -KILL -f "127.0.0.1:$1"
-    wait_for eval "! pgrep -f 127.0.0.1:$1"
+    local pid
+    for pid in $(pgrep -f "127.0.0.1:$1"); do
+        kill -KILL "$pid"
+        # A dying process loses its title before the supervisor can learn that it has ended.
+        wait_for eval "! kill -0 $pid"
+    done
 }
 
 # End all servers and start anew.

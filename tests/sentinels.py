@@ -62,9 +62,9 @@ class Guarded(Faults):
         super().__init__()
         self.password = password
         self.quick = quick
-        commands = {"ours": node_command(), "redis": require_oracle()}
-        watchers = {"ours": sentinel_command(), "redis": require_oracle_sentinel()}
-        self.servers = [self._make_server([*commands[kind]], kind, directives) for kind in servers]
+        commands = {"ours": node_command, "redis": require_oracle}
+        watchers = {"ours": sentinel_command, "redis": require_oracle_sentinel}
+        self.servers = [self._make_server(commands[kind](), kind, directives) for kind in servers]
         self._start(stack, self.servers)
         for replica in self.servers[1:]:
             with self.connect(replica) as client:
@@ -78,7 +78,7 @@ class Guarded(Faults):
             *statements,
         )
         self.sentinels = [
-            Sentinel(watchers[kind], lines, *sentinel_directives, name=f"{kind}-sentinel")
+            Sentinel(watchers[kind](), lines, *sentinel_directives, name=f"{kind}-sentinel")
             for kind in sentinels
         ]
         self._start(stack, self.sentinels)

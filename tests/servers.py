@@ -17,16 +17,22 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Self
 
+from tests.forks import Fork
 from tests.installation import ROOT, installed_packages
+from tests.oracles import is_redis_7_0, use_fetched
 from tests.pace import patience
 from tests.wire import PONG, Client, Closed, Error
 
 # Where the program under test is installed; None if the checkout is tested.
 PACKAGES = installed_packages()
+# -P: the installed program, also if the working directory is the checkout.
+SENTRIO = [sys.executable, "-P", "-m", "sentrio"]
 START_LIMIT = 30.0
 STOP_LIMIT = 15.0
 ATTEMPTS = 20
 LOWEST_PORT, HIGHEST_PORT = 22000, 30400
+
+use_fetched()
 
 
 class StartFailure(Exception):
@@ -39,13 +45,17 @@ def node_command() -> list[str]:
     `SENTRIO_NODE` may name another one (redis-server, say).
     """
     named = os.environ.get("SENTRIO_NODE")
-    return shlex.split(named) if named else [sys.executable, "-m", "sentrio", "node"]
+    return shlex.split(named) if named else [*SENTRIO, "node"]
 
 
 def oracle_command() -> list[str] | None:
-    """Return the command that starts the real server, or None. `REDIS_SERVER` may name it."""
-    path = shutil.which(os.environ.get("REDIS_SERVER", "redis-server"))
-    return [path] if path else None
+    """Return the command of a redis-server 7.0, or None. `REDIS_SERVER` may name any other."""
+    return _find_redis_7("redis-server", "REDIS_SERVER")
+
+
+def _find_redis_7(name: str, variable: str) -> list[str] | None:
+    path = shutil.which(os.environ.get(variable, name))
+    return [path] if path and (variable in os.environ or is_redis_7_0(path)) else None
 
 
 def newest_command() -> list[str] | None:
@@ -66,13 +76,12 @@ def sentinel_command() -> list[str]:
     `SENTRIO_SENTINEL` may name another one.
     """
     named = os.environ.get("SENTRIO_SENTINEL")
-    return shlex.split(named) if named else [sys.executable, "-m", "sentrio", "sentinel"]
+    return shlex.split(named) if named else [*SENTRIO, "sentinel"]
 
 
 def oracle_sentinel_command() -> list[str] | None:
     """Return the command that starts the real sentinel, or None. `REDIS_SENTINEL` may name it."""
-    path = shutil.which(os.environ.get("REDIS_SENTINEL", "redis-sentinel"))
-    return [path] if path else None
+    return _find_redis_7("redis-sentinel", "REDIS_SENTINEL")
 
 
 def environment() -> dict[str, str]:
@@ -129,6 +138,9 @@ class Server:
     `directives` are command line words. Persistence is off unless they configure it.
     """
 
+    forks = False
+    """Whether our servers start as forks. Tests set this; benchmarks measure ordinary processes."""
+
     def __init__(self, command: list[str], *directives: str, name: str = "node") -> None:
         self.command = command
         self.directives = list(directives)
@@ -136,7 +148,7 @@ class Server:
         self.port = 0
         self.folder = Path(tempfile.mkdtemp(prefix=f"{name}-"))
         self.log_path = self.folder / "log"
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | Fork | None = None
 
     def __enter__(self) -> Self:
         self.start()
@@ -239,6 +251,9 @@ class Server:
     def _spawn(self, command: list[str], variables: dict[str, str]) -> None:
         if self not in launched:
             launched.append(self)
+        if self.forks and command[: len(SENTRIO)] == SENTRIO:
+            self.process = Fork(command[len(SENTRIO) :], self.folder, variables)
+            return
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 command,

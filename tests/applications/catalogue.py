@@ -15,6 +15,8 @@ from typing import Any, Final, TypeVar
 
 import pytest
 
+from tests.suites import long
+
 OURS: Final = "sentrio"
 REAL: Final = "redis"
 OUR_CLUSTER: Final = "sentrio-cluster"
@@ -101,7 +103,10 @@ def uses(application: Application, text: str) -> Callable[[T], T]:
     It runs with our node, with the real server and with a router, and with a cluster of each kind
     of server if the application supports clusters. The test takes the fixture ``target``.
     """
-    kinds = [OURS, REAL, ROUTED, *([OUR_CLUSTER, REAL_CLUSTER] if application.in_clusters else [])]
+    # A run on real servers checks only the test itself, so CI does not repeat it.
+    kinds = [OURS, long(REAL), ROUTED]
+    if application.in_clusters:
+        kinds += [OUR_CLUSTER, long(REAL_CLUSTER)]
     use = Use(application, text)
 
     def mark(test: T) -> T:

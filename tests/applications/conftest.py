@@ -47,21 +47,21 @@ _SHARED: Final = {
 }
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def shared_cluster() -> Iterator[Cluster]:
     """A cluster of our nodes."""
     with Cluster([OUR_NODES] * MASTERS) as cluster:
         yield cluster.form(MASTERS)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def shared_router(shared_cluster: Cluster) -> Iterator[Router]:
     """A router in front of the cluster of our nodes."""
     with Router(shared_cluster.nodes) as router:
         yield router
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def shared_real_cluster() -> Iterator[Cluster]:
     """A cluster of real servers."""
     with Cluster([REAL_NODES] * MASTERS, require_oracle()) as cluster:

@@ -13,6 +13,7 @@ from tests.chaos.proxy import Proxy
 from tests.chaos.scenes import await_link, await_progress, await_true, follow, online, stat
 from tests.replicas import Traffic, connections_lost, info, wait_for_equality
 from tests.servers import Server
+from tests.suites import long
 
 WINDOW = 4096
 BLOCK = 50_000
@@ -76,7 +77,9 @@ def test_a_replica_that_falls_behind_is_cut_and_catches_up(
             writer.check_complete(other)
 
 
-@pytest.mark.parametrize("kinds", [("ours", "redis"), ("redis", "ours"), ("ours", "ours")])
+@pytest.mark.parametrize(
+    "kinds", [long(("ours", "redis")), long(("redis", "ours")), ("ours", "ours")]
+)
 def test_clients_that_read_nothing_delay_no_replica(
     start: StartKind, kinds: tuple[str, str]
 ) -> None:

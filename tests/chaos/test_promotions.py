@@ -12,6 +12,7 @@ from tests.chaos.history import Writer
 from tests.chaos.proxy import Proxy
 from tests.chaos.scenes import await_link, await_progress, await_true, follow, relaunch, stat
 from tests.replicas import info, offset, wait_for_equality
+from tests.suites import long
 from tests.wire import OK, Client
 
 REIGNS = 3
@@ -19,7 +20,11 @@ REIGNS = 3
 
 @pytest.mark.parametrize(
     ("kinds", "seed"),
-    [(("ours", "redis", "ours"), 1), (("redis", "ours", "ours"), 2), (("ours", "ours", "ours"), 3)],
+    [
+        (("ours", "redis", "ours"), 1),
+        long(("redis", "ours", "ours"), 2),
+        (("ours", "ours", "ours"), 3),
+    ],
 )
 def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], seed: int) -> None:
     """The replica with the highest offset is promoted; the other one continues from its backlog."""

@@ -25,11 +25,12 @@ from tests.pace import patience
 from tests.replicas import wait_until
 from tests.sentinels import Guarded, check_logs
 from tests.servers import Server
+from tests.suites import long
 from tests.wire import OK, Client, Closed, Error
 
 DOWN_AFTER: Final = round(patience(400))
 FAILOVER_TIMEOUT: Final = round(patience(2500))
-SECONDS: Final = float(os.environ.get("SENTRIO_CHAOS_SECONDS", "15"))
+SECONDS: Final = float(os.environ.get("SENTRIO_CHAOS_SECONDS", "8"))
 PATIENCE: Final = 120.0
 
 
@@ -44,7 +45,7 @@ def stack() -> Iterator[ExitStack]:
     [
         pytest.param(["ours"] * 3, ["ours"] * 3, 1, id="ours"),
         pytest.param(["redis", "ours", "ours"], ["ours", "redis", "ours"], 2, id="mixed"),
-        pytest.param(["redis"] * 3, ["ours"] * 5, 3, id="five-guard-redis"),
+        long(["redis"] * 3, ["ours"] * 5, 3, name="five-guard-redis"),
     ],
 )
 def test_one_master_in_the_end(
@@ -62,7 +63,7 @@ def test_one_master_in_the_end(
 
 
 @pytest.mark.parametrize(
-    ("kind", "seed"), [pytest.param(OURS, 4, id="ours"), pytest.param(REAL, 5, id="redis")]
+    ("kind", "seed"), [pytest.param(OURS, 4, id="ours"), long(REAL, 5, name="redis")]
 )
 def test_a_whole_cluster_in_the_end(stack: ExitStack, kind: str, seed: int) -> None:
     """The cluster has three masters with a replica each; two processes may fail at once."""

@@ -237,7 +237,7 @@ RIGHTS = st.tuples(
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-@settings(suppress_health_check=list(HealthCheck), max_examples=15)
+@settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data())
 def test_restricted_users(servers: tuple[Server, Server], family: str, data: st.DataObject) -> None:
     """Users meet the same refusals on both servers, and the log has the same entries."""
@@ -272,7 +272,7 @@ def local() -> Iterator[LocalServer]:
 
 
 @pytest.mark.parametrize("family", ALL_FAMILIES)
-@settings(suppress_health_check=list(HealthCheck), max_examples=30)
+@settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 2)
 @given(data=st.data())
 def test_no_command_changes_keys_that_its_user_may_not_use(
     local: LocalServer, family: str, data: st.DataObject

@@ -15,7 +15,8 @@ from tests.wire import Client, Map, Reply
 
 # Only in Sentrio.
 OWN: Final = {
-    *("sentrio_version", "python_version", "lazyfree.pending-bytes"),
+    *("sentrio_version", "sentrio_core", "sentrio_extensions", "python_version"),
+    "lazyfree.pending-bytes",
     "slave_failed_commands",
 }
 # New in 7.2 or later, and in Sentrio.

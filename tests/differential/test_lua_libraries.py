@@ -5,7 +5,6 @@ A driver, the same text on both sides, runs many small programs and describes wh
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from random import Random
 from typing import Final, cast
@@ -16,6 +15,7 @@ from lupa import lua51
 
 from sentrio.node.lua.sandbox import Sandbox
 from tests.differential.lua_programs import PROGRAMS
+from tests.implementations import Implementation
 from tests.servers import Server
 
 DRIVER: Final = rb"""
@@ -63,8 +63,6 @@ Run = Callable[[list[bytes]], list[bytes]]
 def open_sandbox(portable: bool) -> Run:
     """Return a function that runs programs in a new sandbox."""
     sandbox = Sandbox(portable=portable)
-    if not portable and not sandbox.is_compiled:
-        pytest.skip("needs the compiled libraries: pip install .")
     redis = sandbox.runtime.table()
     variables = sandbox.seal({b"redis": redis, b"KEYS": sandbox.runtime.table()})
     driver = sandbox.compile(DRIVER, b"@driver")
@@ -77,10 +75,10 @@ def open_sandbox(portable: bool) -> Run:
     return run
 
 
-@pytest.fixture(params=["compiled", "portable"])
-def portable(request: pytest.FixtureRequest) -> bool:
+@pytest.fixture
+def portable(implementation: Implementation) -> bool:
     """Run the test with the libraries in C, and with those in Lua."""
-    return bool(request.param == "portable")
+    return not implementation.is_c
 
 
 def compare(run: Run, oracle: Server, programs: list[str]) -> None:
@@ -98,7 +96,7 @@ def compare(run: Run, oracle: Server, programs: list[str]) -> None:
 def test_calls_have_the_results_and_errors_of_redis(
     oracle: Server, portable: bool, library: str
 ) -> None:
-    draw = Random(0 if os.environ.get("CI") == "true" else None)
+    draw = Random(0 if settings().derandomize else None)
     run = open_sandbox(portable)
     form = INDIRECT if portable else DIRECT
     if library == "random":

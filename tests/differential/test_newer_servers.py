@@ -237,7 +237,7 @@ def test_any_changes_of_streams_are_replicated(node: Server, newest: Server, lea
         assert below("REPLICAOF", "127.0.0.1", master.port) == OK
         wait_for_link(below)
 
-        @settings(max_examples=50, suppress_health_check=list(HealthCheck))
+        @settings(suppress_health_check=list(HealthCheck))
         @given(sequence=steps(newer_streams.COMMANDS, 40))
         def run(sequence: list[Step]) -> None:
             above("FLUSHALL")

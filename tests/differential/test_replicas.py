@@ -12,7 +12,11 @@ from tests.replicas import digest, info, offset, wait_for_link, wait_until
 from tests.servers import Server
 from tests.wire import Argument, Client, Closed, Error, Reply
 
-DEBUG: Final = ("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0")
+DEBUG: Final = (
+    *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),
+    # On a busy machine, any command may be slow on one of the replicas.
+    *("--slowlog-log-slower-than", "-1"),
+)
 
 
 class Family:

@@ -64,7 +64,7 @@ def test_both_ways(start_node: StartServer, start_oracle: StartServer, ours: str
         )
     )
 
-    @settings(max_examples=30, suppress_health_check=list(HealthCheck))
+    @settings(max_examples=settings().max_examples // 2, suppress_health_check=list(HealthCheck))
     @given(data=st.data())
     def run(data: st.DataObject) -> None:
         master("DEL", *KEYS)

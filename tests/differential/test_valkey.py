@@ -107,7 +107,9 @@ def test_replicas_repeat_every_write(
         wait_for_link(replica)
         before = count_failures(below)
 
-        @settings(max_examples=15, suppress_health_check=list(HealthCheck))
+        @settings(
+            max_examples=settings().max_examples // 4, suppress_health_check=list(HealthCheck)
+        )
         @given(data=st.data())
         def run(data: st.DataObject) -> None:
             for argv in (*CLEANING, *PROLOGUE):

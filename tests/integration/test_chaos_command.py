@@ -20,7 +20,7 @@ from sentrio.cluster.operator.up.processes import LOG_NAME
 from sentrio.node.system.clock import SHIFT_VARIABLE
 from tests.local_clusters import free_ports, up
 from tests.pace import patience
-from tests.servers import environment, node_command
+from tests.servers import SENTRIO, environment, node_command
 
 NODES = 6
 LIMIT = 170
@@ -50,7 +50,7 @@ pytestmark = [
 
 def chaos(folder: Path, *words: str, before: Sequence[str] = ()) -> tuple[int, Any, str]:
     """Run `sentrio chaos`; return its exit code, its JSON document, and its error output."""
-    command = [sys.executable, "-m", "sentrio", "chaos", "--dir", str(folder), "--json", *words]
+    command = [*SENTRIO, "chaos", "--dir", str(folder), "--json", *words]
     done = subprocess.run(
         [*before, *command],
         capture_output=True,

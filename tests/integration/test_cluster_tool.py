@@ -23,7 +23,8 @@ from tests.clusters import Books, Node, Outcome, nodes_running, run_tool, wait_f
 from tests.conftest import StartServer, require_oracle
 from tests.pace import patience
 from tests.replicas import wait_until
-from tests.servers import environment, node_command
+from tests.servers import SENTRIO, environment, node_command
+from tests.suites import long
 from tests.tags import tags_of
 from tests.terminals import Terminal, on_terminal
 from tests.wire import NULL_BULK, Error
@@ -313,7 +314,7 @@ def test_questions_can_be_left(
 
 def tool_on_terminal(words: Sequence[str], folder: Path) -> AbstractContextManager[Terminal]:
     """Run `sentrio cluster` on a terminal."""
-    command = [sys.executable, "-m", "sentrio", "cluster", *words]
+    command = [*SENTRIO, "cluster", *words]
     return on_terminal(command, {**environment(), "XDG_STATE_HOME": str(folder)}, folder)
 
 
@@ -364,7 +365,7 @@ def run_until(monkeypatch: pytest.MonkeyPatch, requests: int, *words: str, state
         return True
 
 
-@pytest.mark.parametrize("then", ["again", "fix"])
+@pytest.mark.parametrize("then", ["again", long("fix")])
 def test_stopped_after_any_request(
     then: str,
     shared: list[Node],
@@ -409,7 +410,7 @@ def test_killed_under_load(shared: list[Node], masters: list[Node], tmp_path: Pa
         wait_until(lambda: books.requests > 1500, "traffic", 60)
         for share in (0, 200, 600):
             process = subprocess.Popen(
-                [sys.executable, "-m", "sentrio", "cluster", *words],
+                [*SENTRIO, "cluster", *words],
                 stdout=subprocess.DEVNULL,
                 env={**environment(), "XDG_STATE_HOME": str(tmp_path)},
             )
@@ -442,7 +443,7 @@ def test_a_master_fails_over_while_its_slots_move(
     words = ["reshard", shared[0].at, "--from", source.id, "--to", target.id]
     words += ["--slots", "600", "--pipeline", "1", "--yes"]
     process = subprocess.Popen(
-        [sys.executable, "-m", "sentrio", "cluster", *words],
+        [*SENTRIO, "cluster", *words],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         env={**environment(), "XDG_STATE_HOME": str(tmp_path)},

@@ -19,6 +19,7 @@ from tests.pages import (
     list_examples,
     run_in_sandbox,
 )
+from tests.suites import long
 
 # `create` makes the cluster that the other examples of `sentrio cluster` use.
 EXAMPLES: Final = sorted(list_examples(), key=lambda line: line.page == "sentrio cluster --help")
@@ -30,6 +31,9 @@ TOGETHER: Final = (
     ("sentrio node --help", "sentrio sentinel --help"),
     (*dict.fromkeys(line.page for line in EXAMPLES if line.page.startswith("sentrio cluster ")),),
 )
+
+# Their examples start one cluster after another, with options that test_up.py tries, too.
+REPETITIVE: Final = ("sentrio up --help", "sentrio down --help")
 
 # What the text above the first command of a section assumes (tests/sandbox.sh has the functions).
 STAGES: Final = {
@@ -142,7 +146,11 @@ def _sandbox() -> None:
         pytest.skip(obstacle)
 
 
-@pytest.mark.parametrize("pages", list_groups(), ids=lambda pages: Path(pages[0]).stem)
+@pytest.mark.parametrize(
+    "pages",
+    [long(pages) if pages[0] in REPETITIVE else pages for pages in list_groups()],
+    ids=lambda pages: Path(pages[0]).stem,
+)
 def test_command_lines(pages: tuple[str, ...], tmp_path: Path) -> None:
     steps: list[CommandLine | str] = []
     heading = ""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 from tests.conftest import StartServer
 from tests.pace import patience
 from tests.wire import OK, Client, encode
@@ -23,6 +25,7 @@ def database_size(client: Client) -> int:
     return reply
 
 
+@pytest.mark.long
 def test_a_million_keys_expire_with_bounded_waits(start_node: StartServer) -> None:
     node = start_node("--enable-debug-command", "yes")
     with node.connect(timeout=60.0) as client:

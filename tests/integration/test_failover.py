@@ -50,8 +50,9 @@ def test_they_change_places(
     start_oracle: StartServer, start_node: StartServer, kinds: tuple[str, str]
 ) -> None:
     """No write is lost, no full resync is needed, and another replica follows the new master."""
+    other_kind = "redis" if "redis" in kinds else "ours"
     first, second, third = (
-        (start_oracle if kind == "redis" else start_node)(*QUICK) for kind in (*kinds, "redis")
+        (start_oracle if kind == "redis" else start_node)(*QUICK) for kind in (*kinds, other_kind)
     )
     with first.connect() as old, second.connect() as new, third.connect() as other:
         follow(new, first, old)

@@ -17,7 +17,8 @@ from tests.wire import OK, Error
 @pytest.fixture(scope="module", params=[REAL, OURS])
 def guarded(request: pytest.FixtureRequest) -> Iterator[Guarded]:
     """Three masters with a replica each. Each test leaves the cluster healthy."""
-    with guarded_cluster([request.param] * 6, 3, {3: 0, 4: 1, 5: 2}, require_oracle()) as formation:
+    real = require_oracle() if request.param == REAL else None
+    with guarded_cluster([request.param] * 6, 3, {3: 0, 4: 1, 5: 2}, real) as formation:
         yield formation
 
 

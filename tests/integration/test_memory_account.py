@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 
 from tests.conftest import StartServer
+from tests.suites import long
 from tests.wire import Client
 
 # `used_memory` may differ from the growth of the process by this fraction.
@@ -150,6 +151,7 @@ MIXES: Final[dict[str, Callable[[], Requests]]] = {
     "large hash": large_hash,
     "members that come and go": passing_members,
 }
+LONG: Final = ("overwritten", "refilled", "large hash", "members that come and go")
 
 
 def memory(client: Client) -> tuple[int, int]:
@@ -167,7 +169,7 @@ def memory(client: Client) -> tuple[int, int]:
     return int(fields[b"used_memory"]), resident
 
 
-@pytest.mark.parametrize("mix", MIXES)
+@pytest.mark.parametrize("mix", [long(mix) if mix in LONG else mix for mix in MIXES])
 def test_the_account_follows_the_process(start_node: StartServer, mix: str) -> None:
     with start_node().connect(timeout=60.0) as client:
         # The first commands of each kind make the process grow once.

@@ -21,6 +21,7 @@ from tests.pace import patience
 from tests.replicas import info, wait_until
 from tests.sentinels import NAME, QUICK, Sentinel, fields
 from tests.servers import Server, free_port, node_command, sentinel_command
+from tests.suites import long
 from tests.wire import OK, Client, Closed, Null
 
 HOST = "127.0.0.1"
@@ -37,7 +38,7 @@ def commands(kind: str) -> list[str]:
     }[kind]()
 
 
-KINDS = pytest.mark.parametrize("kind", ["ours", "redis", "redis-8", "valkey"])
+KINDS = pytest.mark.parametrize("kind", ["ours", "redis", long("redis-8"), long("valkey")])
 
 
 @pytest.fixture(params=["linux", "portable"])

@@ -16,6 +16,7 @@ from tests.pace import patience
 from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
 from tests.routers import Entrance, Router
 from tests.servers import free_port
+from tests.suites import long
 from tests.wire import OK, Error, encode
 
 
@@ -73,7 +74,7 @@ def kill_and_restart(cluster: Cluster, victim: ClusterNode, crowd: Crowd) -> Non
     crowd.go_on()
 
 
-programs = pytest.mark.parametrize("use", [use_redis_py, use_redis_cli])
+programs = pytest.mark.parametrize("use", [use_redis_py, long(use_redis_cli)])
 
 
 @programs

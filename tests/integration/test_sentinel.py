@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import re
 import signal
@@ -13,6 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
+import psutil
 import pytest
 import redis
 import redis.asyncio
@@ -24,7 +24,7 @@ from tests.pace import patience
 from tests.replicas import info, wait_until
 from tests.sentinels import NAME, Guarded, Sentinel, check_logs, fields
 from tests.servers import Server, sentinel_command
-from tests.wire import OK, Closed, Error, Reply
+from tests.wire import OK, Error, Reply
 
 # redis-py does not annotate these.
 Finder: Any = redis.sentinel.Sentinel
@@ -242,7 +242,7 @@ def test_a_process_that_stood_still_is_in_tilt(guarded: Guarded) -> None:
     assert guarded.ask(sentinel, "SENTINEL", "DEBUG", *words) == OK
     tilts = sentinel.log.count("+tilt")
     guarded.hit(sentinel, stop=True)
-    os.waitid(os.P_PID, sentinel.pid, os.WSTOPPED | os.WNOWAIT)
+    wait_until(lambda: psutil.Process(sentinel.pid).status() == psutil.STATUS_STOPPED)
     others = guarded.sentinels[1]
     down = sentinel.port
 
@@ -268,8 +268,11 @@ def test_a_simulated_crash(guarded: Guarded) -> None:
     words = ("SENTINEL", "SIMULATE-FAILURE", "crash-after-election")
     assert guarded.ask(sentinel, *words) == OK
     before = len(sentinel.log)
-    with contextlib.suppress(Closed, OSError):
-        fail_over(guarded, sentinel)
+    words = ("SENTINEL", "FAILOVER", NAME)
+    # The sentinel may crash before it has sent the reply.
+    wait_until(
+        lambda: sentinel.ending != "runs" or guarded.ask(sentinel, *words) == OK, limit=LIMIT
+    )
     assert sentinel.await_end() == 99
     log = sentinel.log[before:]
     assert "+elected-leader" in log

@@ -18,6 +18,8 @@ from tests.replicas import info, wait_until
 from tests.servers import STOP_LIMIT, Server
 from tests.wire import OK, Client, Closed, Error
 
+pytestmark = pytest.mark.usefixtures("without_forks")
+
 LAST_LINE = "Sentrio is now ready to exit, bye bye..."
 
 

@@ -76,6 +76,7 @@ def test_a_value_of_a_million_goes(server: Server, kind: str) -> None:
         assert longest < patience(LONGEST_RUN), task
 
 
+@pytest.mark.long
 def test_many_keys_are_flushed_and_expire(server: Server) -> None:
     with server.connect(timeout=60.0) as client:
         assert client("FLUSHALL") == OK

@@ -20,6 +20,8 @@ from tests.pace import patience
 from tests.servers import Server, environment, free_port, node_command
 from tests.wire import OK, PONG, Client, Error
 
+pytestmark = pytest.mark.usefixtures("without_forks")
+
 LIMIT = 30.0
 DATE = r"\d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d\.\d{3}"
 

@@ -16,6 +16,7 @@ from tests.servers import PACKAGES, environment
 
 PAGE: Final = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
 EXAMPLES: Final = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+PROGRAMS: Final = [example for example in EXAMPLES if "def test_" not in example]
 
 # What the project of an example has.
 PROJECT: Final = {
@@ -44,23 +45,36 @@ def name_example(example: str) -> str:
     return found[1]
 
 
-@pytest.mark.parametrize("example", EXAMPLES, ids=map(name_example, EXAMPLES))
+def write_example(example: str, path: Path) -> str:
+    path.write_text("".join(text for word, text in PROJECT.items() if word in example) + example)
+    return str(path)
+
+
+def test_examples_for_pytest(tmp_path: Path) -> None:
+    """They run together, and so share their servers, as the tests of a project do."""
+    paths = [
+        write_example(example, tmp_path / f"test_{number}_{name_example(example)}.py")
+        for number, example in enumerate(EXAMPLES)
+        if example not in PROGRAMS
+    ]
+    load = ["-p", "sentrio.testing.plugin"] if PACKAGES is None else []
+    run_python(tmp_path, "-m", "pytest", *load, *paths)
+
+
+@pytest.mark.parametrize("example", PROGRAMS, ids=map(name_example, PROGRAMS))
 def test_example(example: str, tmp_path: Path) -> None:
-    before = "".join(text for word, text in PROJECT.items() if word in example)
-    path = tmp_path / "test_example.py"
-    path.write_text(before + example)
-    command = [sys.executable, str(path)]
-    if "def test_" in example:
-        load = ["-p", "sentrio.testing.plugin"] if PACKAGES is None else []
-        command = [sys.executable, "-m", "pytest", *load, str(path)]
+    run_python(tmp_path, write_example(example, tmp_path / "example.py"))
+
+
+def run_python(folder: Path, *words: str) -> None:
     done = subprocess.run(
-        command,
+        [sys.executable, *words],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=patience(100),
+        timeout=patience(150),
         check=False,
-        cwd=tmp_path,
+        cwd=folder,
         # Options for this run are not for that of the example.
         env={**environment(), "PYTEST_ADDOPTS": ""},
     )

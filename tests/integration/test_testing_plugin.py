@@ -13,6 +13,7 @@ import pytest
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.replicas import wait_until
 from tests.servers import PACKAGES, environment
+from tests.suites import long
 
 PLUGIN = "sentrio.testing.plugin"
 LIMIT = 100.0
@@ -209,7 +210,7 @@ def test_no_process_is_left(run_project: RunProject, pytester: pytest.Pytester, 
     wait_until(lambda: not any(map(os.path.exists, folders)), "the removal of their folders")
 
 
-@pytest.mark.parametrize("find", [require_oracle, require_newest, require_valkey])
+@pytest.mark.parametrize("find", [require_oracle, long(require_newest), require_valkey])
 def test_real_engines(run_project: RunProject, find: Callable[[], list[str]]) -> None:
     """The same test runs with our node (above) and with real ones."""
     run_project(

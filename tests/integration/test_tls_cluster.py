@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import socket
 import subprocess
-import sys
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -17,7 +16,7 @@ from tests.formations import OURS, REAL, Cluster, ClusterNode
 from tests.pace import patience
 from tests.replicas import info, wait_for_link, wait_until
 from tests.sentinels import NAME, Sentinel, fields
-from tests.servers import environment, free_port, sentinel_command
+from tests.servers import SENTRIO, environment, free_port, sentinel_command
 
 
 def ask(certificates: Certificates, port: int, request: str) -> str:
@@ -131,7 +130,7 @@ def test_guarded_cluster_of_up(tmp_path: Path) -> None:
 
     def sentrio(*words: str) -> str:
         done = subprocess.run(
-            [sys.executable, "-P", "-m", "sentrio", *words],
+            [*SENTRIO, *words],
             cwd=tmp_path,
             env=environment(),
             capture_output=True,

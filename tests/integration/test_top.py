@@ -7,10 +7,10 @@ import os
 import pty
 import signal
 import subprocess
-import sys
 import termios
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -25,7 +25,7 @@ from tests.conftest import require_oracle
 from tests.pace import patience
 from tests.replicas import wait_for_link
 from tests.sentinels import Guarded
-from tests.servers import Server, environment, node_command
+from tests.servers import SENTRIO, Server, environment, node_command
 
 LIMIT = 60.0
 LEAVE_SCREEN = b"\x1b[?1049l"
@@ -35,7 +35,7 @@ SHOW_CURSOR = b"\x1b[?25h"
 def run_top(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
     """Run the command without a terminal."""
     return subprocess.run(
-        [sys.executable, "-m", "sentrio", "top", *words],
+        [*SENTRIO, "top", *words],
         capture_output=True,
         text=True,
         env={**environment(), **variables},
@@ -188,7 +188,7 @@ def test_terminal_is_left_clean(cluster: Sequence[Node], end: bytes | int) -> No
     terminal, far_end = pty.openpty()
     before = termios.tcgetattr(far_end)
     process = subprocess.Popen(
-        [sys.executable, "-m", "sentrio", "top", str(cluster[0].port)],
+        [*SENTRIO, "top", str(cluster[0].port)],
         stdin=far_end,
         stdout=far_end,
         stderr=far_end,
@@ -212,3 +212,11 @@ def test_terminal_is_left_clean(cluster: Sequence[Node], end: bytes | int) -> No
             process.wait()
         os.close(terminal)
         os.close(far_end)
+
+
+def test_the_default_is_the_cluster_of_up(node: Server, tmp_path: Path) -> None:
+    folder = tmp_path / "sentrio-cluster"
+    folder.mkdir()
+    (folder / "up.json").write_text(json.dumps({"shards": 1, "replicas": 0, "port": node.port}))
+    printed = subprocess.check_output([*SENTRIO, "top", "--json"], cwd=tmp_path, env=environment())
+    assert [each["address"] for each in json.loads(printed)["nodes"]] == [f"127.0.0.1:{node.port}"]

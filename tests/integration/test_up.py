@@ -27,7 +27,7 @@ from tests.guarded import fields_of
 from tests.local_clusters import LIMIT, free_ports, up, up_words
 from tests.pace import patience
 from tests.replicas import info, wait_until
-from tests.servers import Server, environment, is_free, node_command
+from tests.servers import SENTRIO, Server, environment, is_free, node_command
 from tests.wire import OK, Client, Error
 
 KINDS = os.environ.get("SENTRIO_CLUSTER_KINDS", "redis").split(",")
@@ -86,7 +86,7 @@ def count_synchronized(port: int) -> int:
 
 def sentrio(*words: str) -> subprocess.CompletedProcess[str]:
     """Run a command to its end."""
-    command = [sys.executable, "-m", "sentrio", *words]
+    command = [*SENTRIO, *words]
     return subprocess.run(command, capture_output=True, env=environment(), check=False, text=True)
 
 
@@ -120,6 +120,7 @@ def await_sentinels(port: int) -> None:
     wait_until(know_each_other, "sentinels that know each other", LIMIT)
 
 
+@pytest.mark.parametrize("command", ["ours"], indirect=True)
 def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
     port = free_ports(NODES)
     folder = tmp_path / "cluster"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
@@ -14,7 +13,7 @@ from tests.local_clusters import free_ports
 from tests.pace import patience
 from tests.replicas import info, wait_until
 from tests.sentinels import NAME, Guarded
-from tests.servers import Server, environment, node_command
+from tests.servers import SENTRIO, Server, environment, node_command
 from tests.users import ON_SENTINELS, PASSWORD, RIGHTS, define
 from tests.wire import OK, Client
 
@@ -72,7 +71,7 @@ def test_replicas_and_sentinels(kind: str) -> None:
 def run(*words: str) -> str:
     """Run one of our programs, and return what it prints."""
     done = subprocess.run(
-        [sys.executable, "-m", "sentrio", *words],
+        [*SENTRIO, *words],
         env={**environment(), "SENTRIO_AUTH": PASSWORD},
         capture_output=True,
         text=True,

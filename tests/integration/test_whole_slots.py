@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -18,7 +17,7 @@ from tests.clusters import Books, Node, nodes_running, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey
 from tests.pace import patience
 from tests.replicas import wait_until
-from tests.servers import environment, node_command
+from tests.servers import SENTRIO, environment, node_command
 from tests.tags import tags_of
 
 # Between nodes of Valkey with several databases ("valkey-16"), the tool moves key by key.
@@ -111,7 +110,7 @@ def reshard(source: Node, target: Node, slots: Sequence[int]) -> list[str]:
 def started(words: Sequence[str], folder: Path) -> Iterator[subprocess.Popen[str]]:
     """Run the tool in a process of its own."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "sentrio", "cluster", *words],
+        [*SENTRIO, "cluster", *words],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

@@ -14,6 +14,7 @@ import pytest
 from tests.simulation.cluster import ClusterWorld
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
+from tests.suites import long
 
 STEP: Final = 0.1
 # Connection attempts are repeated each second, and a node that another one has reached tries to
@@ -53,7 +54,7 @@ class Healing:
         return world.timeline.now - began
 
 
-@pytest.mark.parametrize("timeout", [2000, 15000])
+@pytest.mark.parametrize("timeout", [long(2000), 15000])
 @pytest.mark.parametrize("cut", [(0,), (0, 4), (0, 4, 5), (3,)])
 def test_nodes_agree_soon(timeout: int, cut: tuple[int, ...]) -> None:
     healing = Healing(1, timeout)

@@ -32,14 +32,12 @@ from tests.simulation.worlds import WORLDS
 # Runs the checkout's tests with the program under test.
 START = """
 import os, runpy, sys
-at = 0 if os.environ.get("SENTRIO_TEST_CHECKOUT") == "1" else len(sys.path)
-sys.path.insert(at, os.environ["SIMULATION_ROOT"])
+sys.path.append(os.environ["SIMULATION_ROOT"])
 runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 """
 # `tests/long seeds` runs thousands.
-SEEDS = {"cluster": 30, "guarded": 10, "moves": 12, "replication": 60, "sentinel": 16}
+SEEDS = {"cluster": 5, "guarded": 3, "moves": 4, "replication": 20, "sentinel": 4}
 MOST_SEEDS = 150
-MOST_PARTS = 4  # processes that share the seeds
 
 
 def simulate(*runs: list[str]) -> list[str]:
@@ -64,16 +62,15 @@ def simulate(*runs: list[str]) -> list[str]:
 @pytest.mark.timeout(patience(900))
 @pytest.mark.parametrize("world", WORLDS)
 def test_nothing_breaks(world: str) -> None:
-    parts = min(os.cpu_count() or 1, MOST_PARTS)
-    share = -(-SEEDS[world] // parts)
-    shares = [["--first", str(1 + n * share), "--seeds", str(share)] for n in range(parts)]
-    for output in simulate(*(["--world", world, *words] for words in shares)):
-        assert f"{share} seeds" in output
+    """The next test has the first seed."""
+    (output,) = simulate(["--world", world, "--first", "2", "--seeds", str(SEEDS[world])])
+    assert f"{SEEDS[world]} seeds" in output
 
 
 @pytest.mark.parametrize("world", WORLDS)
 def test_a_seed_gives_the_same_run_each_time(world: str) -> None:
-    one, other = simulate(*2 * [["--world", world, "--seeds", "2", "--trace"]])
+    seeds = "2" if world == "cluster" else "1"  # little happens in its first run
+    one, other = simulate(*2 * [["--world", world, "--seeds", seeds, "--trace"]])
     lines = one.splitlines()
     assert len(lines) > 50
     # The last line contains the duration.

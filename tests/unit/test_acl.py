@@ -602,7 +602,7 @@ def test_inquiries(admin: LocalClient) -> None:
     assert admin("ACL", "DRYRUN", "default", "get", "x") == OK
 
 
-@settings(max_examples=300)
+@settings(max_examples=settings().max_examples * 4)
 @given(
     patterns=st.lists(st.text("ab:*?", min_size=1, max_size=5).map(str.encode), max_size=6),
     text=st.text("ab:", max_size=6).map(str.encode),

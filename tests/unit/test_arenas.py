@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import importlib.util
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -80,10 +80,8 @@ assert sizes[1] > sizes[0] / 2, sizes
 """
 
 
-@pytest.mark.skipif(
-    importlib.util.find_spec("sentrio.node.system.arenas") is None,
-    reason="needs the compiled module: pip install .",
-)
+@pytest.mark.slow
+@pytest.mark.needs_c
 @pytest.mark.parametrize(
     "program", [PROGRAM, SMALL_PROGRAM, REUSING_PROGRAM], ids=["objects", "small", "reused"]
 )
@@ -92,6 +90,7 @@ def test_objects_come_and_go(program: str, tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", program],
         cwd=tmp_path,  # not in the checkout, whose modules would be imported
+        env={**os.environ, "PYTHONMALLOC": "pymalloc"},  # `./run sanitize` switches arenas off
         capture_output=True,
         text=True,
         timeout=100,

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from sentrio.node.values import bitwise
 from sentrio.node.values.bitwise import AND, ANDOR, DIFF, DIFF1, NOT, ONE, OR, XOR, combine_bits
+from tests.implementations import Implementation
 
-IS_COMPILED = bitwise.find_run is not bitwise.PURE[4]
 
-
-@pytest.mark.parametrize("combine", [combine_bits, bitwise.PURE[1]], ids=["compiled", "python"])
 @pytest.mark.parametrize(
     ("operation", "result"),
     [
@@ -28,16 +25,17 @@ IS_COMPILED = bitwise.find_run is not bitwise.PURE[4]
         (ONE, 0b0110),
     ],
 )
-def test_operations(combine: Callable[..., bytes], operation: int, result: int) -> None:
+def test_operations(implementation: Implementation, operation: int, result: int) -> None:
     """Combine three sources of different lengths."""
-    sources = [bytes([0b0011]), bytes([0b1001, 0xFF]), bytes([0b1101])]
+    combine = implementation.choose(combine_bits, bitwise.PURE[1])
+    sources: list[Any] = [bytes([0b0011]), bytes([0b1001, 0xFF]), bytes([0b1101])]
     combined = combine(operation, sources, 2)
     assert combined[0] == result
     assert combined[1] == (0 if operation in (AND, DIFF, ANDOR) else 0xFF)
     assert combine(NOT, [b"\x0f"], 1) == b"\xf0"
 
 
-@pytest.mark.skipif(not IS_COMPILED, reason="needs the compiled functions: pip install .")
+@pytest.mark.needs_c
 def test_both_versions_are_equal() -> None:
     draw = random.Random(1)
     for _ in range(300):

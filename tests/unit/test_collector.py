@@ -24,7 +24,6 @@ def collector() -> Iterator[None]:
     thresholds = gc.get_threshold()
     yield
     gc.set_threshold(*thresholds)
-    gc.unfreeze()
     gc.enable()
 
 
@@ -40,6 +39,7 @@ def test_commands_search_for_no_garbage_while_they_import_modules() -> None:
 
 @pytest.mark.usefixtures("collector")
 def test_the_collector_only_looks_at_new_objects() -> None:
+    gc.unfreeze()  # what tests/suites.py has frozen
     tune_collector()
     assert gc.get_freeze_count() > 0
     seen: list[int] = []
@@ -109,7 +109,7 @@ def sessions() -> int:
 )
 def test_a_client_that_has_gone_leaves_no_cycle(requests: list[str]) -> None:
     with LocalServer() as server:
-        gc.collect()
+        gc.freeze()  # or each count would visit all objects of the test process
         gc.disable()
         before = sessions()
         for _ in range(10):

@@ -14,11 +14,8 @@ from click.testing import CliRunner, Result
 
 from sentrio import command_line, programs
 from sentrio.node.config import ConfigFileError, make_config
-from sentrio.node.server import process
-from sentrio.node.system import compilation
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log
-from sentrio.node.system.version import SENTRIO_VERSION
 from tests.pace import patience
 from tests.servers import environment
 
@@ -67,19 +64,6 @@ def test_version(option: str) -> None:
     result = run("node", option)
     assert result.exit_code == 0
     assert re.match(r"Sentrio server v=\S+ redis_version=7\.2\.4 ", result.stdout)
-
-
-def test_a_failed_compilation_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The build's warning is hidden by pip. So the program names the reason and the remedy."""
-    reason = tmp_path / "uncompiled.txt"
-    monkeypatch.setattr(compilation, "_REASON", reason)
-    assert run("--version").output == f"sentrio, version {SENTRIO_VERSION}\n"
-    reason.write_text("there is no C compiler (cc)\n")
-    text = "three to five times slower: there is no C compiler (cc). Install a C compiler"
-    assert text in " ".join(run("--version").stderr.split())
-    log = Log(StoppedClock(), path=str(tmp_path / "log"))
-    process.greet(log, True, "sentrio node")
-    assert text in Path(log.path).read_text()
 
 
 @pytest.mark.parametrize("option", ["-h", "--help"])

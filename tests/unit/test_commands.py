@@ -26,6 +26,7 @@ def leaves(arguments: list[Argument]) -> Iterator[Argument]:
             yield argument
 
 
+@pytest.mark.slow
 def test_every_command_is_tested() -> None:
     evidence = find_evidence(ROOT / "tests", COMMANDS)
     assert [name for name, kinds in evidence.items() if not kinds] == []

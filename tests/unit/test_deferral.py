@@ -11,6 +11,8 @@ PROGRAM = """
 import sys
 
 before = set(sys.modules)  # an editable installation needs some of them
+if sys.version_info >= (3, 12):
+    before |= {"ast", "inspect"}  # dataclasses calls inspect there, which needs ast
 
 from sentrio.node.system.deferral import DEFERRED, Deferred, import_trio
 

@@ -75,6 +75,7 @@ def test_services(names: tuple[str, ...]) -> None:
         assert set(volumes) <= {"certificates:/tls:ro"}
 
 
+@pytest.mark.slow
 @files
 def test_command_lines_are_those_of_a_node(names: tuple[str, ...]) -> None:
     document = read_compose(names, {"PASSWORD": 'a "b', "OUTSIDE_ADDRESS": "10.0.0.1"})

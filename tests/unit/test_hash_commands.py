@@ -101,6 +101,7 @@ def test_draws_with_repetition(client: LocalClient, size: int) -> None:
     assert all(fields[field] == value for field, value in zip(drawn[::2], drawn[1::2], strict=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 1000])
 @pytest.mark.parametrize("count", [None, 1, 3, -4])
 def test_draws_are_uniform(client: LocalClient, size: int, count: int | None) -> None:

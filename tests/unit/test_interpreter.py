@@ -17,6 +17,7 @@ from sentrio.node.lua.conversion import (
 )
 from sentrio.node.lua.interpreter import NEVER, Interpreter
 from sentrio.node.protocol.resp import Reply, encode
+from tests.implementations import Implementation
 
 
 class Calls:
@@ -46,8 +47,8 @@ def calls() -> Calls:
     return Calls()
 
 
-@pytest.fixture(params=[False, True], ids=["compiled", "portable"])
-def interpreter(request: pytest.FixtureRequest, calls: Calls) -> Interpreter:
+@pytest.fixture
+def interpreter(implementation: Implementation, calls: Calls) -> Interpreter:
     functions = {
         b"call": (calls.call, TEXTUAL | RAISING),
         b"pcall": (calls.call, TEXTUAL),
@@ -55,16 +56,13 @@ def interpreter(request: pytest.FixtureRequest, calls: Calls) -> Interpreter:
         b"tell": (calls.note, SILENT),
         b"register_function": (calls.note, SILENT),
     }
-    made = Interpreter(
+    return Interpreter(
         functions,
         {b"NUMBER": 7},
         calls.pause,
         library=[b"register_function", b"NUMBER"],
-        portable=request.param,
+        portable=not implementation.is_c,
     )
-    if type(made.machine).__name__ != ("PortableMachine" if request.param else "Machine"):
-        pytest.skip("needs the compiled libraries: pip install .")
-    return made
 
 
 def run(interpreter: Interpreter, text: str, *words: bytes, passing: bool = False) -> Reply:

@@ -28,10 +28,6 @@ HEAD = 48
 SMALL = 512
 """Up to this size of an entry, its value is within."""
 
-compiled = pytest.mark.skipif(
-    type(make_table()).__name__ == "PlainTable", reason="needs the compiled table: pip install ."
-)
-
 
 def ask(tables: list[KeyTable], method: str, *arguments: object) -> Any:
     """Call a method of each table, and return the common answer."""
@@ -78,7 +74,7 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
     assert listed[0] == listed[1]
 
 
-@compiled
+@pytest.mark.needs_c
 @pytest.mark.parametrize("end", ["take", "drain", "drop"])
 @pytest.mark.parametrize("seed", range(2))
 def test_both_tables_give_the_same_answers(seed: int, end: str) -> None:
@@ -165,7 +161,7 @@ def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
         assert tables[1].memory == 0
 
 
-@compiled
+@pytest.mark.needs_c
 def test_the_room_for_deadlines_is_given_back() -> None:
     table = make_table()
     keys = [b"%d" % number for number in range(30_000)]
@@ -183,7 +179,8 @@ def test_the_room_for_deadlines_is_given_back() -> None:
         tracemalloc.stop()
 
 
-@compiled
+@pytest.mark.slow
+@pytest.mark.needs_c
 def test_large_arrays_grow_and_shrink() -> None:
     """Beyond half a million keys, the arrays have ranges of addresses of their own."""
     table = make_table()
@@ -202,7 +199,7 @@ def test_large_arrays_grow_and_shrink() -> None:
     assert all(table.deadline(key) == 1 << 50 for key in keys[:10_000])
 
 
-@compiled
+@pytest.mark.needs_c
 def test_old_entries_stay_where_they_are_while_a_child_shares_them() -> None:
     """To split or merge slots would write to their pages, which the system would copy."""
     table = make_table()
@@ -238,7 +235,7 @@ def test_old_entries_stay_where_they_are_while_a_child_shares_them() -> None:
         share_tables(False)
 
 
-@compiled
+@pytest.mark.needs_c
 def test_requests_that_name_no_key() -> None:
     table = make_table()
     table.put(b"key", b"value", 0, False)
@@ -250,7 +247,7 @@ def test_requests_that_name_no_key() -> None:
             cast("Any", table).expect(*wrong)
 
 
-@compiled
+@pytest.mark.needs_c
 def test_a_key_that_is_too_long_for_an_entry() -> None:
     table = make_table()
     with pytest.raises(OverflowError, match="a key must be shorter than 4 GiB"):
@@ -258,7 +255,7 @@ def test_a_key_that_is_too_long_for_an_entry() -> None:
     assert len(table) == 0
 
 
-@compiled
+@pytest.mark.needs_c
 def test_bad_arguments() -> None:
     class Name(bytes):
         """A key whose hash runs code."""

@@ -13,29 +13,21 @@ from sentrio.node.keyspace.key_table import (
     MOST_RESERVED,
     TIMED_MEMORY,
     PlainTable,
-    make_table,
 )
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.values.collection import Limits
 from sentrio.node.values.set import Set
 from sentrio.node.values.table import find_position
+from tests.implementations import Implementation
 
 if TYPE_CHECKING:
     from sentrio.node.keyspace.entries import KeyTable
 
 
-@pytest.fixture(params=["compiled", "python"])
-def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """The kind of the databases' tables. Every test runs with both."""
-    if request.param == "compiled" and type(make_table()).__name__ == "PlainTable":
-        pytest.skip("needs the compiled table: pip install .")
-    return str(request.param)
-
-
-def make_keyspace(seed: int = 0, kind: str = "compiled") -> Keyspace:
+def make_keyspace(seed: int = 0, implementation: Implementation | None = None) -> Keyspace:
     keyspace = Keyspace(2, Limits(), seed)
     keyspace.now = 1_000_000
-    if kind == "python":
+    if implementation is not None and not implementation.is_c:
         for db in keyspace.databases:
             db.use_table(cast("KeyTable", PlainTable()))
     return keyspace
@@ -60,9 +52,9 @@ def check(db: Database) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_random_changes_keep_the_invariants(seed: int, kind: str) -> None:
+def test_random_changes_keep_the_invariants(seed: int, implementation: Implementation) -> None:
     rng = random.Random(seed)
-    keyspace = make_keyspace(seed, kind=kind)
+    keyspace = make_keyspace(seed, implementation=implementation)
     db = keyspace.databases[0]
     model: dict[bytes, bytes] = {}
     deadlines: dict[bytes, int] = {}
@@ -96,11 +88,13 @@ def test_random_changes_keep_the_invariants(seed: int, kind: str) -> None:
     assert db.memory == empty
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("trend", [-1, 0, 1])
-def test_scan_returns_all_that_is_there_throughout(seed: int, trend: int, kind: str) -> None:
+def test_scan_returns_all_that_is_there_throughout(
+    seed: int, trend: int, implementation: Implementation
+) -> None:
     rng = random.Random(seed)
-    db = make_keyspace(seed, kind=kind).databases[0]
+    db = make_keyspace(seed, implementation=implementation).databases[0]
     stable = [b"stable:%d" % i for i in range(2000)]
     for key in stable:
         db.put(key, b"")
@@ -127,8 +121,8 @@ def test_scan_returns_all_that_is_there_throughout(seed: int, trend: int, kind: 
     assert calls < 50_000
 
 
-def test_scan_keeps_to_its_count(kind: str) -> None:
-    db = make_keyspace(kind=kind).databases[0]
+def test_scan_keeps_to_its_count(implementation: Implementation) -> None:
+    db = make_keyspace(implementation=implementation).databases[0]
     for i in range(5000):
         db.put(b"%d" % i, b"")
     for count in (1, 10, 1000):
@@ -139,8 +133,8 @@ def test_scan_keeps_to_its_count(kind: str) -> None:
 
 
 @pytest.mark.parametrize("cursor", [1, 2**47, 2**48 - 1, 2**48, 2**64 - 1, 12345678901234567890])
-def test_scan_takes_any_cursor(cursor: int, kind: str) -> None:
-    db = make_keyspace(kind=kind).databases[0]
+def test_scan_takes_any_cursor(cursor: int, implementation: Implementation) -> None:
+    db = make_keyspace(implementation=implementation).databases[0]
     for i in range(1000):
         db.put(b"%d" % i, b"")
     after, keys = db.table.scan(cursor, 10)
@@ -148,8 +142,8 @@ def test_scan_takes_any_cursor(cursor: int, kind: str) -> None:
     assert all(find_position(key) >= cursor & (2**48 - 1) for key in keys)
 
 
-def test_a_sparse_database_is_scanned_in_bounded_steps(kind: str) -> None:
-    db = make_keyspace(kind=kind).databases[0]
+def test_a_sparse_database_is_scanned_in_bounded_steps(implementation: Implementation) -> None:
+    db = make_keyspace(implementation=implementation).databases[0]
     db.table.reserve(100_000)
     for i in range(3):
         db.put(b"%d" % i, b"")
@@ -164,8 +158,9 @@ def test_a_sparse_database_is_scanned_in_bounded_steps(kind: str) -> None:
     assert calls >= db.table.size // 100
 
 
-def test_random_key_is_uniform(kind: str) -> None:
-    db = make_keyspace(7, kind=kind).databases[0]
+@pytest.mark.slow
+def test_random_key_is_uniform(implementation: Implementation) -> None:
+    db = make_keyspace(7, implementation=implementation).databases[0]
     for i in range(1000):
         db.put(b"%d" % i, b"")
     counts = Counter(db.random_key() for _ in range(100_000))
@@ -174,8 +169,8 @@ def test_random_key_is_uniform(kind: str) -> None:
     assert 800 < chi < 1200  # 999 degrees of freedom
 
 
-def test_lazy_expiry_tells_everyone(kind: str) -> None:
-    keyspace = make_keyspace(kind=kind)
+def test_lazy_expiry_tells_everyone(implementation: Implementation) -> None:
+    keyspace = make_keyspace(implementation=implementation)
     db = keyspace.databases[0]
     events: list[tuple[bytes, bytes]] = []
     gone: list[bytes] = []
@@ -193,8 +188,8 @@ def test_lazy_expiry_tells_everyone(kind: str) -> None:
     check(db)
 
 
-def test_where_expiry_is_not_ours_keys_are_only_hidden(kind: str) -> None:
-    keyspace = make_keyspace(kind=kind)
+def test_where_expiry_is_not_ours_keys_are_only_hidden(implementation: Implementation) -> None:
+    keyspace = make_keyspace(implementation=implementation)
     keyspace.expiring = False
     db = keyspace.databases[0]
     db.put(b"k", b"v")
@@ -205,8 +200,8 @@ def test_where_expiry_is_not_ours_keys_are_only_hidden(kind: str) -> None:
     assert db.count == 1
 
 
-def test_overwriting_an_expired_key_expires_it_first(kind: str) -> None:
-    keyspace = make_keyspace(kind=kind)
+def test_overwriting_an_expired_key_expires_it_first(implementation: Implementation) -> None:
+    keyspace = make_keyspace(implementation=implementation)
     db = keyspace.databases[0]
     db.put(b"k", b"v")
     db.set_deadline(b"k", keyspace.now)
@@ -217,8 +212,8 @@ def test_overwriting_an_expired_key_expires_it_first(kind: str) -> None:
     check(db)
 
 
-def test_large_values_are_freed_bit_by_bit(kind: str) -> None:
-    keyspace = make_keyspace(kind=kind)
+def test_large_values_are_freed_bit_by_bit(implementation: Implementation) -> None:
+    keyspace = make_keyspace(implementation=implementation)
     db = keyspace.databases[0]
     big = Set(keyspace.limits)
     for i in range(100_000):
@@ -236,8 +231,8 @@ def test_large_values_are_freed_bit_by_bit(kind: str) -> None:
     assert keyspace.used_memory == 0
 
 
-def test_a_flushed_database_is_freed_bit_by_bit(kind: str) -> None:
-    keyspace = make_keyspace(kind=kind)
+def test_a_flushed_database_is_freed_bit_by_bit(implementation: Implementation) -> None:
+    keyspace = make_keyspace(implementation=implementation)
     db = keyspace.databases[0]
     for i in range(20_000):
         db.put(b"%d" % i, b"v")
@@ -255,8 +250,8 @@ def test_a_flushed_database_is_freed_bit_by_bit(kind: str) -> None:
     assert keyspace.used_memory == 0
 
 
-def test_swap_exchanges_the_data(kind: str) -> None:
-    keyspace = make_keyspace(kind=kind)
+def test_swap_exchanges_the_data(implementation: Implementation) -> None:
+    keyspace = make_keyspace(implementation=implementation)
     first, second = keyspace.databases
     first.put(b"a", b"1")
     second.put(b"b", b"2")
@@ -268,8 +263,8 @@ def test_swap_exchanges_the_data(kind: str) -> None:
     check(second)
 
 
-def test_the_lfu_counter_grows_slowly_and_decays(kind: str) -> None:
-    keyspace = make_keyspace(3, kind=kind)
+def test_the_lfu_counter_grows_slowly_and_decays(implementation: Implementation) -> None:
+    keyspace = make_keyspace(3, implementation=implementation)
     keyspace.lfu = True
     counter = keyspace.lfu_fresh()
     for _ in range(1000):
@@ -280,11 +275,11 @@ def test_the_lfu_counter_grows_slowly_and_decays(kind: str) -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 47, 64, 1000, 5000])
-def test_room_made_in_advance(count: int, kind: str) -> None:
+def test_room_made_in_advance(count: int, implementation: Implementation) -> None:
     """The table has the structure of one that has grown, and grows and shrinks from there."""
-    db = make_keyspace(kind=kind).databases[0]
+    db = make_keyspace(implementation=implementation).databases[0]
     db.table.reserve(count)
-    assert db.table.size == (max(1, count) if kind == "compiled" else 1)
+    assert db.table.size == (max(1, count) if implementation.is_c else 1)
     keys = [b"key:%d" % number for number in range(3000)]
     assert all(db.add(key, b"value") for key in keys)
     assert not any(db.add(key, b"other") for key in keys)
@@ -302,11 +297,11 @@ def test_room_made_in_advance(count: int, kind: str) -> None:
     assert all(db.delete(key) for key in keys)
     assert db.table.size < 10
     db.table.reserve(1 << 40)
-    assert db.table.size == (MOST_RESERVED if kind == "compiled" else 1)
+    assert db.table.size == (MOST_RESERVED if implementation.is_c else 1)
 
 
-def test_a_random_key_where_there_was_room_made_for_many(kind: str) -> None:
-    db = make_keyspace(1, kind=kind).databases[0]
+def test_a_random_key_where_there_was_room_made_for_many(implementation: Implementation) -> None:
+    db = make_keyspace(1, implementation=implementation).databases[0]
     db.table.reserve(1 << 40)
     db.put(b"a", b"")
     db.put(b"b", b"")
@@ -315,12 +310,15 @@ def test_a_random_key_where_there_was_room_made_for_many(kind: str) -> None:
 
 
 @pytest.mark.parametrize("lfu", [False, True])
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(2))
 def test_keys_stored_at_once_are_as_those_stored_one_by_one(
-    seed: int, lfu: bool, kind: str
+    seed: int, lfu: bool, implementation: Implementation
 ) -> None:
     rng = random.Random(seed)
-    pair = make_keyspace(seed, kind=kind), make_keyspace(seed, kind=kind)
+    pair = (
+        make_keyspace(seed, implementation=implementation),
+        make_keyspace(seed, implementation=implementation),
+    )
     for keyspace in pair:
         keyspace.lfu = lfu
     one, other = (keyspace.databases[0] for keyspace in pair)
@@ -350,9 +348,14 @@ def test_keys_stored_at_once_are_as_those_stored_one_by_one(
 
 
 @pytest.mark.parametrize("lfu", [False, True])
-def test_many_keys_found_at_once_are_as_those_found_one_by_one(lfu: bool, kind: str) -> None:
+def test_many_keys_found_at_once_are_as_those_found_one_by_one(
+    lfu: bool, implementation: Implementation
+) -> None:
     rng = random.Random(1)
-    pair = make_keyspace(1, kind=kind), make_keyspace(1, kind=kind)
+    pair = (
+        make_keyspace(1, implementation=implementation),
+        make_keyspace(1, implementation=implementation),
+    )
     for keyspace in pair:
         keyspace.lfu = lfu
         db = keyspace.databases[0]

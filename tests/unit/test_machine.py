@@ -8,7 +8,7 @@ import pytest
 
 from sentrio.node.lua.conversion import RAISING, TEXTUAL, Function, Value
 from sentrio.node.lua.interpreter import NEVER, Interpreter
-from sentrio.node.lua.portable import PortableMachine
+from tests.implementations import Implementation
 
 REPLY = [b"text", [1, {b"ok": b"OK"}]]
 # Scripts that allocate in different ways: while they run, for their result, and for their errors.
@@ -59,20 +59,15 @@ class Stage:
 @pytest.fixture
 def compiled() -> Stage:
     """A stage with machine.c."""
-    stage = Stage(portable=False)
-    if type(stage.machine) is PortableMachine:
-        pytest.skip("needs the compiled libraries: pip install .")
-    return stage
+    return Stage(portable=False)
 
 
-@pytest.fixture(params=["compiled", "portable"])
-def stage(request: pytest.FixtureRequest) -> Stage:
-    if request.param == "portable":
-        return Stage(portable=True)
-    stage: Stage = request.getfixturevalue("compiled")
-    return stage
+@pytest.fixture
+def stage(implementation: Implementation) -> Stage:
+    return Stage(portable=not implementation.is_c)
 
 
+@pytest.mark.needs_c
 def test_scripts_survive_the_end_of_memory_at_any_point(compiled: Stage) -> None:
     interpreter, machine = compiled.interpreter, compiled.machine
     numbers = [interpreter.compile(text, b"@user_script") for text in ALLOCATING]
@@ -94,6 +89,7 @@ def test_scripts_survive_the_end_of_memory_at_any_point(compiled: Stage) -> None
 
 
 @pytest.mark.parametrize("more", [500, 1000, 2000, 3000])
+@pytest.mark.needs_c
 def test_no_script_is_lost_when_memory_ends(compiled: Stage, more: int) -> None:
     """Lua's table of functions must not be half changed: other scripts would run in their place."""
     interpreter, machine = compiled.interpreter, compiled.machine

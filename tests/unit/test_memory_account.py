@@ -46,8 +46,9 @@ def empty_trash(server: LocalServer) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", DATA_FAMILIES)
-@settings(max_examples=50, suppress_health_check=list(HealthCheck))
+@settings(max_examples=settings().max_examples // 2, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
 def test_commands_keep_the_account(server: LocalServer, family: str, data: st.DataObject) -> None:
     client = server.connect()

@@ -13,7 +13,8 @@ import trio
 import trio.socket
 
 from sentrio.node.system.network import SHORTEST_RTO_MAX, TCP_RTO_MAX_MS, SystemNetwork, resume_soon
-from sentrio.node.system.wire import open_wire
+from sentrio.node.system.wire import SocketWire, open_wire
+from tests.implementations import Implementation
 
 
 def test_a_connection_sends_again_each_second_what_is_lost() -> None:
@@ -34,11 +35,11 @@ def test_other_sockets_stay_as_they_are() -> None:
         assert other.recv(1) == b"x"
 
 
-def test_a_wire_sends_many_parts_in_order() -> None:
+def test_a_wire_sends_many_parts_in_order(implementation: Implementation) -> None:
     one, other = socket.socketpair()
     with one, other:
         one.setblocking(False)
-        wire = open_wire(one)
+        wire = implementation.choose(open_wire, SocketWire)(one)
         parts = [b"%d," % n for n in range(200)] + [b"x" * 4_000_000, b"end"]
         data = b"".join(parts)
         sent = wire.gather(parts)

@@ -26,11 +26,10 @@ from sentrio.node.values.set import Set
 from sentrio.node.values.short_scores import make_scores
 from sentrio.node.values.sorted_set import SortedSet
 from tests.inprocess import LocalServer, measure_database
+from tests.suites import long
 from tests.wire import Argument, Error, Simple
 
-pytestmark = pytest.mark.skipif(
-    type(make_table()).__name__ == "PlainTable", reason="needs the compiled table: pip install ."
-)
+pytestmark = pytest.mark.needs_c
 
 IN_USE = 1024
 """The number of small values of a type that remain objects."""
@@ -144,7 +143,8 @@ def draw_request(draw: Random, count: int) -> list[Argument]:
     return draw.choice([on_hashes, on_sets, on_sorted_sets, on_lists][kind])
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [0, long(1), long(2)])
 def test_packed_values_behave_like_others(pair: list[LocalServer], seed: int) -> None:
     draw = Random(seed)
     clients = [server.connect() for server in pair]

@@ -28,6 +28,7 @@ def anchors(path: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", text.lower()).replace(" ", "-") for text in headings}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", [commands, configuration, metrics], ids=lambda page: page.NAME)
 def test_generated_pages_are_fresh(page: ModuleType) -> None:
     found = (ROOT / "docs" / page.NAME).read_text(encoding="utf-8")

@@ -6,6 +6,7 @@ import os
 import resource
 import statistics
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -16,11 +17,6 @@ import pytest
 
 from sentrio.node.system.poller import READABLE, WRITABLE, Poller, open_poller
 from tests.pace import patience
-
-try:
-    from sentrio.node.system.sockets import Epoll
-except ImportError:  # also on other systems
-    Epoll = None  # type: ignore[assignment,misc]
 
 BUSY_SECONDS = 0.001
 PERIOD_MS = 10  # in which the poller counts how often other processes take its processor
@@ -108,7 +104,8 @@ def lose_processor(times: int) -> None:
         os.sched_setaffinity(0, processors)
 
 
-@pytest.mark.skipif(Epoll is None, reason="needs the compiled module, on Linux: pip install .")
+@pytest.mark.needs_c
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 class TestBusyPolling:
     def test_follows_an_event(self) -> None:
         for _ in ATTEMPTS:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tests.pace import patience
 from tests.servers import environment
 
@@ -42,6 +44,7 @@ process_times(), children_times(), thread_times()
 """
 
 
+@pytest.mark.slow
 def test_every_module_can_be_imported_on_macos() -> None:
     result = subprocess.run(
         [sys.executable, "-c", PROGRAM],

@@ -20,6 +20,7 @@ from sentrio.node.protocol.resp import (
     join_request,
 )
 from sentrio.node.protocol.words import split_words
+from tests.implementations import Implementation
 
 
 def feed_all(data: bytes, cuts: list[int]) -> tuple[list[list[bytes]], bytes | None]:
@@ -261,9 +262,11 @@ def test_integers_of_any_length() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 9, 10, 99, 100, 999, 1000, 100_000])
-def test_requests_are_encoded_with_numbers_of_any_length(size: int) -> None:
+def test_requests_are_encoded_with_numbers_of_any_length(
+    size: int, implementation: Implementation
+) -> None:
     long = b"*2\r\n$1\r\na\r\n$%d\r\n%b\r\n" % (size, b"\0" * size)
     many = b"*%d\r\n" % size + b"$0\r\n\r\n" * size
-    for version in (encode_request, join_request):
-        assert version([b"a", b"\0" * size]) == long
-        assert version([b""] * size) == many
+    join = implementation.choose(encode_request, join_request)
+    assert join([b"a", b"\0" * size]) == long
+    assert join([b""] * size) == many

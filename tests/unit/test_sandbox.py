@@ -6,6 +6,7 @@ import pytest
 from lupa import lua51
 
 from sentrio.node.lua.sandbox import Sandbox
+from tests.implementations import Implementation
 
 GLOBALS = (
     "KEYS _G _VERSION assert bit cjson cmsgpack collectgarbage coroutine error gcinfo getmetatable "
@@ -19,12 +20,10 @@ ABSENT = (
 )
 
 
-@pytest.fixture(params=[False, True], ids=["compiled", "portable"])
-def sandbox(request: pytest.FixtureRequest) -> Sandbox:
+@pytest.fixture
+def sandbox(implementation: Implementation) -> Sandbox:
     """A sealed sandbox, with the libraries in C and with those in Lua."""
-    sandbox = Sandbox(portable=request.param)
-    if not request.param and not sandbox.is_compiled:
-        pytest.skip("needs the compiled libraries: pip install .")
+    sandbox = Sandbox(portable=not implementation.is_c)
     sandbox.seal({b"KEYS": sandbox.runtime.table(b"first")})
     return sandbox
 
@@ -142,10 +141,9 @@ def test_memory_is_bounded(sandbox: Sandbox) -> None:
     assert run(sandbox, "return 1") == 1
 
 
-@pytest.mark.parametrize("portable", [False, True], ids=["compiled", "portable"])
-def test_unpack_gets_no_range_that_overflows(portable: bool) -> None:
+def test_unpack_gets_no_range_that_overflows(implementation: Implementation) -> None:
     """Another function takes the place of Lua's `unpack`, which would end the process."""
-    sandbox = Sandbox(portable=portable)
+    sandbox = Sandbox(portable=not implementation.is_c)
     if sandbox.is_compiled:
         libraries = sandbox._load_compiled()
     else:

@@ -15,10 +15,7 @@ from sentrio.node.protocol.resp import (
     take_placed_requests,
     take_requests,
 )
-
-compiled = pytest.mark.skipif(
-    take_requests is scan_requests, reason="needs the compiled scanner: pip install ."
-)
+from sentrio.node.system.compilation import USE_C
 
 PIECES = [
     *(b"*1\r\n", b"*2\r\n", b"*0\r\n", b"*-1\r\n", b"*01\r\n", b"*12345678\r\n", b"*3\r"),
@@ -44,7 +41,7 @@ def scan(scanner: object, data: bytes, limit: int) -> tuple[int, list[list[bytes
     return scanner(data, limit, requests), requests
 
 
-@compiled
+@pytest.mark.needs_c
 def test_both_scanners_find_the_same() -> None:
     draw = random.Random(7)
     for _ in range(20_000):
@@ -59,7 +56,7 @@ def test_both_scanners_find_the_same() -> None:
         assert ends[0] == ends[1]
 
 
-@compiled
+@pytest.mark.needs_c
 def test_wrong_arguments() -> None:
     with pytest.raises(TypeError, match="takes bytes"):
         take_requests(bytearray(b"*1\r\n"), 1, [])  # type: ignore[arg-type]
@@ -67,7 +64,7 @@ def test_wrong_arguments() -> None:
         take_requests(b"", "1", [])  # type: ignore[arg-type]
 
 
-@compiled
+@pytest.mark.needs_c
 def test_an_argument_in_pieces() -> None:
     argument = make_argument(5, b"$5\r\nab", 4)
     assert argument.missing == 5
@@ -98,7 +95,7 @@ def test_large_arguments(most: int) -> None:
     at = 0
     while at < len(data):
         size = draw.randrange(1, most)
-        if parser.argument is not None and take_requests is not scan_requests and size % 2:
+        if parser.argument is not None and USE_C and size % 2:
             size = min(size, parser.argument.missing)
             memoryview(parser.argument)[:size] = data[at : at + size]
             requests += parser.advance(size)

@@ -11,6 +11,7 @@ from tests import second_run
 from tests.installation import ROOT
 
 pytest_plugins = ["pytester"]
+pytestmark = pytest.mark.slow
 
 # Tests fail in the first run only. A file marks that the first run has taken place.
 TESTS = """

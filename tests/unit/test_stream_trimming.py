@@ -54,6 +54,7 @@ def test_log() -> None:
             assert [b" ".join(argv) for argv in read_log(log)] == logged, request
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_replicas_delete_the_same(seed: int) -> None:
     """Their blocks end elsewhere."""

@@ -114,6 +114,7 @@ def node(tmp_path: Path) -> Iterator[ClusterNode]:
     local.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_any_packets(seed: int, node: ClusterNode, monkeypatch: pytest.MonkeyPatch) -> None:
     sender = RandomSender(seed, node)

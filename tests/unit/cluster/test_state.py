@@ -33,6 +33,7 @@ def draw_slots(draw: random.Random) -> int:
     return (1 << SLOTS) - 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_moves_against_a_recount(seed: int) -> None:
     draw = random.Random(seed)

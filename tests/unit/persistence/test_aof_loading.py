@@ -57,6 +57,7 @@ def snapshot_of(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in (folder / "appendonlydir").iterdir()}
 
 
+@pytest.mark.slow
 def test_every_truncation_is_cut_off_or_refused(folder: Path) -> None:
     whole = b"".join(RECORDS)
     base = wire("SET", "base", "1")
@@ -109,6 +110,7 @@ def expected_digest(valid: int) -> object:
     return digest
 
 
+@pytest.mark.slow
 def test_only_the_last_file_may_be_cut_off(folder: Path) -> None:
     whole = b"".join(RECORDS)
     for size in range(1, len(whole)):
@@ -124,6 +126,7 @@ def test_only_the_last_file_may_be_cut_off(folder: Path) -> None:
         assert snapshot_of(folder) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", range(len(RECORDS[1]) + len(RECORDS[2])))
 def test_every_damaged_byte_is_refused_or_harmless(folder: Path, at: int) -> None:
     whole = bytearray(b"".join([*RECORDS[1:3], *RECORDS[1:3]]))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from itertools import chain
 from random import Random
-from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -12,8 +11,6 @@ from hypothesis import strategies as st
 
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.persistence.dataset import Intake, Unloadable, write_dataset
-from sentrio.node.persistence.loading import check_end
 from sentrio.node.rdb.format import (
     HASH_LISTPACK,
     LIST_QUICKLIST_2,
@@ -22,56 +19,21 @@ from sentrio.node.rdb.format import (
     SET_LISTPACK,
     STRING,
     ZSET_LISTPACK,
-    RdbError,
     encode_length,
 )
 from sentrio.node.rdb.packed import encode_intset, encode_listpack
-from sentrio.node.rdb.reader import RdbReader
-from sentrio.node.rdb.writer import RdbWriter, encode_string, encode_value
-from sentrio.node.values.collection import Collection, Limits
+from sentrio.node.rdb.writer import encode_string, encode_value
+from sentrio.node.values.collection import Limits
 from sentrio.node.values.number import to_double
 from tests.inprocess import LocalServer
 from tests.rdb_files import EDGES, SELECT_0
 from tests.rdb_files import file as make_file
+from tests.rdb_loading import NOW, describe, load, load_both_ways, save
 from tests.unit.persistence.drawn import texts
 from tests.unit.test_packing import check_account
 from tests.wire import OK
 
-pytestmark = pytest.mark.skipif(
-    type(make_table()).__name__ == "PlainTable", reason="needs the compiled table: pip install ."
-)
-
-NOW = 1_700_000_000_000
-Data = dict[bytes, tuple[Any, ...]]
-
-
-def save(keyspace: Keyspace, policy: str, *, compress: bool = True) -> bytes:
-    """Return a file with all keys."""
-    parts: list[bytes] = []
-    writer = RdbWriter(parts.append, compress, True)
-    writer.begin({})
-    write_dataset(writer, keyspace, policy, lambda _: None)
-    writer.end()
-    return b"".join(parts)
-
-
-def load(data: bytes, keyspace: Keyspace, policy: str, *, alone: bool, step: int) -> None:
-    """Load a file that arrives in pieces. Raises RdbError and Unloadable.
-
-    ``alone``: the table reads nothing itself.
-    """
-    reader = RdbReader(keyspace.limits)
-    intake = Intake(keyspace, NOW, policy, sizes=reader.sizes)
-    assert reader.feed(data[:9]) == []
-    reader.take_simple = None if alone else intake.take_simple
-    for at in range(9, len(data), step):
-        intake.take(reader.feed(data[at : at + step]))
-    check_end(reader)
-
-
-def describe(keyspace: Keyspace) -> Data:
-    """Return the value, the deadline and the clock of each key."""
-    return {key: (value, *rest) for key, value, *rest in keyspace.databases[0].rows()}
+pytestmark = pytest.mark.needs_c
 
 
 @given(
@@ -110,28 +72,6 @@ def test_strings(
                 }
             else:
                 assert found == before
-
-
-def load_both_ways(file: bytes, limits: Limits, step: int) -> list[object]:
-    """Load a file without and with the table's help.
-
-    Return the data, with the encodings of collections, or the error of both attempts.
-    """
-    found: list[object] = []
-    for alone in (True, False):
-        keyspace = Keyspace(16, limits)
-        keyspace.now = NOW
-        try:
-            load(file, keyspace, "noeviction", alone=alone, step=step)
-        except (RdbError, Unloadable) as error:
-            found.append((type(error), str(error)))
-            continue
-        values = {}
-        for key, (value, deadline, _) in describe(keyspace).items():
-            form = value.encoding() if isinstance(value, Collection) else "string"
-            values[key] = (encode_value(value, False), form, deadline)
-        found.append(values)
-    return found
 
 
 @given(
@@ -259,7 +199,8 @@ def thresholds(draw: st.DrawFn) -> Limits:
     return limits
 
 
-@settings(max_examples=300)
+@pytest.mark.slow
+@settings(max_examples=settings().max_examples * 4)
 @given(
     drawn=st.lists(records(), min_size=1, max_size=6),
     limits=thresholds(),

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.persistence.child import Child, Exit
 from sentrio.node.persistence.snapshots import MISCONF, Snapshots
 from sentrio.node.values.hash import Hash
@@ -290,10 +289,9 @@ def test_a_fork_that_fails(fixture: Fixture, monkeypatch: pytest.MonkeyPatch) ->
     assert fixture.node.info("persistence")["rdb_last_bgsave_status"] == "ok"
 
 
+@pytest.mark.needs_c
 def test_reading_updates_no_clocks_while_a_child_shares_the_memory(fixture: Fixture) -> None:
     """Each changed page would be copied (``lookupKey`` in db.c)."""
-    if type(make_table()).__name__ == "PlainTable":
-        pytest.skip("needs the compiled table: pip install .")
     client = fixture.client
     assert client("SET", "key", "value") == OK
     assert client("CONFIG", "SET", "rdb-key-save-delay", 10_000_000) == OK
@@ -321,10 +319,9 @@ def test_reading_counts_no_uses_while_a_child_shares_the_memory(fixture: Fixture
     assert client("OBJECT", "FREQ", "key") == before + 1
 
 
+@pytest.mark.needs_c
 def test_a_child_refers_to_no_text_of_the_data(fixture: Fixture) -> None:
     """The number of references is in the text's object, and each changed page is copied."""
-    if type(make_table()).__name__ == "PlainTable":
-        pytest.skip("needs the compiled table: pip install .")
     client = fixture.client
     text = b"x" * 1000
     client("SET", "string", text)

@@ -29,6 +29,7 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from tests.inprocess import FakeClock, LocalClient
 from tests.pace import patience
+from tests.suites import long
 from tests.wire import Error
 
 ID = b"a" * 40
@@ -673,7 +674,8 @@ async def test_no_sentinel_promotes_a_replica_whose_data_differ(
 FAILING = encode_request([b"NEWCOMMAND", b"counter", b"x"])
 
 
-@pytest.mark.parametrize("before", [b"", INCR, UNIT])
+@pytest.mark.slow
+@pytest.mark.parametrize("before", [UNIT, long(b""), long(INCR)])
 async def test_a_failed_command_leads_to_a_full_resync(
     network: Network, autojump_clock: trio.testing.MockClock, before: bytes
 ) -> None:

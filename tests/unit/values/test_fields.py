@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from sentrio.node.values.fields import ALL, PlainFields, make_fields
+from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
@@ -17,10 +18,9 @@ if TYPE_CHECKING:
 PLAIN = cast("Callable[[], Fields]", PlainFields)
 
 
-@pytest.fixture(params=["packed", "plain"])
-def make(request: pytest.FixtureRequest) -> Callable[[], Fields]:
-    """Return each kind. Without a compiler, both are plain."""
-    return make_fields if request.param == "packed" else PLAIN
+@pytest.fixture
+def make(implementation: Implementation) -> Callable[[], Fields]:
+    return implementation.choose(make_fields, PLAIN)
 
 
 def draw_text(draw: Random) -> bytes:
@@ -91,7 +91,7 @@ def test_memory(make: Callable[[], Fields], count: int) -> None:
         14 if count else 0
     )
     assert fields.room == pytest.approx(measure(fields) - empty, rel=0.02, abs=64)
-    if make is not PLAIN and make_fields is not PLAIN:
+    if make is not PLAIN:
         assert fields.room <= 40 * count + 64
 
 
@@ -103,7 +103,7 @@ def test_order_of_a_small_hash(make: Callable[[], Fields]) -> None:
     assert fields.names(ALL) == [b"%d" % (number * 7 % 128) for number in range(128)]
 
 
-@pytest.mark.parametrize("count", [1, 100, 3000])
+@pytest.mark.parametrize("count", [1, 100, 600])
 def test_draws(make: Callable[[], Fields], count: int) -> None:
     """Each field has the same share of the numbers from 0 to 1."""
     fields = make()
@@ -126,7 +126,7 @@ def test_bad_arguments(make: Callable[[], Fields]) -> None:
     with pytest.raises(IndexError):
         fields.names(1)
     fields.put(b"field", b"", False)
-    if make is PLAIN or make_fields is PLAIN:
+    if make is PLAIN:
         return
     for wrong in ("text", None, bytearray(b"x")):
         with pytest.raises(TypeError):

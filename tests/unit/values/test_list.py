@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from sentrio.node.protocol.resp import encode
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.collection import Limits
 from sentrio.node.values.list import BASE_BYTES, List
 from sentrio.node.values.list_elements import PlainElements, make_elements
 from sentrio.node.values.listpack import HEADER, measure_entry
+from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
@@ -26,10 +28,9 @@ LONG = 255
 """The size from which on an element is an object of its own."""
 
 
-@pytest.fixture(params=["packed", "plain"])
-def make(request: pytest.FixtureRequest) -> Callable[[], Elements]:
-    """Return each kind. Without a compiler, both are plain."""
-    return make_elements if request.param == "packed" else PLAIN
+@pytest.fixture
+def make(implementation: Implementation) -> Callable[[], Elements]:
+    return implementation.choose(make_elements, PLAIN)
 
 
 def fill(
@@ -259,6 +260,7 @@ def test_many_removals_leave_few_blocks() -> None:
     assert value.elements.size <= 4
 
 
+@pytest.mark.slow
 def test_insertions_at_one_place(make: Callable[[], Elements]) -> None:
     """Blocks that are divided again and again are not left nearly empty."""
     for before in (True, False):
@@ -271,9 +273,8 @@ def test_insertions_at_one_place(make: Callable[[], Elements]) -> None:
         assert value.elements.size <= 2 * sum(map(len, model)) // 2048
 
 
+@pytest.mark.needs_c
 def test_bad_arguments() -> None:
-    if make_elements is PLAIN:
-        pytest.skip("needs the compiled elements: pip install .")
     elements = make_elements()
     elements.push_left(b"one", -2)
     for wrong in ("text", None, bytearray(b"x")):
@@ -399,7 +400,7 @@ def test_memory(size: int, length: int) -> None:
     value = fill([b"%0*d" % (length, i) for i in range(size)])
     text = sum(map(len, value))
     assert value.memory == pytest.approx(measure(value), rel=0.15, abs=160)
-    if make_elements is not PLAIN and length < LONG:
+    if USE_C and length < LONG:
         assert value.memory <= 1.13 * (text + 2 * size) + 200
 
 

@@ -18,6 +18,7 @@ from sentrio.node.values.members import (
     PlainMembers,
     make_members,
 )
+from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
@@ -26,10 +27,9 @@ if TYPE_CHECKING:
 PLAIN = cast("Callable[[], Members]", PlainMembers)
 
 
-@pytest.fixture(params=["packed", "plain"])
-def make(request: pytest.FixtureRequest) -> Callable[[], Members]:
-    """Return each kind. Without a compiler, both are plain."""
-    return make_members if request.param == "packed" else PLAIN
+@pytest.fixture
+def make(implementation: Implementation) -> Callable[[], Members]:
+    return implementation.choose(make_members, PLAIN)
 
 
 def draw_names(draw: Random, count: int) -> list[bytes]:
@@ -137,6 +137,7 @@ def draw_set(draw: Random, make: Callable[[], Members], form: int) -> tuple[Memb
     return members, names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [INTSET, HASHTABLE])
 @pytest.mark.parametrize("seed", range(150))
 def test_operations(make: Callable[[], Members], form: int, seed: int) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.ranking import (
     MOVED,
     SAME,
@@ -20,6 +21,7 @@ from sentrio.node.values.ranking import (
     walk,
 )
 from sentrio.node.values.score_map import PlainScoreMap, make_score_map
+from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
@@ -28,10 +30,9 @@ if TYPE_CHECKING:
 PLAIN = cast("Callable[[], Ranking]", PlainRanking)
 
 
-@pytest.fixture(params=["compiled", "plain"])
-def make(request: pytest.FixtureRequest) -> Callable[[], Ranking]:
-    """Return each kind. Without a compiler, both are plain."""
-    return make_ranking if request.param == "compiled" else PLAIN
+@pytest.fixture
+def make(implementation: Implementation) -> Callable[[], Ranking]:
+    return implementation.choose(make_ranking, PLAIN)
 
 
 def check(ranking: Ranking, entries: list[Entry], draw: Random) -> None:
@@ -51,7 +52,7 @@ def check(ranking: Ranking, entries: list[Entry], draw: Random) -> None:
 
 
 @pytest.mark.parametrize("scores", [[0.0], [-inf, 0.0, 1.0, inf], [n / 7 for n in range(4000)]])
-@pytest.mark.parametrize("size", [0, 10, 1000, 20_000])
+@pytest.mark.parametrize("size", [0, 10, 1000, pytest.param(20_000, marks=pytest.mark.slow)])
 def test_random_changes(make: Callable[[], Ranking], size: int, scores: list[float]) -> None:
     """Compare with a sorted list, while the ranking grows, shrinks and grows again."""
     draw = Random(f"{size} {len(scores)}")
@@ -133,7 +134,7 @@ def test_changes_with_a_map(make: Callable[[], Ranking], names: int) -> None:
 @pytest.mark.parametrize("size", [0, 1000, 30_000])
 def test_memory(make: Callable[[], Ranking], size: int) -> None:
     """The account matches the real size, whether members came at once or one by one."""
-    if make is PLAIN and make_ranking is not PLAIN:
+    if make is PLAIN and USE_C:
         pytest.skip("is used, and measured, only without a compiler")
     members = {b"member:%08d" % (number * 7919 % 30_011): number / 3 for number in range(size)}
     at_once, one_by_one = make(), make()
@@ -144,13 +145,12 @@ def test_memory(make: Callable[[], Ranking], size: int) -> None:
     texts = measure(list(members)) - measure([None] * size)
     for ranking in (at_once, one_by_one):
         size = measure(ranking)
-        held = texts if make is not PLAIN and make_ranking is not PLAIN else 0
+        held = texts if make is not PLAIN else 0
         assert ranking.room == pytest.approx(size + held - empty, rel=0.05, abs=512)
 
 
+@pytest.mark.needs_c
 def test_bad_arguments() -> None:
-    if make_ranking is PLAIN:
-        pytest.skip("needs the compiled ranking: pip install .")
     ranking = make_ranking()
     with pytest.raises(IndexError):
         ranking.last_score()

@@ -13,6 +13,7 @@ import pytest
 from sentrio.node.values.draws import random_name
 from sentrio.node.values.fields import ALL
 from sentrio.node.values.score_map import PlainScoreMap, make_score_map
+from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
@@ -21,10 +22,9 @@ if TYPE_CHECKING:
 PLAIN = cast("Callable[[], ScoreMap]", PlainScoreMap)
 
 
-@pytest.fixture(params=["packed", "plain"])
-def make(request: pytest.FixtureRequest) -> Callable[[], ScoreMap]:
-    """Return each kind. Without a compiler, both are plain."""
-    return make_score_map if request.param == "packed" else PLAIN
+@pytest.fixture
+def make(implementation: Implementation) -> Callable[[], ScoreMap]:
+    return implementation.choose(make_score_map, PLAIN)
 
 
 def check(scores: ScoreMap, model: dict[bytes, float]) -> None:
@@ -89,9 +89,8 @@ def test_memory(size: int) -> None:
         assert scores.room == pytest.approx(measure(scores) - empty, rel=0.05, abs=512)
 
 
+@pytest.mark.needs_c
 def test_bad_arguments() -> None:
-    if make_score_map is PLAIN:
-        pytest.skip("needs the compiled map: pip install .")
     scores = make_score_map()
     with pytest.raises(TypeError):
         scores.put(1.0, "text")  # type: ignore[arg-type]

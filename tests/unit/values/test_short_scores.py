@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from sentrio.node.protocol.resp import encode
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.collection import SMALL
 from sentrio.node.values.ranking import MOVED, NO_ROOM, SAME
 from sentrio.node.values.short_scores import MOST_TEXT, PlainScores, make_scores
+from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
@@ -23,10 +25,9 @@ if TYPE_CHECKING:
 PLAIN = cast("Callable[[], Scores]", PlainScores)
 
 
-@pytest.fixture(params=["packed", "plain"])
-def make(request: pytest.FixtureRequest) -> Callable[[], Scores]:
-    """Return each kind. Without a compiler, both are plain."""
-    return make_scores if request.param == "packed" else PLAIN
+@pytest.fixture
+def make(implementation: Implementation) -> Callable[[], Scores]:
+    return implementation.choose(make_scores, PLAIN)
 
 
 def draw_score(draw: Random) -> float:
@@ -130,14 +131,14 @@ def test_random_changes(make: Callable[[], Scores], names: int, seed: int) -> No
 @pytest.mark.parametrize("count", [0, 1, 10, 128, 512])
 def test_memory(make: Callable[[], Scores], count: int) -> None:
     """The account matches the real size, and a block takes little."""
-    if make is PLAIN and make_scores is not PLAIN:
+    if make is PLAIN and USE_C:
         pytest.skip("is used, and measured, only without a compiler")
     scores = make()
     empty = measure(scores)
     for number in range(count):
         assert scores.insert(number / 7, b"member:%08d" % number)
     assert scores.room == pytest.approx(measure(scores) - empty, rel=0.03, abs=64)
-    if make is not PLAIN and make_scores is not PLAIN:
+    if make is not PLAIN:
         assert scores.room <= 27 * count + 128
 
 
@@ -173,9 +174,8 @@ def test_ranges_beyond_the_ends(make: Callable[[], Scores]) -> None:
     assert len(scores) == 0
 
 
+@pytest.mark.needs_c
 def test_a_member_without_memory_is_not_added() -> None:
-    if make_scores is PLAIN:
-        pytest.skip("needs the compiled scores: pip install .")
     memory = pytest.importorskip("_testcapi")
     scores = make_scores()
     model = {b"%d" % number: float(number) for number in range(100)}
@@ -194,9 +194,8 @@ def test_a_member_without_memory_is_not_added() -> None:
         check(scores, model)
 
 
+@pytest.mark.needs_c
 def test_bad_arguments() -> None:
-    if make_scores is PLAIN:
-        pytest.skip("needs the compiled scores: pip install .")
     scores = make_scores()
     scores.insert(1.0, b"one")
     for wrong in ("text", None, bytearray(b"x")):

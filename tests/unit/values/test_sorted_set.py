@@ -50,13 +50,13 @@ def check(value: SortedSet, model: dict[bytes, float]) -> None:
         assert len(scores.ranking) == len(scores.map) == len(model)
 
 
+@pytest.mark.needs_c
 def test_a_member_without_memory_is_nowhere() -> None:
     """Otherwise it could neither be removed nor added later.
 
     Without a compiler, only an insertion that fails as a whole is undone. The test calls the
     extension itself, because code compiled by mypyc ends the process if it cannot make a number.
     """
-    pytest.importorskip("sentrio.node.values.packed")
     memory = pytest.importorskip("_testcapi")
     failures = 0
     for allocation in range(10):
@@ -75,8 +75,8 @@ def test_a_member_without_memory_is_nowhere() -> None:
     assert failures
 
 
+@pytest.mark.needs_c
 def test_a_score_changes_in_both_parts_or_in_none() -> None:
-    pytest.importorskip("sentrio.node.values.packed")
     memory = pytest.importorskip("_testcapi")
     failures = 0
     for allocation in range(10):

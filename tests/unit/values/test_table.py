@@ -155,6 +155,7 @@ def test_one_change_touches_at_most_two_buckets() -> None:
     assert len(table) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 10, 100, 1000])
 @pytest.mark.parametrize("seed", range(5))
 def test_scan_returns_what_stays_whatever_comes_and_goes(seed: int, count: int) -> None:

@@ -1,0 +1,44 @@
+"""A pytest plugin for code that exists twice: as a C extension, and as its Python fallback.
+
+A test that takes the fixture `implementation` runs with both::
+
+    def test_empty(implementation: Implementation) -> None:
+        make = implementation.choose(make_fields, PlainFields)
+        assert len(make()) == 0
+
+A test of the C code alone is marked `needs_c`. Such tests, and the fixture's C half, are skipped
+where the extensions are not in use, and are among those that `./run sanitize` runs.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TypeVar, cast
+
+import pytest
+
+from sentrio.node.system.compilation import USE_C, explain_fallback
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Implementation:
+    """The half of the code that a test is to use."""
+
+    is_c: bool
+
+    def choose(self, c: T, python: object) -> T:
+        """Return the C version of a function or class, or its fallback with the same interface."""
+        return c if self.is_c else cast("T", python)
+
+
+@pytest.fixture(params=[pytest.param("c", marks=pytest.mark.needs_c), "python"])
+def implementation(request: pytest.FixtureRequest) -> Implementation:
+    """Run the test with the C extensions, and with the Python fallbacks."""
+    return Implementation(is_c=request.param == "c")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if not USE_C and item.get_closest_marker("needs_c"):
+        pytest.skip(f"needs the C extensions. {explain_fallback() or 'Unset SENTRIO_PURE.'}")

@@ -1,0 +1,128 @@
+"""A pytest plugin that divides the tests by cost, and says at the end what a run has left out.
+
+| suite | command            | tests                                 |
+| ----- | ------------------ | ------------------------------------- |
+| quick | `./run test`       | those in :data:`QUICK`, unless `slow` |
+| all   | `./run test --all` | all that are not marked `long`        |
+| long  | `tests/long`       | the rest, and many seeds and examples |
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+from collections import Counter
+from collections.abc import Generator
+from typing import Final
+
+import pytest
+
+# The unit tests, and one or two tests of each feature on real processes. They need no Redis, no
+# Node.js, no Docker and no root, and must end within five minutes on two cores without a compiler.
+QUICK: Final = (
+    # The longest come first, so that no worker is left with them at the end.
+    "integration/test_up.py::test_it_comes_stays_and_goes[ours]",
+    "integration/test_guarded_cluster.py::test_a_master_is_killed[ours]",
+    "integration/test_testing.py::test_sentinels_replace_a_killed_master",
+    "integration/test_testing.py::test_a_cluster_replaces_a_killed_master",
+    "integration/test_router_faults.py::test_planned_changes_cause_no_error[use_redis_py]",
+    "integration/test_failover.py::test_they_change_places[ours-ours]",
+    "integration/test_whole_slots.py::test_slots_move_whole_under_load[ours]",
+    "integration/test_top.py::test_json[ours]",
+    "integration/test_users.py::test_replicas_and_sentinels[ours]",
+    "integration/test_append_only.py::test_a_rewrite_under_load",
+    "integration/test_snapshots.py::test_a_snapshot_is_of_one_moment",
+    "integration/test_functions.py::test_functions_survive_a_restart",
+    "integration/test_cluster_caches.py::test_a_cache_stays_right",
+    "integration/test_metrics.py::test_ready_when_loaded",
+    "integration/test_tls.py::test_redis_py",
+    "integration/test_router.py::test_transactions",
+    "integration/test_router.py::test_requests_for_several_slots",
+    "integration/test_redis_py.py",
+    "applications/test_rq.py::test_jobs[sentrio]",
+    "simulation/test_simulation.py::test_nothing_breaks[replication]",
+    "simulation/test_scenarios.py",
+    "unit",
+)
+# Tests of servers wait for much of their time, so more of them run than there are cores.
+WORKERS_PER_CORE: Final = 2
+MAX_WORKERS: Final = 12
+
+
+def long(*values: object, name: str | None = None) -> object:
+    """Return one case for `pytest.mark.parametrize` that only `tests/long` runs."""
+    return pytest.param(*values, id=name, marks=pytest.mark.long)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--quick", action="store_true", help="run the quick tests, unless paths are given"
+    )
+    parser.addoption("--skip-quick", action="store_true", help="leave out the quick tests")
+    parser.addoption("--long", action="store_true", help="also run the tests marked `long`")
+
+
+def is_quick_run(config: pytest.Config) -> bool:
+    return config.getoption("quick") and config.args_source is not pytest.Config.ArgsSource.ARGS
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if is_quick_run(config):
+        config.args = [f"{config.rootpath}/tests/{name}" for name in QUICK]
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers() -> int:
+    return min(WORKERS_PER_CORE * (os.cpu_count() or 1), MAX_WORKERS)
+
+
+def is_quick(item: pytest.Item) -> bool:
+    name = item.nodeid.removeprefix("tests/")
+    return not item.get_closest_marker("slow") and any(
+        name == each or name.startswith((f"{each}/", f"{each}::", f"{each}[")) for each in QUICK
+    )
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    kept: list[pytest.Item] = []
+    left_out: list[pytest.Item] = []
+    for item in items:
+        if item.get_closest_marker("long"):
+            is_wanted = config.getoption("long")
+        elif is_quick_run(config):
+            is_wanted = is_quick(item)
+        else:
+            is_wanted = not (config.getoption("skip_quick") and is_quick(item))
+        (kept if is_wanted else left_out).append(item)
+    config.hook.pytest_deselected(items=left_out)
+    items[:] = kept
+
+
+def pytest_collection_finish() -> None:
+    # Otherwise each full garbage collection would visit all tests and their modules.
+    gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_terminal_summary(
+    terminalreporter: pytest.TerminalReporter, config: pytest.Config
+) -> Generator[None, None, None]:
+    """List the skipped tests by reason, and the suites that were not run."""
+    yield
+    reasons = Counter(
+        report.longrepr[2].removeprefix("Skipped: ")
+        for report in terminalreporter.stats.get("skipped", [])
+    )
+    lines = [f"{count:5} skipped: {reason}" for reason, count in reasons.most_common()]
+    if is_quick_run(config):
+        lines += [
+            "Comparisons with Redis and Valkey, applications, and most tests of faults:",
+            "    ./run test --all",
+            "The C code under sanitizers, and the fuzzer:",
+            "    ./run sanitize; ./run fuzz",
+        ]
+    if config.args_source is not pytest.Config.ArgsSource.ARGS and not config.getoption("long"):
+        lines += ["Millions of keys, thousands of seeds, and hours of chaos:", "    tests/long all"]
+    if lines:
+        terminalreporter.section("not run")
+        terminalreporter.line("\n".join(lines))
