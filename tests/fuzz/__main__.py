@@ -16,14 +16,15 @@ from tests.fuzz import MAX_INPUT_BYTES
 from tests.installation import ROOT
 
 FOLDER: Final = ROOT / "build" / "fuzz"
-# The Python code whose coverage guides each target.
-TARGETS: Final = {"resp": "sentrio.node.protocol.resp", "rdb": "sentrio.node.rdb"}
+# The Python module whose coverage, with that of its imports, guides each target.
+TARGETS: Final = {"resp": "sentrio.node.protocol.resp", "rdb": "sentrio.node.rdb.reader"}
 
 
 def fuzz(target: str, seconds: int) -> None:
     """Run libFuzzer, which ends the process."""
-    with atheris.instrument_imports(include=[TARGETS[target]]):
-        module = import_module(f"tests.fuzz.{target}")
+    with atheris.instrument_imports(include=["sentrio"]):
+        import_module(TARGETS[target])
+    module = import_module(f"tests.fuzz.{target}")
     corpus = FOLDER / target
     corpus.mkdir(parents=True, exist_ok=True)
     for number, seed in enumerate(module.make_seeds()):
