@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, Phase, settings
 import sentrio
 from sentrio.node.system.compilation import BUILD
 from tests.installation import stale_modules
+from tests.oracles import read_version
 from tests.servers import (
     Server,
     launched,
@@ -77,6 +78,12 @@ def _start(command: list[str], *directives: str, name: str) -> Server:
 def require_oracle() -> list[str]:
     """Return the command of the real server. Without one, skip the test, or fail it in CI."""
     return oracle_command() or _lack("redis-server 7.0")
+
+
+def require_patched_oracle() -> None:
+    """Skip a test that depends on patches later than 7.0.12, the last 7.0 on conda-forge."""
+    if read_version(require_oracle()[0]) < (7, 0, 15):
+        pytest.skip("needs redis-server 7.0.15 (Debian, Ubuntu: apt install redis-server)")
 
 
 def require_newest() -> list[str]:

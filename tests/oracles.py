@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -27,10 +28,16 @@ def locate(package: str) -> Path:
 
 
 @cache
+def read_version(program: str) -> tuple[int, ...]:
+    """Return the version of a redis-server, such as (7, 0, 15), or () if it prints none."""
+    done = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
+    found = re.search(r" v=(\d+)\.(\d+)\.(\d+)", done.stdout)
+    return tuple(map(int, found.groups())) if found else ()
+
+
 def is_redis_7_0(program: str) -> bool:
     """Return whether a redis-server has the version whose replies the tests expect."""
-    done = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
-    return " v=7.0." in done.stdout
+    return read_version(program)[:2] == (7, 0)
 
 
 def use_fetched() -> None:

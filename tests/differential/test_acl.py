@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.conftest import require_newest, require_oracle, require_valkey
+from tests.conftest import require_newest, require_oracle, require_patched_oracle, require_valkey
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import (
     CLEANING,
@@ -142,6 +142,7 @@ def test_rules(newer_servers: tuple[Server, Server], sequence: list[Step]) -> No
 @settings(suppress_health_check=list(HealthCheck))
 @given(sequence=steps([OLDER_SETTING, *PROBES], 15))
 def test_effects_of_rules(servers: tuple[Server, Server], sequence: list[Step]) -> None:
+    require_patched_oracle()
     compare_rules(servers, sequence)
 
 

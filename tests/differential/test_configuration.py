@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.config.rewriting import rewrite_text
 from sentrio.programs import refuse_statement
-from tests.conftest import StartServer, require_oracle
+from tests.conftest import StartServer, require_oracle, require_patched_oracle
 from tests.pace import patience
 from tests.servers import Server
 from tests.wire import OK, Client, Error, Map, Reply
@@ -121,6 +121,7 @@ def pairs(reply: Reply) -> dict[str, str]:
 
 
 def test_names_and_defaults(start_oracle: StartServer) -> None:
+    require_patched_oracle()
     with start_oracle().connect() as client:
         theirs = pairs(client("CONFIG", "GET", "*"))
         hidden = {name: pairs(client("CONFIG", "GET", name)).get(name) for name in HIDDEN}

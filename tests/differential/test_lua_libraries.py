@@ -14,6 +14,7 @@ from hypothesis import settings
 from lupa import lua51
 
 from sentrio.node.lua.sandbox import Sandbox
+from tests.conftest import require_patched_oracle
 from tests.differential.lua_programs import PROGRAMS
 from tests.implementations import Implementation
 from tests.servers import Server
@@ -96,6 +97,8 @@ def compare(run: Run, oracle: Server, programs: list[str]) -> None:
 def test_calls_have_the_results_and_errors_of_redis(
     oracle: Server, portable: bool, library: str
 ) -> None:
+    if library == "bit":
+        require_patched_oracle()
     draw = Random(0 if settings().derandomize else None)
     run = open_sandbox(portable)
     form = INDIRECT if portable else DIRECT
@@ -193,5 +196,6 @@ NAMES: Final = (
 
 
 def test_globals_are_those_of_redis(oracle: Server, portable: bool) -> None:
+    require_patched_oracle()
     libraries = "bit cjson cmsgpack coroutine math string struct table"
     compare(open_sandbox(portable), oracle, GLOBALS + list(map(NAMES.format, libraries.split())))

@@ -12,6 +12,7 @@ from typing import Final
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from tests.conftest import require_patched_oracle
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import Step, step
 from tests.differential.pair import Argv, Pair, as_multiset, compare, members_of, plain
@@ -267,6 +268,7 @@ def documented(reply: Reply) -> dict[bytes, dict[str, object]]:
 
 
 def test_docs_of_every_command(node: Server, oracle: Server) -> None:
+    require_patched_oracle()
     different: list[str] = []
     with node.connect(3) as ours, oracle.connect(3) as theirs:
         for name in names(node):

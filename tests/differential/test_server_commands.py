@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from tests.conftest import require_oracle
+from tests.conftest import require_oracle, require_patched_oracle
 from tests.differential.pair import Argv, Check, Pair, comparing, exact, kind, plain, unordered
 from tests.servers import Server, node_command
 from tests.wire import Map, Reply
@@ -225,6 +225,7 @@ def pair(node: Server, oracle: Server, protocol: int) -> Pair:
 
 @pytest.mark.parametrize(("lines", "check"), [(EXACT, exact), (KIND, kind)], ids=["exact", "kind"])
 def test_replies(pair: Pair, lines: str, check: Check) -> None:
+    require_patched_oracle()
     for line in lines.splitlines():
         check(pair, argv_of(line))
     pair.close()
