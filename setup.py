@@ -168,19 +168,21 @@ def require_compiler() -> None:
 def join_shims(sources: list[str]) -> str:
     """Join the C files that initialize one module each, and return the path of the result.
 
-    mypyc makes an extension of each of them. `sentrio/__init__.py` finds the modules in one.
+    mypyc makes an extension of each of them. `sentrio/__init__.py` finds the modules in one. There,
+    each function is named after its module's whole path, since base names are not unique.
     """
-    names = [Path(source).stem for source in sources]
-    for name in names:
-        if names.count(name) > 1:
-            raise OSError(f"two modules of the core are called {name}: their functions would clash")
     path = Path("build/modules.c")
     lines = []
-    for number, source in enumerate(sources):
-        # Each file defines this function for an old compiler.
-        lines.append(f"#define PyInit___init__ PyInit_unused_{number}")
-        lines.append(f'#include "{Path(source).relative_to(path.parent)}"')
-        lines.append("#undef PyInit___init__")
+    for source in sources:
+        shim = Path(source).relative_to(path.parent)
+        name = "___".join(shim.with_suffix("").parts)
+        lines += [
+            f"#define PyInit_{shim.stem} PyInit_{name}",
+            f"#define PyInit___init__ unused_{name}",  # each file has one, for an old compiler
+            f'#include "{shim}"',
+            "#undef PyInit___init__",
+            f"#undef PyInit_{shim.stem}",
+        ]
     path.write_text("\n".join([*lines, ""]))
     return str(path)
 

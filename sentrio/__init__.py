@@ -20,6 +20,17 @@ _LIBRARY = "sentrio__mypyc"
 _PLUGIN = "sentrio.testing"
 
 
+class CoreLoader(ExtensionFileLoader):
+    """Loads a module of the compiled core by the name that `setup.py` gave its initializer."""
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        """Call the initializer. Python would derive its name from the module's base name alone."""
+        alias = spec.name.replace(".", "___")
+        module = super().create_module(ModuleSpec(alias, self, origin=self.path))
+        sys.modules.pop(alias, None)
+        return module
+
+
 class CoreFinder:
     """Finds the modules of the compiled core, which are all in one library beside this package.
 
@@ -47,7 +58,8 @@ class CoreFinder:
             self.load()
         if name not in self.names:
             return None
-        spec = ModuleSpec(name, ExtensionFileLoader(name, self.path), origin=self.path)
+        loader = ExtensionFileLoader if name == _LIBRARY else CoreLoader
+        spec = ModuleSpec(name, loader(name, self.path), origin=self.path)
         spec.has_location = True
         return spec
 
