@@ -210,14 +210,14 @@ def own_extensions() -> list[Extension]:
     scripting = sorted(map(str, Path("sentrio/node/lua").glob("*.c")))
     headers = sorted(map(str, Path("sentrio/node").glob("*/*.h")))
     table = Extension(
-        "sentrio.node.keyspace.entries",
-        ["sentrio/node/keyspace/entries.c"],
+        "sentrio.node.native.entries",
+        ["sentrio/node/native/entries.c"],
         depends=headers,
     )
     values = [
         Extension(
-            f"sentrio.node.values.{name}",
-            [f"sentrio/node/values/{name}.c"],
+            f"sentrio.node.native.{name}",
+            [f"sentrio/node/native/{name}.c"],
             # Distances must be equal to those of geohash.py on every processor.
             extra_compile_args=["-ffp-contract=off"],
             depends=headers,
@@ -225,8 +225,8 @@ def own_extensions() -> list[Extension]:
         for name in ("bits", "packed")
     ]
     others = [
-        Extension(f"sentrio.node.{name}", [f"sentrio/node/{name.replace('.', '/')}.c"])
-        for name in ("protocol.scanner", "system.arenas", "system.sockets")
+        Extension(f"sentrio.node.native.{name}", [f"sentrio/node/native/{name}.c"])
+        for name in ("scanner", "arenas", "sockets")
     ]
     return [table, *values, Extension("sentrio.node.lua.native", scripting), *others]
 

@@ -31,7 +31,7 @@ from sentrio.node.values.members import DIFFERENCE, INTERSECTION, INTSET, LISTPA
 from sentrio.node.values.set import Set, choose_form
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Members
+    from sentrio.node.native.packed import Members
 
 GROUP: Final = Group("set")
 

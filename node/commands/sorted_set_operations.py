@@ -28,7 +28,7 @@ from sentrio.node.values.short_scores import make_scores
 from sentrio.node.values.sorted_set import SortedSet
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Members, Scores
+    from sentrio.node.native.packed import Members, Scores
 
 GROUP: Final = Group("sorted-set")
 

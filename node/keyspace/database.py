@@ -28,9 +28,9 @@ from sentrio.node.values.hash import Hash
 from sentrio.node.values.sorted_set import SortedSet
 
 if TYPE_CHECKING:
-    from sentrio.node.keyspace.entries import Entry, KeyTable, Row
     from sentrio.node.keyspace.keyspace import Keyspace
     from sentrio.node.keyspace.watches import Watch
+    from sentrio.node.native.entries import Entry, KeyTable, Row
 
 # Classes of keyspace events (notify-keyspace-events), with Redis's bits.
 EVENT_KEYSPACE: Final = 1 << 0  # K

@@ -20,7 +20,7 @@ from sentrio.node.values.string import memory as string_memory
 from sentrio.node.values.table import Table, scan_buckets
 
 if TYPE_CHECKING:
-    from sentrio.node.keyspace.entries import Entry, KeyTable, Note, Row
+    from sentrio.node.native.entries import Entry, KeyTable, Note, Row
 
 Value = bytes | Collection | bytearray  # in the order in which compiled code tests the type
 
@@ -294,8 +294,7 @@ share_tables: Callable[[bool], None] = _share
 make_table: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
 
 if USE_C:
-    from sentrio.node.keyspace import entries
-    from sentrio.node.values import packed
+    from sentrio.node.native import entries, packed
 
     make_table = entries.KeyTable
     share_tables = entries.share

@@ -25,7 +25,7 @@ from sentrio.node.values.set import Set
 from sentrio.node.values.sorted_set import SortedSet
 
 if TYPE_CHECKING:
-    from sentrio.node.keyspace.entries import Entry
+    from sentrio.node.native.entries import Entry
 
 ELEMENTS: Final = 64
 """Elements per command (AOF_REWRITE_ITEMS_PER_CMD)."""

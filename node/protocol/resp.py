@@ -27,7 +27,7 @@ from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.number import format_double
 
 if TYPE_CHECKING:
-    from sentrio.node.protocol.scanner import Argument
+    from sentrio.node.native.scanner import Argument
 
 Reply = Any  # bytes | bytearray | int | float | bool | None | list | the types below
 
@@ -387,7 +387,7 @@ class PlainArgument:
 
 def choose_version(name: str, plain: object) -> Any:
     """Return what scanner.c calls ``name``, or its Python fallback."""
-    return getattr(import_module("sentrio.node.protocol.scanner"), name) if USE_C else plain
+    return getattr(import_module("sentrio.node.native.scanner"), name) if USE_C else plain
 
 
 encode_request: Final[Callable[[list[bytes]], bytes]] = choose_version(

@@ -18,7 +18,7 @@ POLYNOMIAL: Final = 0x1AD93D23594C935A9
 _update: Callable[..., int] = mkCrcFun(POLYNOMIAL, initCrc=0, rev=True, xorOut=0)
 
 if USE_C:
-    from sentrio.node.values import bits
+    from sentrio.node.native import bits
 
     _update = bits.checksum
 

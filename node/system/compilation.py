@@ -24,13 +24,13 @@ from typing import Final
 from sentrio import IS_COMPILED, IS_PURE
 
 C_MODULES: Final = (
-    "sentrio.node.keyspace.entries",
+    "sentrio.node.native.entries",
     "sentrio.node.lua.native",
-    "sentrio.node.protocol.scanner",
-    "sentrio.node.system.arenas",
-    "sentrio.node.system.sockets",
-    "sentrio.node.values.bits",
-    "sentrio.node.values.packed",
+    "sentrio.node.native.scanner",
+    "sentrio.node.native.arenas",
+    "sentrio.node.native.sockets",
+    "sentrio.node.native.bits",
+    "sentrio.node.native.packed",
 )
 # pip hides the warnings of a build, so setup.py leaves the reason for a failure here.
 _REASON: Final = Path(__file__).with_name("uncompiled.txt")

@@ -71,7 +71,7 @@ if sys.platform == "linux":
 
     open_poller: Callable[[], Poller] = _Epoll
     if USE_C:
-        from sentrio.node.system.sockets import Epoll
+        from sentrio.node.native.sockets import Epoll
 
         class _FastEpoll(_Epoll):
             """Epoll with a cheaper ``poll``, which runs once per batch."""

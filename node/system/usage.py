@@ -17,7 +17,7 @@ from sentrio.node.system.compilation import USE_C
 
 use_huge_pages: Callable[[], bool] = bool  # returns False
 if USE_C:
-    from sentrio.node.system import arenas
+    from sentrio.node.native import arenas
 
     use_huge_pages = arenas.use_huge_pages
 

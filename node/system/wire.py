@@ -83,6 +83,6 @@ class DescriptorWire:
 # The cheapest wire that is available.
 open_wire: Callable[[socket.socket], Wire] = SocketWire
 if USE_C:
-    from sentrio.node.system import sockets
+    from sentrio.node.native import sockets
 
     open_wire = sockets.Wire

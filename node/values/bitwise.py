@@ -173,7 +173,7 @@ find_run: Callable[[bytearray, int], int] = _find_run
 read_estimate: Callable[[bytes | bytearray], int] = _read_estimate
 
 if USE_C:
-    from sentrio.node.values import bits
+    from sentrio.node.native import bits
 
     count_bits = bits.count
     combine_bits = bits.combine

@@ -27,7 +27,7 @@ from sentrio.node.values.elements import drain_map, measure_room, resized
 from sentrio.node.values.table import Table, nth_key
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Fields
+    from sentrio.node.native.packed import Fields
 
 ALL: Final = -1
 """Stands for all buckets."""
@@ -185,7 +185,7 @@ def _measure(text: bytes) -> int:
 make_fields: Callable[[], Fields] = cast("Callable[[], Fields]", PlainFields)
 
 if USE_C:
-    from sentrio.node.values import packed
+    from sentrio.node.native import packed
 
     make_fields = packed.Fields
 

@@ -187,7 +187,7 @@ def _find_near(
 find_near: Callable[..., None] = _find_near
 
 if USE_C:
-    from sentrio.node.values import bits
+    from sentrio.node.native import bits
 
     find_near = bits.find_near
 

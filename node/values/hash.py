@@ -16,7 +16,7 @@ from sentrio.node.values.fields import ALL, EMPTY_BYTES, make_fields
 from sentrio.node.values.table import scan_buckets
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Fields
+    from sentrio.node.native.packed import Fields
 
 BASE_BYTES: Final = 80 + EMPTY_BYTES
 """The memory of an empty hash: this object and that of its fields."""

@@ -12,7 +12,7 @@ from sentrio.node.values.collection import Limits, Packable
 from sentrio.node.values.list_elements import EMPTY_BYTES, make_elements
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Elements
+    from sentrio.node.native.packed import Elements
 
 BASE_BYTES: Final = 64 + EMPTY_BYTES
 """The memory of an empty list: this object and that of its elements."""

@@ -20,7 +20,7 @@ from sentrio.node.values.collection import ALIGNED, OBJECT_BYTES, SMALL
 from sentrio.node.values.listpack import HEADER, SAFE_SIZE, SIZE_LIMITS, measure_entry
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Elements
+    from sentrio.node.native.packed import Elements
 
 
 class PlainElements:
@@ -269,7 +269,7 @@ def _find_limit(fill: int) -> int:
 make_elements: Callable[[], Elements] = cast("Callable[[], Elements]", PlainElements)
 
 if USE_C:
-    from sentrio.node.values import packed
+    from sentrio.node.native import packed
 
     make_elements = packed.Elements
 

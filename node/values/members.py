@@ -16,7 +16,7 @@ from sentrio.node.values.fields import ALL, PlainFields, measure_empty
 from sentrio.node.values.number import is_integer
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Members
+    from sentrio.node.native.packed import Members
 
 # The encodings of a set, `form`.
 INTSET: Final = 0
@@ -106,7 +106,7 @@ class PlainMembers(PlainFields):
 make_members: Callable[[], Members] = cast("Callable[[], Members]", PlainMembers)
 
 if USE_C:
-    from sentrio.node.values import packed
+    from sentrio.node.native import packed
 
     make_members = packed.Members
 

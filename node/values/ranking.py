@@ -19,7 +19,7 @@ from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.collection import ALIGNED, OBJECT_BYTES
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Ranking, ScoreMap, Scores
+    from sentrio.node.native.packed import Ranking, ScoreMap, Scores
 
 Entry = tuple[float, bytes]
 
@@ -165,7 +165,7 @@ class PlainRanking:
 make_ranking: Callable[[], Ranking] = cast("Callable[[], Ranking]", PlainRanking)
 
 if USE_C:
-    from sentrio.node.values import packed
+    from sentrio.node.native import packed
 
     make_ranking = packed.Ranking
 

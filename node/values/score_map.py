@@ -15,7 +15,7 @@ from sentrio.node.system.compilation import USE_C
 from sentrio.node.values.fields import PlainFields, measure_empty
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import ScoreMap
+    from sentrio.node.native.packed import ScoreMap
 
 SCORE: Final = Struct("d")
 
@@ -96,7 +96,7 @@ class PlainScoreMap:
 make_score_map: Callable[[], ScoreMap] = cast("Callable[[], ScoreMap]", PlainScoreMap)
 
 if USE_C:
-    from sentrio.node.values import packed
+    from sentrio.node.native import packed
 
     make_score_map = packed.ScoreMap
 

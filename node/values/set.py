@@ -17,7 +17,7 @@ from sentrio.node.values.number import is_integer
 from sentrio.node.values.table import scan_buckets
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Members
+    from sentrio.node.native.packed import Members
 
 BASE_BYTES: Final = 64 + EMPTY_BYTES
 """The memory of an empty set: this object and that of its members."""

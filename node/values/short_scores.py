@@ -22,7 +22,7 @@ from sentrio.node.values.elements import resized
 from sentrio.node.values.ranking import MOVED, NO_ROOM, SAME, Entry
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Scores
+    from sentrio.node.native.packed import Scores
 
 MOST_TEXT: Final = 65_535
 """The most bytes of all members together."""
@@ -194,7 +194,7 @@ class PlainScores:
 make_scores: Callable[[], Scores] = cast("Callable[[], Scores]", PlainScores)
 
 if USE_C:
-    from sentrio.node.values import packed
+    from sentrio.node.native import packed
 
     make_scores = packed.Scores
 

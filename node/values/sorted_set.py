@@ -21,7 +21,7 @@ from sentrio.node.values.short_scores import EMPTY_BYTES, make_scores
 from sentrio.node.values.table import scan_buckets, scan_keys
 
 if TYPE_CHECKING:
-    from sentrio.node.values.packed import Scores
+    from sentrio.node.native.packed import Scores
 
 BASE_BYTES: Final = 80 + EMPTY_BYTES
 """The memory of an empty sorted set: this object and that of its scores."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 PROGRAM = """
-from sentrio.node.system import arenas
+from sentrio.node.native import arenas
 from sentrio.node.system.usage import resident_memory
 if not arenas.use_huge_pages():
     raise SystemExit(77)
@@ -26,7 +26,7 @@ for _ in range(3):
 
 
 SMALL_PROGRAM = """
-from sentrio.node.system import arenas
+from sentrio.node.native import arenas
 
 def is_huge(address):
     inside = False
@@ -51,7 +51,7 @@ assert is_huge(id(many[-1]))
 
 REUSING_PROGRAM = """
 import mmap
-from sentrio.node.system import arenas
+from sentrio.node.native import arenas
 
 def measure_huge():
     with open("/proc/self/smaps_rollup") as file:

@@ -20,7 +20,7 @@ from sentrio.node.values.collection import Limits
 from sentrio.node.values.set import Set
 
 if TYPE_CHECKING:
-    from sentrio.node.keyspace.entries import Entry, KeyTable
+    from sentrio.node.native.entries import Entry, KeyTable
 
 SLOT_MEMORY = 9
 HEAD = 48

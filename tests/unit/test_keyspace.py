@@ -21,7 +21,7 @@ from sentrio.node.values.table import find_position
 from tests.implementations import Implementation
 
 if TYPE_CHECKING:
-    from sentrio.node.keyspace.entries import KeyTable
+    from sentrio.node.native.entries import KeyTable
 
 
 def make_keyspace(seed: int = 0, implementation: Implementation | None = None) -> Keyspace:

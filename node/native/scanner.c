@@ -370,7 +370,7 @@ static PyBufferProcs argument_buffers = {(getbufferproc)argument_buffer, NULL};
 
 static PyTypeObject argument_type = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.protocol.scanner.Argument",
+    .tp_name = "sentrio.node.native.scanner.Argument",
     .tp_basicsize = sizeof(Argument),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = argument_new,
@@ -390,7 +390,7 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
-    .m_name = "sentrio.node.protocol.scanner",
+    .m_name = "sentrio.node.native.scanner",
     .m_size = -1,
     .m_methods = functions,
 };

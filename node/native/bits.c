@@ -382,7 +382,7 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
-    .m_name = "sentrio.node.values.bits",
+    .m_name = "sentrio.node.native.bits",
     .m_size = -1,
     .m_methods = functions,
 };

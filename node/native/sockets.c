@@ -180,7 +180,7 @@ static PyGetSetDef wire_getters[] = {
 
 static PyTypeObject wire_type = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.system.sockets.Wire",
+    .tp_name = "sentrio.node.native.sockets.Wire",
     .tp_basicsize = sizeof(Wire),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_methods = wire_methods,
@@ -348,7 +348,7 @@ static PyMemberDef epoll_members[] = {
 
 static PyTypeObject epoll_type = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.system.sockets.Epoll",
+    .tp_name = "sentrio.node.native.sockets.Epoll",
     .tp_basicsize = sizeof(Epoll),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_methods = epoll_methods,
@@ -360,7 +360,7 @@ static PyTypeObject epoll_type = {
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
-    .m_name = "sentrio.node.system.sockets",
+    .m_name = "sentrio.node.native.sockets",
     .m_size = -1,
 };
 

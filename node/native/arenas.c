@@ -102,7 +102,7 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
-    .m_name = "sentrio.node.system.arenas",
+    .m_name = "sentrio.node.native.arenas",
     .m_size = -1,
     .m_methods = functions,
 };

@@ -22,9 +22,9 @@
 #include <string.h>
 #include <structmember.h>
 
-#include "../values/blocks.h"
-#include "../values/integers.h"
-#include "../values/score.h"
+#include "blocks.h"
+#include "integers.h"
+#include "score.h"
 #include "entry.h"
 #include "arrays.h"
 
@@ -818,7 +818,7 @@ static PySequenceMethods table_sequence = {
 
 static PyTypeObject KeyTableType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.keyspace.entries.KeyTable",
+    .tp_name = "sentrio.node.native.entries.KeyTable",
     .tp_basicsize = sizeof(KeyTable),
     .tp_dealloc = (destructor)table_dealloc,
     .tp_flags = Py_TPFLAGS_DEFAULT,
@@ -843,7 +843,7 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
-    .m_name = "sentrio.node.keyspace.entries",
+    .m_name = "sentrio.node.native.entries",
     .m_size = -1,
     .m_methods = functions,
 };

@@ -2,7 +2,7 @@
    it grows without being moved, which takes long for a hundred million keys, and a look-up misses
    the cache less often. */
 
-#include "../system/pages.h"
+#include "pages.h"
 
 #define LARGE_ARRAY ((size_t)4 << 20) /* bytes */
 #define RANGE ((size_t)64 << 30)      /* bytes; more than any array can have */
