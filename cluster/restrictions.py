@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.slots import key_slot, pattern_slot
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine

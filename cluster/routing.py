@@ -21,8 +21,8 @@ from sentrio.node.engine.proxies import note_refusal
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Encoded, Error, Reply, encode_error
-from sentrio.node.values.number import parse_integer
 
 # How the router finds the keys of a command.
 NO_KEYS: Final = 0

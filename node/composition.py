@@ -10,32 +10,6 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from sentrio.node.commands import (
-    bit_fields,
-    bitmaps,
-    blocking_lists,
-    bounded_increments,
-    comparisons,
-    expiry,
-    geo,
-    hash_fields,
-    hashes,
-    hyperloglogs,
-    keys,
-    lists,
-    sets,
-    sort,
-    sorted_set_operations,
-    sorted_set_pops,
-    sorted_sets,
-    stream_deletion,
-    stream_groups,
-    stream_information,
-    stream_producers,
-    stream_reads,
-    streams,
-    strings,
-)
 from sentrio.node.config import Config
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component, find_component
@@ -57,10 +31,13 @@ from sentrio.node.services.configuration import Configuration
 from sentrio.node.services.connection import Connections
 from sentrio.node.services.debugging import Debugging
 from sentrio.node.services.eviction import Eviction
-from sentrio.node.services.expiration import Expiration
 from sentrio.node.services.hotkeys import HotKeys
 from sentrio.node.services.info import Information
 from sentrio.node.services.introspection import Introspection
+from sentrio.node.services.keys import commands as keys
+from sentrio.node.services.keys import expiry_commands as expiry
+from sentrio.node.services.keys import sort
+from sentrio.node.services.keys.expiration import Expiration
 from sentrio.node.services.latency import Latency
 from sentrio.node.services.memory import Memory
 from sentrio.node.services.monitor import Monitor
@@ -77,6 +54,24 @@ from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import Network
 from sentrio.node.telemetry.telemetry import Telemetry
+from sentrio.node.types.hash import commands as hashes
+from sentrio.node.types.hash import field_commands as hash_fields
+from sentrio.node.types.list import blocking as blocking_lists
+from sentrio.node.types.list import commands as lists
+from sentrio.node.types.set import commands as sets
+from sentrio.node.types.stream import commands as streams
+from sentrio.node.types.stream import deletion_commands as stream_deletion
+from sentrio.node.types.stream import group_commands as stream_groups
+from sentrio.node.types.stream import info_commands as stream_information
+from sentrio.node.types.stream import producer_commands as stream_producers
+from sentrio.node.types.stream import read_commands as stream_reads
+from sentrio.node.types.string import bit_fields, bitmaps, bounded_increments, comparisons
+from sentrio.node.types.string import commands as strings
+from sentrio.node.types.string import hyperloglog_commands as hyperloglogs
+from sentrio.node.types.zset import commands as sorted_sets
+from sentrio.node.types.zset import geo
+from sentrio.node.types.zset import operations as sorted_set_operations
+from sentrio.node.types.zset import pops as sorted_set_pops
 
 FAMILIES: Final[Sequence[Group]] = (
     strings.GROUP,

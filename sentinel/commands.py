@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.commands.arguments import help_reply, integer
 from sentrio.node.config.syntax import decode, encode
+from sentrio.node.engine.arguments import help_reply, integer
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component

@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import REDACTED
 from sentrio.node.config.syntax import decode, encode
+from sentrio.node.engine.arguments import REDACTED
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol import pattern
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.system.log import LEVELS
-from sentrio.node.values import pattern
-from sentrio.node.values.number import parse_integer
 from sentrio.sentinel.commands import ADMIN, find_master, save
 from sentrio.sentinel.config_file import (
     BAD_NOTIFICATION_SCRIPT,

@@ -10,8 +10,8 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.rdb.crc64 import crc64
-from sentrio.node.values.number import parse_integer
 
 NUMBERS: Final = (0, 1, 12, 13, 127, 128, -1, -128, -129, 4095, 4096, -4096, -4097, 32767, 32768)
 NUMBERS_BEYOND: Final = (-32769, 8388607, 8388608, -8388609, 2147483647, 2147483648, -2147483649)

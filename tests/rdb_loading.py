@@ -12,7 +12,7 @@ from sentrio.node.rdb.format import (
 )
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.rdb.writer import RdbWriter, encode_value
-from sentrio.node.values.collection import Collection, Limits
+from sentrio.node.structures.collection import Collection, Limits
 
 NOW = 1_700_000_000_000
 Data = dict[bytes, tuple[Any, ...]]

@@ -14,13 +14,13 @@ from sentrio.cluster.commands.family import DISABLED, ClusterFamily, expand_rang
 from sentrio.cluster.machine.slot_moves import RESTARTED
 from sentrio.cluster.restrictions import restrict_commands
 from sentrio.cluster.slot_contents import PORTION
-from sentrio.node.commands.arguments import SYNTAX_ERROR, integer, subcommand_error
+from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status
 from sentrio.node.replication.master_side import DIVERGED
 from sentrio.node.system.network import parse_ip
-from sentrio.node.values.number import parse_integer
 
 GROUP: Final = Group("cluster")
 GROUP.container("cluster", since="3.0.0", summary="A container for cluster commands.")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import bounded_integer, subcommand_error
+from sentrio.node.engine.arguments import bounded_integer, subcommand_error
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.state import Node
 from sentrio.node.engine.component import Component
 from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import ReplyError
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.cluster.cluster import Cluster

@@ -18,12 +18,12 @@ from sentrio.cluster.machine.slot_moves import (
     parse_ranges,
 )
 from sentrio.cluster.machine.state import Node
-from sentrio.node.commands.arguments import SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import GATE_IMPORT, Session
 from sentrio.node.protocol.cluster_nodes import SLOTS, iterate_slots
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Map, Reply, ReplyError
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.cluster.cluster import Cluster

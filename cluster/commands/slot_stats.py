@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.commands.family import ClusterFamily, parse_slot
 from sentrio.cluster.slot_keys import slot_index
 from sentrio.cluster.slot_stats import SlotStats
-from sentrio.node.commands.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
+from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.meter import ignore_exec

@@ -17,14 +17,14 @@ from sentrio.cluster.commands.family import ClusterFamily, expand_ranges, parse_
 from sentrio.cluster.machine.slots import key_slot, pattern_slot, slot_tag
 from sentrio.cluster.slot_contents import PORTION
 from sentrio.cluster.slot_keys import SlotIndex, slot_index
-from sentrio.node.commands.arguments import SYNTAX_ERROR, integer, scan_options, subcommand_error
-from sentrio.node.commands.keys import choose_keys
+from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, scan_options, subcommand_error
 from sentrio.node.engine.command import Command, Group, key
 from sentrio.node.engine.engine import STAGE_MIGRATION
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
-from sentrio.node.values.number import parse_integer
+from sentrio.node.services.keys.commands import choose_keys
 
 if TYPE_CHECKING:
     from sentrio.cluster.cluster import Cluster

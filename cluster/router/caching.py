@@ -15,12 +15,12 @@ from sentrio.cluster.router.guard import NONE, Client, Guard, Tracker
 from sentrio.cluster.router.logins import REFUSALS
 from sentrio.cluster.router.splitting import Gathering, take_first
 from sentrio.cluster.router.upstream import Callback, Pool, Target
-from sentrio.node.commands.arguments import SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply
 from sentrio.node.services.invalidations import MESSAGE
 from sentrio.node.services.tracking import NO_CLIENT
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait

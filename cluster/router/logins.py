@@ -14,10 +14,10 @@ from sentrio.cluster.router.splitting import URGENT
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode, encode_error
 from sentrio.node.services.connection import WRONG_PASSWORD
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.door import Door

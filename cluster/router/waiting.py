@@ -25,8 +25,9 @@ from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
 from sentrio.cluster.router.splitting import Splitting, intersect
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.cluster.routing import CROSS_SLOT
-from sentrio.node.commands.arguments import SYNTAX_ERROR, timeout_ms
+from sentrio.node.engine.arguments import SYNTAX_ERROR, timeout_ms
 from sentrio.node.engine.command import BLOCKING, Command
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
     NO_REPLY,
@@ -37,7 +38,6 @@ from sentrio.node.protocol.resp import (
     ReplyError,
     encode,
 )
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.categories import CATEGORIES
-from sentrio.node.values import pattern as glob
+from sentrio.node.protocol import pattern as glob
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command

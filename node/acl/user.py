@@ -16,8 +16,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.selector import READ, WRITE, Patterns, RuleError, Selector
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.words import quote, split_words
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command, KeySpec

@@ -30,8 +30,8 @@ from sentrio.node.config.special import (
     Percentiles,
 )
 from sentrio.node.config.syntax import INT64_MAX, UINT64_MAX
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.producers import LONGEST_DURATION, MOST_REMEMBERED
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.stream.producers import LONGEST_DURATION, MOST_REMEMBERED
 
 PERMISSIONS: Final = ("no", "yes", "local")
 LOG_LEVELS: Final = ("debug", "verbose", "notice", "warning", "nothing")

@@ -17,8 +17,8 @@ from sentrio.node.config.syntax import (
     until_zero,
 )
 from sentrio.node.protocol.client_addresses import InvalidAddress, parse_routes
+from sentrio.node.protocol.number import parse_float
 from sentrio.node.protocol.words import quote, quote_if_needed
-from sentrio.node.values.number import parse_float
 
 MAX_BIND_ADDRESSES: Final = 16
 

@@ -7,8 +7,8 @@ UTF-8. The behaviour is that of `memtoull` and similar functions in Redis (util.
 import re
 from typing import Final
 
+from sentrio.node.protocol import number
 from sentrio.node.protocol.words import quote, split_words
-from sentrio.node.values import number
 
 _LENIENT_INTEGER: Final = re.compile(r"(?:\s*[+-]?[0-9]+)?\Z", re.ASCII)
 _OCTAL: Final = re.compile(r"\s*[+-]?[0-7]+\Z", re.ASCII)

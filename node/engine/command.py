@@ -28,8 +28,8 @@ from librt.vecs import vec
 from mypy_extensions import i64
 
 from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error
-from sentrio.node.values.number import parse_integer
 
 # Flags, in the order in which COMMAND INFO lists them.
 WRITE: Final = 1 << 0

@@ -21,11 +21,11 @@ from sentrio.node.keyspace.key_table import (
     object_memory,
 )
 from sentrio.node.keyspace.trash import Trash
-from sentrio.node.values.collection import Collection, Packable
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.field_deadlines import NO_DEADLINE
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Collection, Packable
+from sentrio.node.types.hash.field_deadlines import NO_DEADLINE
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.stream.value import Stream
+from sentrio.node.types.zset.value import SortedSet
 
 if TYPE_CHECKING:
     from sentrio.node.keyspace.keyspace import Keyspace

@@ -13,11 +13,11 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.structures.collection import Collection, Packable
+from sentrio.node.structures.packer import Packer
+from sentrio.node.structures.table import Table, scan_buckets
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.values.collection import Collection, Packable
-from sentrio.node.values.packer import Packer
-from sentrio.node.values.string import memory as string_memory
-from sentrio.node.values.table import Table, scan_buckets
+from sentrio.node.types.string.value import memory as string_memory
 
 if TYPE_CHECKING:
     from sentrio.node.native.entries import Entry, KeyTable, Note, Row

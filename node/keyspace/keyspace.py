@@ -13,8 +13,8 @@ from sentrio.node.keyspace.key_table import (
     share_tables,
 )
 from sentrio.node.keyspace.trash import Trash
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.packer import Packer
+from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.packer import Packer
 
 
 class Statistics:

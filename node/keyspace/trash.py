@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.keyspace.key_table import Value
-from sentrio.node.values.collection import Collection
+from sentrio.node.structures.collection import Collection
 
 if TYPE_CHECKING:
     from sentrio.node.native.entries import KeyTable

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, Final
 
+from sentrio.node.protocol.number import format_double
 from sentrio.node.protocol.resp import (
     BigNumber,
     Constant,
@@ -22,7 +23,6 @@ from sentrio.node.protocol.resp import (
     Status,
     Verbatim,
 )
-from sentrio.node.values.number import format_double
 
 Value = Any  # bytes | int | float | bool | None | list | dict
 

@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.commands.arguments import REDACTED, SYNTAX_ERROR, integer
+from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Command, Group, KeySpec, key
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.engine import STAGE_MIGRATION

@@ -30,9 +30,9 @@ from sentrio.node.keyspace.key_table import Value
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.rdb.format import HASH_METADATA, VALKEY_HASH
 from sentrio.node.rdb.payload import dump, dump_portions
-from sentrio.node.values.collection import Collection
-from sentrio.node.values.field_deadlines import NO_DEADLINE
-from sentrio.node.values.hash import Hash
+from sentrio.node.structures.collection import Collection
+from sentrio.node.types.hash.field_deadlines import NO_DEADLINE
+from sentrio.node.types.hash.value import Hash
 
 # The size of a portion in bytes.
 PORTION: Final = 64 * 1024

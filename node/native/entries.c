@@ -9,7 +9,7 @@
 
    Each slot has a chain of entries. The table uses Python's keyed hash, and grows and shrinks by
    linear hashing: one slot is split or merged at a time, so that no insertion stops the server for
-   a rehash (values/table.py explains it). Entries with a deadline are also in an array, and each
+   a rehash (structures/table.py explains it). Entries with a deadline are also in an array, and each
    entry knows its place there. So active expiry and eviction find such keys, in sequence or at
    random, without examining the others. */
 

@@ -7,8 +7,8 @@ is a key, its deadline (None if it does not expire), and its access clock.
 from random import Random
 
 from sentrio.node.keyspace.key_table import Value
-from sentrio.node.values.collection import Packable
-from sentrio.node.values.packer import Packer
+from sentrio.node.structures.collection import Packable
+from sentrio.node.structures.packer import Packer
 
 Note = tuple[bytes, int | None, int]
 Row = tuple[bytes, Value, int | None, int]

@@ -12,7 +12,7 @@ typedef struct {
         zset_max_listpack_entries, zset_max_listpack_value;
 } Thresholds;
 
-/* Listpacks (values/listpack.py). */
+/* Listpacks (structures/listpack.py). */
 
 /* An element, which is an integer if `text` is NULL. */
 typedef struct {

@@ -1,6 +1,6 @@
 from collections.abc import Sequence
 
-from sentrio.node.values.ranking import Entry
+from sentrio.node.types.zset.ranking import Entry
 
 def copy_texts() -> None:
     """Return copies of elements from now on (entries.pyi)."""

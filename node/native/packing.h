@@ -2,7 +2,7 @@
 
    The objects of a small hash take more memory than its fields. So the fields are packed into the
    entry, like a string, unless the hash is one of the last that were needed. Using those costs
-   nothing more. The same goes for all types in values/packer.py. Each has objects of its own in
+   nothing more. The same goes for all types in structures/packer.py. Each has objects of its own in
    use.
 
    The owner of the table accounts for objects. `memory` makes up for those that it has not seen

@@ -135,7 +135,7 @@ write_text(unsigned char *to, const unsigned char *text, size_t size, int may_co
 
 /* Packed hashes. */
 
-/* Write an element of a listpack (values/listpack.py). */
+/* Write an element of a listpack (structures/listpack.py). */
 static unsigned char *
 write_element(unsigned char *to, const unsigned char *text, size_t size)
 {

@@ -156,7 +156,7 @@ table_keys(KeyTable *self, PyObject *arguments)
 
 /* Scanning. */
 
-/* Reverse the low 32 bits (find_position in values/table.py). */
+/* Reverse the low 32 bits (find_position in structures/table.py). */
 static int64_t
 reverse(int64_t position)
 {

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.commands.arguments import NO_SUCH_KEY, SYNTAX_ERROR, integer
+from sentrio.node.engine.arguments import NO_SUCH_KEY, SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
 from sentrio.node.keyspace.key_table import CLOCK_MASK, Value
+from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, dump, is_common, load
 from sentrio.node.rdb.writer import serialized_size
-from sentrio.node.values.collection import Collection
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.number import MAX_INTEGER
-from sentrio.node.values.string import encoding
+from sentrio.node.structures.collection import Collection
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.string.value import encoding
 
 GROUP: Final = Group("generic")
 

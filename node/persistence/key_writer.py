@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import Value
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.values.consumer_group import Pending
-from sentrio.node.values.entry_id import format_id
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.producers import Producers
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.stream.consumer_group import Pending
+from sentrio.node.types.stream.entry_id import format_id
+from sentrio.node.types.stream.producers import Producers
+from sentrio.node.types.stream.value import Stream
+from sentrio.node.types.zset.value import SortedSet
 
 if TYPE_CHECKING:
     from sentrio.node.native.entries import Entry

@@ -15,7 +15,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.engine import STAGE_DISK

@@ -5,7 +5,7 @@ from __future__ import annotations
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from sentrio.node.values.number import PADDED, SHORT
+from sentrio.node.protocol.number import PADDED, SHORT
 
 
 def write_number(out: BytesWriter, number: i64) -> None:

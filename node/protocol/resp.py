@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Any, Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64, mypyc_attr
 
+from sentrio.node.protocol.number import format_double
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.values.number import format_double
 
 if TYPE_CHECKING:
     from sentrio.node.native.scanner import Argument

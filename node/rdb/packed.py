@@ -14,8 +14,8 @@ from typing import Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64, u8
 
-from sentrio.node.values.listpack import encode_backward_length, write_number, write_text
-from sentrio.node.values.number import format_integer
+from sentrio.node.protocol.number import format_integer
+from sentrio.node.structures.listpack import encode_backward_length, write_number, write_text
 
 END: Final = 255
 UNKNOWN_COUNT: Final = 65535

@@ -26,7 +26,7 @@ from sentrio.node.rdb.writer import (
     encode_value,
     value_type,
 )
-from sentrio.node.values.collection import Limits
+from sentrio.node.structures.collection import Limits
 
 FOOTER: Final = 10
 _VERSION: Final = VERSION_WRITTEN.to_bytes(2, "little")

@@ -31,6 +31,7 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.protocol.number import format_integer
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.format import (
     AUX,
@@ -91,12 +92,11 @@ from sentrio.node.rdb.values import (
     set_for,
     settle_list,
 )
-from sentrio.node.values.collection import Collection, Limits
-from sentrio.node.values.hash import LATEST, Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.number import format_integer
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.types.hash.value import LATEST, Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
 
 Value = bytes | bytearray | Collection
 

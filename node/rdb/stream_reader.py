@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.rdb.format import STREAM, STREAM_2, STREAM_4, STREAM_5
 from sentrio.node.rdb.packed import decode_listpack
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.consumer_group import Consumer, ConsumerGroup, Pending
-from sentrio.node.values.entry_block import read_block
-from sentrio.node.values.entry_id import GREATEST, HALF
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.number import MAX_INTEGER
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.stream.consumer_group import Consumer, ConsumerGroup, Pending
+from sentrio.node.types.stream.entry_block import read_block
+from sentrio.node.types.stream.entry_id import GREATEST, HALF
+from sentrio.node.types.stream.value import Stream
 
 if TYPE_CHECKING:
     from sentrio.node.rdb.reader import RdbReader

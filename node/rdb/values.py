@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.protocol.number import format_integer, to_double
 from sentrio.node.rdb.format import (
     HASH_LISTPACK,
     HASH_ZIPLIST,
@@ -23,14 +24,13 @@ from sentrio.node.rdb.packed import (
     decode_ziplist,
     decode_zipmap,
 )
-from sentrio.node.values.collection import Collection, Limits
-from sentrio.node.values.hash import LATEST, Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.listpack import SIZE_LIMITS
-from sentrio.node.values.members import HASHTABLE, LISTPACK
-from sentrio.node.values.number import format_integer, to_double
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.listpack import SIZE_LIMITS
+from sentrio.node.types.hash.value import LATEST, Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.members import HASHTABLE, LISTPACK
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
 
 NESTED: Final = (
     HASH_LISTPACK,

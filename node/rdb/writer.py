@@ -20,6 +20,7 @@ from librt.strings import (
 )
 from mypy_extensions import i16, i32, i64, u8
 
+from sentrio.node.protocol.number import WHOLE, format_exact, format_integer, parse_integer
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.format import (
     AUX,
@@ -53,18 +54,17 @@ from sentrio.node.rdb.format import (
 )
 from sentrio.node.rdb.lzf import compress as compress_lzf
 from sentrio.node.rdb.packed import encode_intset, encode_listpack
-from sentrio.node.values.collection import Collection
-from sentrio.node.values.entry_id import HALF
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.field_deadlines import NO_DEADLINE
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.listpack import HEADER, SAFE_SIZE, SIZE_LIMITS, measure_entry
-from sentrio.node.values.members import INTSET
-from sentrio.node.values.number import WHOLE, format_exact, format_integer, parse_integer
-from sentrio.node.values.producers import Producers
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Collection
+from sentrio.node.structures.listpack import HEADER, SAFE_SIZE, SIZE_LIMITS, measure_entry
+from sentrio.node.types.hash.field_deadlines import NO_DEADLINE
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.members import INTSET
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.stream.entry_id import HALF
+from sentrio.node.types.stream.producers import Producers
+from sentrio.node.types.stream.value import Stream
+from sentrio.node.types.zset.value import SortedSet
 
 Value = bytes | bytearray | Collection
 
@@ -84,7 +84,7 @@ SHORT_SET: Final = 64
 """Sets of up to this many members are encoded at once."""
 
 DISPUTED: Final = (16378, 2097146, 268435450)
-"""Sizes of texts whose listpacks newer servers do not read (see values/listpack.py)."""
+"""Sizes of texts whose listpacks newer servers do not read (see structures/listpack.py)."""
 
 EIGHTHS: Final = 1e9
 """Up to this value, a multiple of 1/8 has few enough digits for "%.17g" to print it exactly."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import bounded_integer, integer, positive_integer
+from sentrio.node.engine.arguments import bounded_integer, integer, positive_integer
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import WRITE, Command, Group
 from sentrio.node.engine.component import Component
@@ -16,8 +16,8 @@ from sentrio.node.engine.engine import STAGE_REPLICA
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import STILL_PAUSED
 from sentrio.node.persistence.aof import OFF, ON
+from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError, encode_request
-from sentrio.node.values.number import MAX_INTEGER, parse_integer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -17,7 +17,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import SYNTAX_ERROR, bounded_integer, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.information import Fields
@@ -28,6 +28,7 @@ from sentrio.node.engine.session import (
     REPLY_NEVER,
     Session,
 )
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, encode_request
 from sentrio.node.protocol.words import split_words
 from sentrio.node.replication.acknowledgements import Acknowledgements
@@ -46,7 +47,6 @@ from sentrio.node.replication.synchronizer import Synchronizer
 from sentrio.node.services.client_line import describe
 from sentrio.node.services.pause import BY_FAILOVER, BY_SHUTDOWN
 from sentrio.node.system.network import resume_soon
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile

@@ -18,6 +18,7 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, Session
 from sentrio.node.persistence.aof_writer import EVERY_SECOND
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.replication.failover import NONE as NO_FAILOVER
 from sentrio.node.replication.failover import Failover
@@ -31,7 +32,6 @@ from sentrio.node.replication.safeguard import Safeguard
 from sentrio.node.replication.shutdown import Shutdown
 from sentrio.node.replication.supervision import Supervision
 from sentrio.node.services.client_line import describe
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile

@@ -12,12 +12,14 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from sentrio.node.commands.arguments import help_reply, subcommand_error
+from sentrio.node.engine.arguments import help_reply, subcommand_error
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.engine import NEVER_NS
 from sentrio.node.engine.session import Session
 from sentrio.node.lua.conversion import RAISING, REGISTERING, SILENT, CompileError, Value
+from sentrio.node.protocol import pattern as patterns
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError, SetReply, Status
 from sentrio.node.protocol.words import split_words
 from sentrio.node.rdb.format import RdbError
@@ -27,8 +29,6 @@ from sentrio.node.scripting.flags import FLAGS, NO_WRITES, cut, name_flags, read
 from sentrio.node.scripting.runner import Script
 from sentrio.node.scripting.scripts import CHANGED_KEYS, READ_KEYS, READING, WRITING, Scripts
 from sentrio.node.services.figures import ScriptUsage
-from sentrio.node.values import pattern as patterns
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.lua.interpreter import Interpreter

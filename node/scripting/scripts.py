@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.commands.arguments import help_reply, integer
+from sentrio.node.engine.arguments import help_reply, integer
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.session import Session
 from sentrio.node.lua.conversion import CompileError
+from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 from sentrio.node.scripting.api import TARGETS, Api
 from sentrio.node.scripting.flags import read_script_line
 from sentrio.node.scripting.runner import Runner, Script, describe_busy
 from sentrio.node.server.server import ShutdownRequest, ShutdownTooEarly
 from sentrio.node.system.usage import total_memory
-from sentrio.node.values.number import MAX_INTEGER
 
 if TYPE_CHECKING:
     from sentrio.node.lua.interpreter import Interpreter

@@ -25,12 +25,12 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.server.hub import Hub
 from sentrio.node.server.tls import Tls
+from sentrio.node.structures.collection import Limits
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import Network, address_missing, family_missing
 from sentrio.node.system.timer import Timer
-from sentrio.node.values.collection import Limits
 
 if TYPE_CHECKING:
     from sentrio.node.server.handshakes import Handshakes

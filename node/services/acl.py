@@ -21,11 +21,12 @@ from sentrio.node.acl.users import (
     UsersFileError,
     has_bad_name,
 )
-from sentrio.node.commands.arguments import REDACTED, help_reply
 from sentrio.node.config.syntax import encode
+from sentrio.node.engine.arguments import REDACTED, help_reply
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, find_component
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.server.process import CannotStart
@@ -33,7 +34,6 @@ from sentrio.node.services.acl_log import AclLog
 from sentrio.node.services.client_line import describe
 from sentrio.node.services.connection import Connections
 from sentrio.node.system.replacement import read_file, replace_file
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.engine.session import Session

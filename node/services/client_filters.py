@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from sentrio.node.commands.arguments import SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_PUBSUB, CLASS_REPLICA, Session
+from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.services.client_line import describe_state, kind_of
-from sentrio.node.values.number import MAX_INTEGER, parse_integer
 
 Filter = Callable[[Session], bool]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import SYNTAX_ERROR, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import (
@@ -19,6 +19,7 @@ from sentrio.node.engine.session import (
     REPLY_SKIP_NEXT,
     Session,
 )
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status, Verbatim
 from sentrio.node.services.client_filters import (
     KILL_HISTORY,
@@ -31,7 +32,6 @@ from sentrio.node.services.client_filters import (
 )
 from sentrio.node.services.client_line import describe, describe_all
 from sentrio.node.services.connection import BAD_NAME, is_plain, name_client
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -11,9 +11,9 @@ from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol import pattern
 from sentrio.node.protocol.resp import OK, Encoded, Map, Reply, ReplyError, Status, encode
 from sentrio.node.system.files import explain
-from sentrio.node.values import pattern
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import REDACTED, SYNTAX_ERROR
+from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import (
@@ -23,6 +23,7 @@ from sentrio.node.engine.session import (
     REPLY_ON,
     Session,
 )
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import (
     OK,
     PONG,
@@ -35,7 +36,6 @@ from sentrio.node.protocol.resp import (
     encode_error,
 )
 from sentrio.node.system.version import REDIS_VERSION
-from sentrio.node.values.number import parse_integer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

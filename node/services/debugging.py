@@ -15,7 +15,9 @@ from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import (
+from sentrio.node.config.rewriting import rewrite_file
+from sentrio.node.config.syntax import decode, parse_memory
+from sentrio.node.engine.arguments import (
     NO_SUCH_KEY,
     NOT_POSITIVE,
     help_reply,
@@ -23,13 +25,12 @@ from sentrio.node.commands.arguments import (
     positive_integer,
     subcommand_error,
 )
-from sentrio.node.config.rewriting import rewrite_file
-from sentrio.node.config.syntax import decode, parse_memory
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
+from sentrio.node.protocol.pattern import matches
 from sentrio.node.protocol.resp import (
     NO_REPLY,
     OK,
@@ -47,15 +48,14 @@ from sentrio.node.protocol.resp import (
 )
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.services.connection import is_local
-from sentrio.node.values.collection import Collection
-from sentrio.node.values.digest import SIZE, dataset_digest, key_digest, value_digest
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.long_scores import LongScores
-from sentrio.node.values.pattern import matches
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
-from sentrio.node.values.string import encoding
+from sentrio.node.structures.collection import Collection
+from sentrio.node.structures.digest import SIZE, dataset_digest, key_digest, value_digest
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.string.value import encoding
+from sentrio.node.types.zset.long_scores import LongScores
+from sentrio.node.types.zset.value import SortedSet
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.categories import CATEGORIES
-from sentrio.node.commands.arguments import SYNTAX_ERROR, help_reply
+from sentrio.node.engine.arguments import SYNTAX_ERROR, help_reply
 from sentrio.node.engine.command import (
     FLAG_NAMES,
     HIDDEN_FLAGS,
@@ -24,8 +24,8 @@ from sentrio.node.engine.command import (
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.engine.syntax import Argument, parse
+from sentrio.node.protocol.pattern import compile as compile_pattern
 from sentrio.node.protocol.resp import Encoded, Map, Reply, ReplyError, SetReply, Status, encode
-from sentrio.node.values.pattern import compile as compile_pattern
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import help_reply
+from sentrio.node.engine.arguments import help_reply
 from sentrio.node.engine.command import FAST, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import SYNTAX_ERROR, find_untouched, help_reply, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, find_untouched, help_reply, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.information import MOMENT_NS, Section
@@ -19,11 +19,11 @@ from sentrio.node.keyspace.key_table import ENTRY_MEMORY, TIMED_MEMORY, entry_me
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.protocol.resp import OK, CachedReply, Map, Reply, ReplyError, Verbatim, encode
 from sentrio.node.services.figures import MemoryFigures
+from sentrio.node.structures.collection import Packable
 from sentrio.node.system.usage import (
     allocator_report,
     release_memory,
 )
-from sentrio.node.values.collection import Packable
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

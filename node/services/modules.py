@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.commands.arguments import help_reply
+from sentrio.node.engine.arguments import help_reply
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply

@@ -29,9 +29,9 @@ from sentrio.node.keyspace.database import (
     EVENT_STRING,
     EVENT_ZSET,
 )
+from sentrio.node.protocol import pattern as glob
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Status, encode
 from sentrio.node.services.clients import wrong_arguments
-from sentrio.node.values import pattern as glob
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.commands.arguments import bounded_integer, help_reply, subcommand_error
+from sentrio.node.engine.arguments import bounded_integer, help_reply, subcommand_error
 from sentrio.node.engine.command import SKIP_SLOWLOG, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import LEAST_REPLY, LEAST_REQUEST, NEVER

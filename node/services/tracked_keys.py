@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.tracker import Tracker
-from sentrio.node.values.table import Table
+from sentrio.node.structures.table import Table
 
 if TYPE_CHECKING:
     from random import Random

@@ -42,8 +42,8 @@ from ipaddress import ip_address
 from random import Random
 from typing import Final, Literal
 
+from sentrio.node.protocol.pattern import matches
 from sentrio.node.protocol.resp import Reply
-from sentrio.node.values.pattern import matches
 from sentrio.sentinel.machine.clusters import ClusterMonitor
 from sentrio.sentinel.machine.discovery import Discovery
 from sentrio.sentinel.machine.election import Election

@@ -12,12 +12,12 @@ from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.rdb.reader import RdbReader, Record, Value
 from sentrio.node.rdb.writer import RdbWriter, serialized_size
-from sentrio.node.values.collection import Collection, Limits
-from sentrio.node.values.digest import dataset_digest, key_digest, value_digest
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.digest import dataset_digest, key_digest, value_digest
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
 from tests.conftest import require_oracle, require_program
 from tests.differential.families.dumps import REAL, signed
 from tests.pace import patience

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sentrio.node.values.hash import LATEST
+from sentrio.node.types.hash.value import LATEST
 from tests.conftest import StartServer, require_newest, require_valkey
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, steps

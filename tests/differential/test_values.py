@@ -9,15 +9,15 @@ from random import Random
 
 import pytest
 
-from sentrio.node.values import pattern
-from sentrio.node.values.collection import Collection, Limits
-from sentrio.node.values.digest import dataset_digest, key_digest, value_digest
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.long_double import add_long_double
-from sentrio.node.values.number import parse_bound, parse_float, parse_integer
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.protocol import pattern
+from sentrio.node.protocol.long_double import add_long_double
+from sentrio.node.protocol.number import parse_bound, parse_float, parse_integer
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.digest import dataset_digest, key_digest, value_digest
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
 from tests.servers import Server
 from tests.wire import Client, Error, Simple
 

@@ -18,7 +18,7 @@ import pytest
 
 from sentrio.cluster.operator.tool.connection import Connection
 from sentrio.node.rdb.reader import RdbReader
-from sentrio.node.values.collection import Limits
+from sentrio.node.structures.collection import Limits
 from tests.clusters import Books, Node, Outcome, nodes_running, run_tool, wait_for_state
 from tests.conftest import StartServer, require_oracle
 from tests.pace import patience

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from sentrio.node.keyspace.key_table import Value
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.values.consumer_group import ConsumerGroup
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.stream.consumer_group import ConsumerGroup
+from sentrio.node.types.stream.value import Stream
+from sentrio.node.types.zset.value import SortedSet
 
 
 def describe_data(keyspace: Keyspace) -> dict[str, object]:

@@ -11,9 +11,9 @@ from typing import Final
 
 from sentrio.node.keyspace.key_table import Value
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.set import Set
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
 
 # A string, a list, a set or a hash.
 Plain = bytes | list[bytes] | set[bytes] | dict[bytes, bytes]

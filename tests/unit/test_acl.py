@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from sentrio.node.acl.selector import Patterns
 from sentrio.node.config import ConfigError, ConfigFileError
 from sentrio.node.config.rewriting import rewrite_text
+from sentrio.node.protocol import pattern as glob
 from sentrio.node.server.process import CannotStart
-from sentrio.node.values import pattern as glob
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import NULL_BULK, OK, QUEUED, Error, Simple
 

@@ -7,8 +7,18 @@ from typing import Any
 
 import pytest
 
-from sentrio.node.values import bitwise
-from sentrio.node.values.bitwise import AND, ANDOR, DIFF, DIFF1, NOT, ONE, OR, XOR, combine_bits
+from sentrio.node.types.string import bitwise
+from sentrio.node.types.string.bitwise import (
+    AND,
+    ANDOR,
+    DIFF,
+    DIFF1,
+    NOT,
+    ONE,
+    OR,
+    XOR,
+    combine_bits,
+)
 from tests.implementations import Implementation
 
 

@@ -10,7 +10,7 @@ from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error as ErrorReply
 from sentrio.node.protocol.resp import Reply as HandlerReply
-from sentrio.node.values.list import List
+from sentrio.node.types.list.value import List
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Error, Reply
 

@@ -18,8 +18,8 @@ from sentrio.node.config import (
     make_config,
 )
 from sentrio.node.config import directives as own
-from sentrio.node.values import pattern
-from sentrio.node.values.collection import Limits
+from sentrio.node.protocol import pattern
+from sentrio.node.structures.collection import Limits
 from tests.faulty import interrupt_write
 
 

@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from sentrio.node.keyspace.database import Database
-from sentrio.node.services.expiration import FAST_INTERVAL, SLICE_NS, Expiration
+from sentrio.node.services.keys.expiration import FAST_INTERVAL, SLICE_NS, Expiration
 from sentrio.node.system.clock import Clock
 from tests.inprocess import FakeClock, LocalServer
 from tests.pace import patience

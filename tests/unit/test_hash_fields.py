@@ -16,10 +16,10 @@ from sentrio.node.keyspace.database import (
 )
 from sentrio.node.persistence.key_writer import encode_key
 from sentrio.node.protocol.resp import RequestParser
-from sentrio.node.services.expiration import Expiration
-from sentrio.node.values.digest import value_digest
-from sentrio.node.values.field_deadlines import NO_DEADLINE
-from sentrio.node.values.hash import LATEST, Hash
+from sentrio.node.services.keys.expiration import Expiration
+from sentrio.node.structures.digest import value_digest
+from sentrio.node.types.hash.field_deadlines import NO_DEADLINE
+from sentrio.node.types.hash.value import LATEST, Hash
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.wire import NULL_BULK, Error
 

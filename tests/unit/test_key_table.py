@@ -16,8 +16,8 @@ from sentrio.node.keyspace.key_table import (
     make_table,
     share_tables,
 )
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.set import Set
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.set.value import Set
 
 if TYPE_CHECKING:
     from sentrio.node.native.entries import Entry, KeyTable

@@ -15,9 +15,9 @@ from sentrio.node.keyspace.key_table import (
     PlainTable,
 )
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.set import Set
-from sentrio.node.values.table import find_position
+from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.table import find_position
+from sentrio.node.types.set.value import Set
 from tests.implementations import Implementation
 
 if TYPE_CHECKING:

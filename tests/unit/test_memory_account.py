@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sentrio.node.values.collection import Collection
+from sentrio.node.structures.collection import Collection
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
 from tests.inprocess import LocalServer, measure_database

@@ -16,15 +16,15 @@ from sentrio.cluster.slot_keys import SlotIndex
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.values.collection import Collection, Limits
-from sentrio.node.values.fields import ALL, make_fields
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.list_elements import make_elements
-from sentrio.node.values.members import HASHTABLE, LISTPACK, make_members
-from sentrio.node.values.set import Set
-from sentrio.node.values.short_scores import make_scores
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.types.hash.fields import ALL, make_fields
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.elements import make_elements
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.members import HASHTABLE, LISTPACK, make_members
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.short_scores import make_scores
+from sentrio.node.types.zset.value import SortedSet
 from tests.inprocess import LocalServer, measure_database
 from tests.suites import long
 from tests.wire import Argument, Error, Simple

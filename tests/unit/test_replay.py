@@ -19,9 +19,9 @@ from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.protocol.resp import RequestParser, encode_request
 from sentrio.node.replication.execution import Execution
 from sentrio.node.replication.replication import Replication
-from sentrio.node.values.digest import value_digest
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.hash import Hash
+from sentrio.node.structures.digest import value_digest
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.stream.value import Stream
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
 from tests.inprocess import LocalServer

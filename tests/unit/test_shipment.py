@@ -10,8 +10,8 @@ import pytest
 from sentrio.node.keyspace.database import Database
 from sentrio.node.migration.shipment import LARGE_SIZE, PORTION, Shipment, ShipmentError
 from sentrio.node.rdb.payload import dump, load
-from sentrio.node.values.digest import value_digest
-from sentrio.node.values.hash import Hash
+from sentrio.node.structures.digest import value_digest
+from sentrio.node.types.hash.value import Hash
 from tests.inprocess import LocalClient, LocalServer
 
 

@@ -10,8 +10,8 @@ from sentrio.node.keyspace.database import STILL_LOADING, STILL_REPLICA
 from sentrio.node.persistence.dataset import find_version
 from sentrio.node.persistence.key_writer import encode_key
 from sentrio.node.protocol.resp import RequestParser
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.producers import derive_mark
+from sentrio.node.types.stream.producers import derive_mark
+from sentrio.node.types.stream.value import Stream
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.wire import OK, Error
 

@@ -6,8 +6,8 @@ from typing import Final
 
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.payload import load
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.digest import value_digest
+from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.digest import value_digest
 from tests.differential.grammar import (
     Command,
     among,

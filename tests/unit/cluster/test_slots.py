@@ -18,7 +18,7 @@ from sentrio.cluster.slot_keys import SlotIndex, slot_index
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table, share_tables
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.values.collection import Limits
+from sentrio.node.structures.collection import Limits
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
 from tests.inprocess import LocalServer

@@ -6,14 +6,14 @@ from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
 from sentrio.node.rdb.reader import Value
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.consumer_group import UNKNOWN
-from sentrio.node.values.entry_id import join_id
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.stream.consumer_group import UNKNOWN
+from sentrio.node.types.stream.entry_id import join_id
+from sentrio.node.types.stream.value import Stream
+from sentrio.node.types.zset.value import SortedSet
 from tests.rdb_files import EDGES
 
 

@@ -15,11 +15,11 @@ from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import Replay
 from sentrio.node.persistence.aof_rewriter import write_commands
 from sentrio.node.persistence.key_writer import KeyWriter, encode_key
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
 from tests.inprocess import LocalServer
 from tests.wire import Argument, Simple
 

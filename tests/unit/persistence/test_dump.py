@@ -11,9 +11,9 @@ from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_KEYEVENT
 from sentrio.node.rdb.format import STREAM_4, RdbError
 from sentrio.node.rdb.payload import DumpError, dump, load
 from sentrio.node.rdb.reader import Value
-from sentrio.node.values.collection import Collection
-from sentrio.node.values.digest import value_digest
-from sentrio.node.values.hash import Hash
+from sentrio.node.structures.collection import Collection
+from sentrio.node.structures.digest import value_digest
+from sentrio.node.types.hash.value import Hash
 from tests.differential.families.dumps import REAL, WRONG, signed
 from tests.inprocess import LocalServer, follow_log, read_log
 from tests.rdb_files import length

@@ -17,7 +17,7 @@ from sentrio.node.rdb.packed import (
     encode_intset,
     encode_listpack,
 )
-from sentrio.node.values.listpack import HEADER, encode_backward_length, measure_entry
+from sentrio.node.structures.listpack import HEADER, encode_backward_length, measure_entry
 from tests.rdb_files import EDGES, intset, ziplist, zipmap
 from tests.unit.persistence.drawn import texts
 

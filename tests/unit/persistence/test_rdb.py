@@ -16,13 +16,13 @@ from sentrio.node.rdb.packed import encode_listpack
 from sentrio.node.rdb.reader import RdbReader, Record, Value
 from sentrio.node.rdb.values import module_name
 from sentrio.node.rdb.writer import BUFFER, RdbWriter, encode_string, encode_value
-from sentrio.node.values.collection import Collection, Limits
-from sentrio.node.values.digest import value_digest
-from sentrio.node.values.entry_stream import Stream
-from sentrio.node.values.hash import LATEST, Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.digest import value_digest
+from sentrio.node.types.hash.value import LATEST, Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.stream.value import Stream
+from sentrio.node.types.zset.value import SortedSet
 from tests.rdb_files import EDGES, SELECT_0, entry, file, length, old_values, string, ziplist
 from tests.unit.persistence.drawn import LIMITS, texts, values
 

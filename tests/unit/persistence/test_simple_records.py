@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.protocol.number import to_double
 from sentrio.node.rdb.format import (
     HASH_LISTPACK,
     LIST_QUICKLIST_2,
@@ -23,8 +24,7 @@ from sentrio.node.rdb.format import (
 )
 from sentrio.node.rdb.packed import encode_intset, encode_listpack
 from sentrio.node.rdb.writer import encode_string, encode_value
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.number import to_double
+from sentrio.node.structures.collection import Limits
 from tests.inprocess import LocalServer
 from tests.rdb_files import EDGES, SELECT_0
 from tests.rdb_files import file as make_file

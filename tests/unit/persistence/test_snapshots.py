@@ -13,10 +13,10 @@ import pytest
 
 from sentrio.node.persistence.child import Child, Exit
 from sentrio.node.persistence.snapshots import MISCONF, Snapshots
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
 from tests.faulty import FaultyFiles
 from tests.inprocess import LocalClient, LocalServer
 from tests.pace import patience

@@ -6,7 +6,7 @@ import gc
 import sys
 from types import FunctionType
 
-from sentrio.node.values.collection import Limits
+from sentrio.node.structures.collection import Limits
 
 HAS_GC = 1 << 14
 """The bit of types whose objects the garbage collector can examine (Py_TPFLAGS_HAVE_GC)."""

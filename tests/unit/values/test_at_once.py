@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.values.collection import SMALL
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.members import HASHTABLE, INTSET, LISTPACK
-from sentrio.node.values.number import format_integer
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.protocol.number import format_integer
+from sentrio.node.structures.collection import SMALL
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.members import HASHTABLE, INTSET, LISTPACK
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
 from tests.unit.persistence.drawn import LIMITS, scores, texts
 
 SIZES = (0, 1, 5, 11, SMALL, SMALL + 1, 700)

@@ -6,12 +6,12 @@ from math import inf
 
 import pytest
 
-from sentrio.node.values.collection import Collection, Limits
-from sentrio.node.values.digest import dataset_digest, key_digest, value_digest
-from sentrio.node.values.hash import Hash
-from sentrio.node.values.list import List
-from sentrio.node.values.set import Set
-from sentrio.node.values.sorted_set import SortedSet
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.digest import dataset_digest, key_digest, value_digest
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
 
 
 def make_list(*elements: bytes) -> List:

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.consumer_group import UNKNOWN, ConsumerGroup, Ledger, Pending
-from sentrio.node.values.entry_id import GREATEST, HALF, format_id, join_id, parse_id
-from sentrio.node.values.entry_stream import EVERY_ID, Stream
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.stream.consumer_group import UNKNOWN, ConsumerGroup, Ledger, Pending
+from sentrio.node.types.stream.entry_id import GREATEST, HALF, format_id, join_id, parse_id
+from sentrio.node.types.stream.value import EVERY_ID, Stream
 from tests.unit.values.sizes import measure
 
 Model = dict[int, list[bytes]]

@@ -8,7 +8,7 @@ from array import array
 
 import pytest
 
-from sentrio.node.values.geohash import EARTH_RADIUS, Shape, decode, encode
+from sentrio.node.types.zset.geohash import EARTH_RADIUS, Shape, decode, encode
 
 
 @pytest.mark.parametrize("latitude", [0.0, -52.5, 85.0])

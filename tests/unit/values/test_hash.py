@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.hash import BASE_BYTES, Hash
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.hash.value import BASE_BYTES, Hash
 from tests.unit.values.sizes import measure
 
 

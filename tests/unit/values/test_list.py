@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from sentrio.node.protocol.resp import encode
+from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.listpack import HEADER, measure_entry
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.list import BASE_BYTES, List
-from sentrio.node.values.list_elements import PlainElements, make_elements
-from sentrio.node.values.listpack import HEADER, measure_entry
+from sentrio.node.types.list.elements import PlainElements, make_elements
+from sentrio.node.types.list.value import BASE_BYTES, List
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.values.long_double import (
+from sentrio.node.protocol.long_double import (
     INFINITE,
     add,
     add_long_double,

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from sentrio.node.values.fields import ALL
-from sentrio.node.values.members import (
+from sentrio.node.types.hash.fields import ALL
+from sentrio.node.types.set.members import (
     DIFFERENCE,
     HASHTABLE,
     INTERSECTION,

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from sentrio.node.values.number import (
+from sentrio.node.protocol.number import (
     format_double,
     format_exact,
     is_integer,

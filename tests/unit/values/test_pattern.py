@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from sentrio.node.values.pattern import (
+from sentrio.node.protocol.pattern import (
     ANY,
     MAX_COMPILED,
     MAX_STARS,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.values.ranking import (
+from sentrio.node.types.zset.ranking import (
     MOVED,
     SAME,
     Entry,
@@ -20,7 +20,7 @@ from sentrio.node.values.ranking import (
     make_ranking,
     walk,
 )
-from sentrio.node.values.score_map import PlainScoreMap, make_score_map
+from sentrio.node.types.zset.score_map import PlainScoreMap, make_score_map
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 

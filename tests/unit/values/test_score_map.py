@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from sentrio.node.values.draws import random_name
-from sentrio.node.values.fields import ALL
-from sentrio.node.values.score_map import PlainScoreMap, make_score_map
+from sentrio.node.structures.draws import random_name
+from sentrio.node.types.hash.fields import ALL
+from sentrio.node.types.zset.score_map import PlainScoreMap, make_score_map
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 

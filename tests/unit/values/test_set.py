@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.members import HASHTABLE, INTSET, LISTPACK
-from sentrio.node.values.set import BASE_BYTES, Set
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.set.members import HASHTABLE, INTSET, LISTPACK
+from sentrio.node.types.set.value import BASE_BYTES, Set
 from tests.unit.values.sizes import measure
 
 

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from sentrio.node.protocol.resp import encode
+from sentrio.node.structures.collection import SMALL
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.values.collection import SMALL
-from sentrio.node.values.ranking import MOVED, NO_ROOM, SAME
-from sentrio.node.values.short_scores import MOST_TEXT, PlainScores, make_scores
+from sentrio.node.types.zset.ranking import MOVED, NO_ROOM, SAME
+from sentrio.node.types.zset.short_scores import MOST_TEXT, PlainScores, make_scores
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 

@@ -9,12 +9,12 @@ from random import Random
 import pytest
 
 from sentrio.node.protocol.resp import encode
-from sentrio.node.values.collection import Limits
-from sentrio.node.values.fields import ALL
-from sentrio.node.values.long_scores import LongScores
-from sentrio.node.values.member_range import Bound
-from sentrio.node.values.ranking import MOVED, SAME
-from sentrio.node.values.sorted_set import ADDED, BASE_BYTES, SortedSet
+from sentrio.node.structures.collection import Limits
+from sentrio.node.types.hash.fields import ALL
+from sentrio.node.types.zset.long_scores import LongScores
+from sentrio.node.types.zset.member_range import Bound
+from sentrio.node.types.zset.ranking import MOVED, SAME
+from sentrio.node.types.zset.value import ADDED, BASE_BYTES, SortedSet
 from tests.unit.values.sizes import measure
 
 SIZES = [8, 300, 4000]

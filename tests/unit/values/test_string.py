@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from sentrio.node.values.string import encoding, memory
+from sentrio.node.types.string.value import encoding, memory
 
 
 @pytest.mark.parametrize(

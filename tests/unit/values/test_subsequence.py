@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.values.subsequence import Match, find, measure
+from sentrio.node.types.string.lcs import Match, find, measure
 
 
 def fill(a: bytes, b: bytes) -> tuple[bytes, list[Match]]:

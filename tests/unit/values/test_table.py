@@ -11,8 +11,16 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from sentrio.node.values.collection import measure_dict
-from sentrio.node.values.table import LOAD, SLOT_BYTES, SPACIOUS, SPAN, SPARSE, Table, find_position
+from sentrio.node.structures.collection import measure_dict
+from sentrio.node.structures.table import (
+    LOAD,
+    SLOT_BYTES,
+    SPACIOUS,
+    SPAN,
+    SPARSE,
+    Table,
+    find_position,
+)
 from tests.unit.values.sizes import measure
 
 
@@ -226,7 +234,7 @@ def test_scan_keeps_keys_of_one_position_together(monkeypatch: pytest.MonkeyPatc
     order = sorted(found, key=find_position)
     assert found.scan(0, 1) == (find_position(order[1]), order[:1])
     # Give all keys the same position.
-    monkeypatch.setattr("sentrio.node.values.table.REVERSED", bytes(256))
+    monkeypatch.setattr("sentrio.node.structures.table.REVERSED", bytes(256))
     cursor, keys = found.scan(0, 1)
     assert cursor == 0
     assert sorted(keys) == [b"a", b"b", b"c"]

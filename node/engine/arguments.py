@@ -1,0 +1,332 @@
+"""Shared by all command families: error texts, parsing of arguments, typed look-ups.
+
+All functions raise ReplyError with the text of Redis 7.2 (``object.c``'s ``get…FromObjectOrReply``,
+``db.c``, ``timeout.c``).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.key_table import Value
+from sentrio.node.protocol import pattern
+from sentrio.node.protocol.long_double import INFINITE, parse_long_double
+from sentrio.node.protocol.number import (
+    MAX_INTEGER,
+    MIN_INTEGER,
+    is_integer,
+    parse_float,
+    parse_integer,
+    to_integer,
+)
+from sentrio.node.protocol.resp import Reply, ReplyError, Status
+from sentrio.node.structures.collection import Collection
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.stream.value import Stream
+from sentrio.node.types.zset.value import SortedSet
+
+WRONG_TYPE: Final = b"WRONGTYPE Operation against a key holding the wrong kind of value"
+SYNTAX_ERROR: Final = b"ERR syntax error"
+NOT_AN_INTEGER: Final = b"ERR value is not an integer or out of range"
+NOT_A_FLOAT: Final = b"ERR value is not a valid float"
+NOT_POSITIVE: Final = b"ERR value is out of range, must be positive"
+OUT_OF_RANGE: Final = b"ERR index out of range"
+NO_SUCH_KEY: Final = b"ERR no such key"
+TOO_LONG: Final = b"ERR string exceeds maximum allowed size (proto-max-bulk-len)"
+
+# Handlers overwrite secret arguments with this, so that SLOWLOG and MONITOR do not show them.
+REDACTED: Final = b"(redacted)"
+
+# The range of C's int, for arguments that Redis stores as an int.
+INT_MIN: Final = -(1 << 31)
+INT_MAX: Final = (1 << 31) - 1
+
+C = TypeVar("C", bound=Collection)
+
+
+# Numbers.
+
+
+def integer(argument: bytes, error: bytes = NOT_AN_INTEGER) -> int:
+    """Return a signed 64-bit integer, or raise ``error``."""
+    if not is_integer(argument):
+        raise ReplyError(error)
+    return to_integer(argument)
+
+
+def bounded_integer(
+    argument: bytes,
+    least: int = MIN_INTEGER,
+    most: int = MAX_INTEGER,
+    error: bytes | None = None,
+) -> int:
+    """Return an integer from ``least`` to ``most``.
+
+    ``error`` replaces both of Redis's messages, for an invalid and for an out-of-range number.
+    """
+    number = parse_integer(argument)
+    if number is None:
+        raise ReplyError(NOT_AN_INTEGER if error is None else error)
+    if not least <= number <= most:
+        if error is None:
+            error = b"ERR value is out of range, value must between %d and %d" % (least, most)
+        raise ReplyError(error)
+    return number
+
+
+def positive_integer(argument: bytes, error: bytes = NOT_POSITIVE) -> int:
+    """Return an integer that is not negative (Redis calls it "positive"), or raise ``error``."""
+    number = parse_integer(argument)
+    if number is None or number < 0:
+        raise ReplyError(error)
+    return number
+
+
+# The reply is built in memory before it is sent, so repetitions need a limit.
+RANDOM_COUNT_LIMIT: Final = 1 << 24
+SHORTEST_ITEM: Final = len(b"$0\r\n\r\n")
+
+
+def most_items(ctx: Session) -> int:
+    """Return how many strings a reply needs at most.
+
+    A reply with that many is refused, however short they are (`Engine.find_reply_limit`). So a
+    command may stop there.
+    """
+    limit = ctx.engine.find_reply_limit(ctx)
+    return limit // SHORTEST_ITEM + 1 if limit else MAX_INTEGER
+
+
+def random_count(ctx: Session, argument: bytes) -> int:
+    """Return the count of SRANDMEMBER and similar commands; -n draws n elements that may repeat.
+
+    Refuses an absurd number of repetitions, for which Redis would send elements endlessly.
+    """
+    count = bounded_integer(argument, -MAX_INTEGER)
+    if count < 0:
+        count = max(count, -most_items(ctx))
+    if count < -RANDOM_COUNT_LIMIT:
+        raise ReplyError(b"ERR value is out of range")
+    return count
+
+
+def floating(argument: bytes, error: bytes = NOT_A_FLOAT) -> float:
+    """Return a double, which may be infinite but not NaN, or raise ``error``."""
+    number = parse_float(argument)
+    if number is None:
+        raise ReplyError(error)
+    return number
+
+
+def timeout_ms(argument: bytes, now: int = 0) -> int:
+    """Return a blocking command's timeout in milliseconds, given in (fractions of) seconds.
+
+    0 means to wait forever. ``now`` is the Unix time in milliseconds; a timeout that would end
+    after the last time that fits into 64 bits is refused.
+    """
+    number = parse_long_double(argument)
+    if number is None:
+        raise ReplyError(b"ERR timeout is not a float or out of range")
+    mantissa, exponent = number
+    if exponent == INFINITE or mantissa.bit_length() + exponent > 64:
+        if mantissa < 0:
+            raise ReplyError(b"ERR timeout is negative")
+        raise ReplyError(b"ERR timeout is out of range")
+    thousandfold = mantissa * 1000
+    if exponent < 0:
+        # Redis rounds the product to 64 bits; without this, 0.1 seconds would become 101 ms.
+        drop = thousandfold.bit_length() - 64
+        if drop > 0:
+            thousandfold = (thousandfold + (1 << (drop - 1))) >> drop
+            exponent += drop
+    if exponent < 0:
+        milliseconds = -(-thousandfold >> -exponent)
+    else:
+        milliseconds = thousandfold << exponent
+    if milliseconds < 0:
+        raise ReplyError(b"ERR timeout is negative")
+    if milliseconds > MAX_INTEGER - now:
+        raise ReplyError(b"ERR timeout is out of range")
+    return milliseconds
+
+
+# Looking up.
+
+
+def find_typed(db: Database, key: bytes, kind: type[C]) -> C | None:
+    """Return the collection at ``key`` for reading, or None. Raises WRONG_TYPE for another type."""
+    value = db.find(key)
+    if value is None:
+        return None
+    if isinstance(value, kind):
+        return value
+    raise ReplyError(WRONG_TYPE)
+
+
+def find_typed_for_write(db: Database, key: bytes, kind: type[C]) -> C | None:
+    """Return the collection at ``key`` for writing, or None. Raises WRONG_TYPE for another type."""
+    value = db.find_for_write(key)
+    if value is None:
+        return None
+    if isinstance(value, kind):
+        return value
+    raise ReplyError(WRONG_TYPE)
+
+
+def find_string(db: Database, key: bytes) -> bytes | bytearray | None:
+    """Return the string at ``key`` for reading, or None. Raises WRONG_TYPE for another type."""
+    value = db.find(key)
+    if value is None or type(value) is bytes or type(value) is bytearray:
+        return value
+    raise ReplyError(WRONG_TYPE)
+
+
+def find_string_for_write(db: Database, key: bytes) -> bytes | bytearray | None:
+    """Return the string at ``key`` for writing, or None. Raises WRONG_TYPE for another type."""
+    value = db.find_for_write(key)
+    if value is None or type(value) is bytes or type(value) is bytearray:
+        return value
+    raise ReplyError(WRONG_TYPE)
+
+
+def find_untouched(db: Database, key: bytes) -> Value | None:
+    """Return the value at ``key``, counting a hit or a miss, without marking the key as used."""
+    keyspace = db.keyspace
+    touching = keyspace.touching
+    keyspace.touching = False
+    value = db.find(key)
+    keyspace.touching = touching
+    return value
+
+
+def type_name(value: Value) -> bytes:
+    """Return the name of a value's type, as TYPE replies it."""
+    if type(value) is bytes or type(value) is bytearray:
+        return b"string"
+    return _TYPE_NAMES[type(value)]
+
+
+_TYPE_NAMES: Final[dict[type, bytes]] = {
+    List: b"list",
+    Hash: b"hash",
+    Set: b"set",
+    SortedSet: b"zset",
+    Stream: b"stream",
+}
+
+
+# SCAN and similar commands.
+
+# The numbers that strtoul accepts, without leading white space, which Redis refuses.
+_CURSOR: Final = re.compile(rb"([+-]?)([0-9]+)")
+_ULONG_MAX: Final = (1 << 64) - 1
+
+
+_SCAN_FLAGS: Final = {
+    b"novalues": b"ERR NOVALUES option can only be used in HSCAN",
+    b"noscores": b"ERR NOSCORES option can only be used in ZSCAN",
+}
+
+
+class ScanOptions:
+    """The options of SCAN, HSCAN, SSCAN and ZSCAN.
+
+    ``match`` is made from ``pattern``, and None if everything matches. ``kind`` is the argument of
+    SCAN's TYPE in lower case. ``names_only`` is true after NOVALUES or NOSCORES.
+    """
+
+    __slots__ = ("pattern", "match", "count", "kind", "names_only")
+
+    def __init__(self) -> None:
+        self.pattern = b"*"
+        self.match: pattern.Matcher | None = None
+        self.count = 10
+        self.kind: bytes | None = None
+        self.names_only = False
+
+
+def scan_cursor(argument: bytes) -> int:
+    """Return the cursor of a scan.
+
+    Like Redis, call this before the key is looked up, and ``scan_options`` afterwards.
+    """
+    text = argument.partition(b"\0")[0]
+    if not text:
+        return 0
+    match = _CURSOR.fullmatch(text)
+    if match is not None and len(text) <= 4096:
+        number = int(match.group(2))
+        if number <= _ULONG_MAX:
+            return -number & _ULONG_MAX if match.group(1) == b"-" else number
+    raise ReplyError(b"ERR invalid cursor")
+
+
+def scan_options(
+    argv: Sequence[bytes], start: int, *, takes_type: bool = False, flag: bytes = b""
+) -> ScanOptions:
+    """Return the options MATCH, COUNT and, with ``takes_type``, TYPE from ``argv[start]`` on.
+
+    ``flag`` is the command's word for names only, in lower case: `novalues` or `noscores`.
+    """
+    options = ScanOptions()
+    at = start
+    while at < len(argv):
+        name = argv[at].lower()
+        at += 1
+        if name in _SCAN_FLAGS:
+            if name != flag:
+                raise ReplyError(_SCAN_FLAGS[name])
+            options.names_only = True
+            continue
+        if at == len(argv):
+            raise ReplyError(SYNTAX_ERROR)
+        argument = argv[at]
+        at += 1
+        if name == b"count":
+            options.count = integer(argument)
+            if options.count < 1:
+                raise ReplyError(SYNTAX_ERROR)
+        elif name == b"match":
+            options.pattern = argument
+            options.match = None if argument == b"*" else pattern.compile(argument)
+        elif name == b"type" and takes_type:
+            options.kind = argument.lower()
+        else:
+            raise ReplyError(SYNTAX_ERROR)
+    return options
+
+
+def scan_reply(cursor: int, items: list[Reply]) -> Reply:
+    """Return the reply of a scan: the next cursor (0 at the end) and the elements found."""
+    return [b"%d" % cursor, items]
+
+
+# Errors.
+
+
+def cut_word(word: bytes) -> bytes:
+    """Return what Redis shows of a word in an error: the part before a zero byte."""
+    return word.partition(b"\0")[0]
+
+
+# HELP.
+
+
+def subcommand_error(argv: Sequence[bytes]) -> ReplyError:
+    """Return the error for a subcommand that is unknown or has the wrong number of arguments."""
+    return ReplyError(
+        b"ERR unknown subcommand or wrong number of arguments for '%b'. Try %b HELP."
+        % (argv[1].partition(b"\0")[0][:128], argv[0].upper())
+    )
+
+
+def help_reply(name: str, lines: Sequence[str]) -> Reply:
+    """Return the reply of a container's HELP: syntax lines, each followed by explanations."""
+    head = f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"
+    return [Status(line.encode()) for line in (head, *lines, "HELP", "    Print this help.")]

@@ -1,0 +1,1 @@
+"""Keys of any type: their commands, SORT, and expiry."""

@@ -1,0 +1,649 @@
+"""Commands for keys of any type: existence, deletion, renaming, iteration, databases, OBJECT.
+
+Semantics follow Redis's ``db.c`` and ``object.c``. Every deletion is lazy here: the key is removed
+at once, but a large value is freed in steps afterwards. So DEL and UNLINK differ only in name.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.arguments import (
+    INT_MAX,
+    INT_MIN,
+    NO_SUCH_KEY,
+    SYNTAX_ERROR,
+    ScanOptions,
+    bounded_integer,
+    find_untouched,
+    help_reply,
+    most_items,
+    scan_cursor,
+    scan_options,
+    scan_reply,
+    type_name,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import AT_ONCE, EVENT_GENERIC, Database
+from sentrio.node.keyspace.key_table import Value
+from sentrio.node.protocol import pattern
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
+from sentrio.node.structures.collection import Collection
+from sentrio.node.types.string.value import encoding
+
+GROUP: Final = Group("generic")
+
+BAD_DATABASE: Final = b"ERR DB index is out of range"
+SAME_OBJECT: Final = b"ERR source and destination objects are the same"
+
+# Redis shares the objects of integers below this one and reports this reference count for them.
+SHARED_INTEGERS: Final = 10000
+SHARED_REFCOUNT: Final = (1 << 31) - 1
+
+_NONE: Final = Status(b"none")
+_TYPES: Final = {
+    name: Status(name) for name in (b"string", b"list", b"hash", b"set", b"zset", b"stream")
+}
+
+
+def _database(ctx: Session, argument: bytes, error: bytes | None = None) -> Database:
+    """Return the database with the number in an argument."""
+    index = bounded_integer(argument, INT_MIN, INT_MAX, error)
+    databases = ctx.engine.keyspace.databases
+    if not 0 <= index < len(databases):
+        raise ReplyError(BAD_DATABASE)
+    return databases[index]
+
+
+# Existence.
+
+
+@GROUP.command(
+    "exists",
+    -2,
+    "readonly fast",
+    keys=[key("RO", last=-1)],
+    since="1.0.0",
+    complexity="O(N), N being the number of keys",
+    summary="Returns how many of the keys exist; a key given twice counts twice.",
+    syntax="key [key ...]",
+    history=[("3.0.3", "Takes several keys.")],
+    tips=["request_policy:multi_shard", "response_policy:agg_sum"],
+)
+def exists(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    found = 0
+    for name in argv[1:]:
+        if find_untouched(db, name) is not None:
+            found += 1
+    return found
+
+
+@GROUP.command(
+    "touch",
+    -2,
+    "readonly fast",
+    keys=[key("RO", last=-1)],
+    since="3.2.1",
+    complexity="O(N), N being the number of keys",
+    summary="Marks keys as used and returns how many of them exist.",
+    syntax="key [key ...]",
+    tips=["request_policy:multi_shard", "response_policy:agg_sum"],
+)
+def touch(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    found = 0
+    for name in argv[1:]:
+        if db.find(name) is not None:
+            found += 1
+    return found
+
+
+@GROUP.command(
+    "type",
+    2,
+    "readonly fast",
+    keys=[key("RO")],
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Returns the type of the value at a key.",
+    syntax="key",
+)
+def tell_type(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_untouched(ctx.db, argv[1])
+    return _NONE if value is None else _TYPES[type_name(value)]
+
+
+# Deletion.
+
+
+def _delete(ctx: Session, names: list[bytes]) -> int:
+    db = ctx.db
+    deleted = 0
+    for name in names:
+        # An expired key does not count as deleted.
+        if (db.volatile == 0 or db.peek(name) is not None) and db.delete(name):
+            db.changed(name, None, EVENT_GENERIC, b"del")
+            deleted += 1
+    return deleted
+
+
+@GROUP.command(
+    "del",
+    -2,
+    "write",
+    keys=[key("RM delete", last=-1)],
+    since="1.0.0",
+    complexity="O(N), N being the number of keys; large values are freed afterwards, in steps",
+    summary="Deletes keys.",
+    syntax="key [key ...]",
+    tips=["request_policy:multi_shard", "response_policy:agg_sum"],
+)
+def delete(ctx: Session, argv: list[bytes]) -> Reply:
+    return _delete(ctx, argv[1:])
+
+
+@GROUP.command(
+    "unlink",
+    -2,
+    "write fast",
+    keys=[key("RM delete", last=-1)],
+    since="4.0.0",
+    complexity="O(N), N being the number of keys; large values are freed afterwards, in steps",
+    summary="Deletes keys and frees their values in the background.",
+    syntax="key [key ...]",
+    tips=["request_policy:multi_shard", "response_policy:agg_sum"],
+)
+def unlink(ctx: Session, argv: list[bytes]) -> Reply:
+    return _delete(ctx, argv[1:])
+
+
+# Renaming, moving, copying.
+
+
+def _move_value(source: Database, name: bytes, target: Database, new: bytes) -> None:
+    """Move the value at ``name``, with its deadline and its access clock, to ``new``."""
+    clock = source.clock(name)
+    deadline = source.deadline(name)
+    value = source.take(name)
+    assert value is not None
+    target.put(new, value)
+    target.set_clock(new, clock)
+    if deadline is not None:
+        target.set_deadline(new, deadline)
+
+
+def _rename(ctx: Session, argv: list[bytes]) -> bool:
+    """Rename a key, overwriting the target. Returns False if both names are the same."""
+    name = argv[1]
+    new = argv[2]
+    db = ctx.db
+    if name == new:
+        return False
+    db.delete(new)
+    _move_value(db, name, db, new)
+    db.changed(name, None, EVENT_GENERIC, b"rename_from")
+    db.changed(new, None, EVENT_GENERIC, b"rename_to", 0)
+    return True
+
+
+@GROUP.command(
+    "rename",
+    3,
+    "write",
+    keys=[key("RW access delete"), key("OW update", 2)],
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Renames a key, overwriting the target if it exists.",
+    syntax="key newkey",
+    history=[("3.2.0", "Both names may be the same.")],
+)
+def rename(ctx: Session, argv: list[bytes]) -> Reply:
+    if ctx.db.find_for_write(argv[1]) is None:
+        raise ReplyError(NO_SUCH_KEY)
+    if argv[1] != argv[2]:
+        ctx.db.find_for_write(argv[2])
+        _rename(ctx, argv)
+    return OK
+
+
+@GROUP.command(
+    "renamenx",
+    3,
+    "write fast",
+    keys=[key("RW access delete"), key("OW insert", 2)],
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Renames a key only if the target does not exist.",
+    syntax="key newkey",
+    history=[("3.2.0", "Both names may be the same.")],
+)
+def rename_if_free(ctx: Session, argv: list[bytes]) -> Reply:
+    if ctx.db.find_for_write(argv[1]) is None:
+        raise ReplyError(NO_SUCH_KEY)
+    if argv[1] == argv[2] or ctx.db.find_for_write(argv[2]) is not None:
+        return 0
+    return 1 if _rename(ctx, argv) else 0
+
+
+@GROUP.command(
+    "move",
+    3,
+    "write fast",
+    keys=[key("RW access update")],
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Moves a key to another database, unless the key exists there.",
+    syntax="key db",
+)
+def move(ctx: Session, argv: list[bytes]) -> Reply:
+    name = argv[1]
+    db = ctx.db
+    target = _database(ctx, argv[2])
+    if target is db:
+        raise ReplyError(SAME_OBJECT)
+    if db.find_for_write(name) is None or target.find_for_write(name) is not None:
+        return 0
+    _move_value(db, name, target, name)
+    db.changed(name, None, EVENT_GENERIC, b"move_from")
+    target.changed(name, None, EVENT_GENERIC, b"move_to", 0)
+    return 1
+
+
+@GROUP.command(
+    "copy",
+    -3,
+    "write denyoom",
+    keys=[key("RO access"), key("OW update", 2)],
+    since="6.2.0",
+    complexity="O(N), N being the number of elements of the value; O(1) for strings",
+    summary="Copies the value of a key to another key.",
+    syntax="source destination [DB destination-db] [REPLACE]",
+)
+def copy(ctx: Session, argv: list[bytes]) -> Reply:
+    name = argv[1]
+    new = argv[2]
+    db = target = ctx.db
+    replace = False
+    at = 3
+    while at < len(argv):
+        option = argv[at].upper()
+        if option == b"REPLACE":
+            replace = True
+        elif option == b"DB" and at + 1 < len(argv):
+            at += 1
+            target = _database(ctx, argv[at])
+        else:
+            raise ReplyError(SYNTAX_ERROR)
+        at += 1
+    if target is db and name == new:
+        raise ReplyError(SAME_OBJECT)
+    value = db.find(name)
+    if value is None:
+        return 0
+    if target.find_for_write(new) is not None:
+        if not replace:
+            return 0
+        target.delete(new)
+    deadline = db.deadline(name)
+    target.put(new, _duplicate(value))
+    if deadline is not None:
+        target.set_deadline(new, deadline)
+    target.changed(new, None, EVENT_GENERIC, b"copy_to")
+    return 1
+
+
+def _duplicate(value: Value) -> Value:
+    """Return an independent copy of a value."""
+    if isinstance(value, Collection):
+        return value.copy()
+    return value if type(value) is bytes else bytearray(value)
+
+
+# Iteration.
+
+
+@GROUP.command(
+    "keys",
+    2,
+    "readonly",
+    since="1.0.0",
+    complexity="O(N), N being the number of keys in the database",
+    summary="Returns all keys that match a pattern.",
+    syntax="pattern",
+    categories="dangerous",
+    tips=["request_policy:all_shards", "nondeterministic_output_order"],
+)
+def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
+    match = None if argv[1] == b"*" else pattern.compile(argv[1])
+    most = most_items(ctx)
+    found: list[bytes] = []
+    db = ctx.db
+    slot = 0
+    while slot < db.table.size and len(found) < most:
+        slot, names = db.table.keys(slot, AT_ONCE)
+        found += [
+            name
+            for name in db.select_listed(names)
+            if (match is None or match(name)) and not (db.volatile and db.is_due(name))
+        ]
+    return found
+
+
+@GROUP.command(
+    "scan",
+    -2,
+    "readonly touches_arbitrary_keys",
+    since="2.8.0",
+    complexity="O(1) for each call, O(N) for a whole walk, N being the number of keys",
+    summary="Iterates over the keys of the database.",
+    syntax="cursor [MATCH pattern] [COUNT count] [TYPE type@6.0.0]",
+    history=[("6.0.0", "New option `TYPE`.")],
+    tips=["nondeterministic_output", "request_policy:special", "response_policy:special"],
+)
+def scan(ctx: Session, argv: list[bytes]) -> Reply:
+    cursor = scan_cursor(argv[1])
+    options = scan_options(argv, 2, takes_type=True)
+    cursor, found = ctx.db.table.scan(cursor, options.count)
+    return scan_reply(cursor, choose_keys(ctx.db, found, options))
+
+
+def choose_keys(db: Database, found: list[bytes], options: ScanOptions) -> list[bytes]:
+    """Return the keys that have not expired and match the options of a scan."""
+    found = db.select_listed(found)
+    if options.match is not None:
+        found = list(filter(options.match, found))
+    kind = options.kind
+    if kind is None:
+        return [name for name in found if db.peek(name) is not None] if db.volatile else found
+    chosen: list[bytes] = []
+    for name in found:
+        value = db.peek(name)
+        if value is not None and type_name(value) == kind:
+            chosen.append(name)
+    return chosen
+
+
+@GROUP.command(
+    "randomkey",
+    1,
+    "readonly touches_arbitrary_keys",
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Returns a random key of the database.",
+    tips=["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
+)
+def random_key(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    tries = 100
+    while True:
+        name = db.random_listed_key()
+        if name is None or db.peek(name) is not None:
+            return name
+        # A look-up deletes an expired key, except on a replica. There may be no other keys there,
+        # so after many tries an expired one is returned.
+        tries -= 1
+        if tries <= 0 and not db.keyspace.expiring:
+            return name
+
+
+# Databases.
+
+
+@GROUP.command(
+    "select",
+    2,
+    "loading stale fast",
+    group="connection",
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Selects the database for the connection.",
+    syntax="index",
+)
+def select(ctx: Session, argv: list[bytes]) -> Reply:
+    ctx.db = _database(ctx, argv[1])
+    return OK
+
+
+@GROUP.command(
+    "swapdb",
+    3,
+    "write fast",
+    group="server",
+    categories="keyspace dangerous",
+    since="4.0.0",
+    complexity="O(N), N being the number of keys in both databases that clients watch or wait for",
+    summary="Swaps two databases for all clients.",
+    syntax="index1 index2",
+)
+def swap(ctx: Session, argv: list[bytes]) -> Reply:
+    first = bounded_integer(argv[1], INT_MIN, INT_MAX, b"ERR invalid first DB index")
+    second = bounded_integer(argv[2], INT_MIN, INT_MAX, b"ERR invalid second DB index")
+    keyspace = ctx.engine.keyspace
+    count = len(keyspace.databases)
+    if not (0 <= first < count and 0 <= second < count):
+        raise ReplyError(BAD_DATABASE)
+    keyspace.swap(first, second)
+    keyspace.dirty += 1
+    keyspace.pending = True
+    return OK
+
+
+@GROUP.command(
+    "dbsize",
+    1,
+    "readonly fast",
+    group="server",
+    categories="keyspace",
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Returns the number of keys in the database.",
+    tips=["request_policy:all_shards", "response_policy:agg_sum"],
+)
+def count_keys(ctx: Session, argv: list[bytes]) -> Reply:
+    return ctx.db.count_listed()
+
+
+def _flush(ctx: Session, argv: list[bytes], databases: list[Database]) -> Reply:
+    """Empty ``databases``. SYNC frees the memory at once, ASYNC in steps."""
+    mode = argv[1].upper() if len(argv) == 2 else b"ASYNC"
+    if len(argv) > 2 or mode not in (b"SYNC", b"ASYNC"):
+        raise ReplyError(SYNTAX_ERROR)
+    keyspace = ctx.engine.keyspace
+    keyspace.invalidate()
+    for db in databases:
+        keyspace.dirty += db.clear()
+    if mode == b"SYNC":
+        while not keyspace.trash.drain(4096):
+            pass
+    # Logged even if there were no keys, since a replica may have some.
+    keyspace.pending = True
+    ctx.propagate(*argv)
+    return OK
+
+
+@GROUP.command(
+    "flushdb",
+    -1,
+    "write",
+    group="server",
+    categories="keyspace dangerous",
+    since="1.0.0",
+    complexity="O(1); with SYNC O(N), N being the number of keys in the database",
+    summary="Deletes all keys of the database.",
+    syntax="[ASYNC@4.0.0 | SYNC@6.2.0]",
+    history=[
+        ("4.0.0", "New option `ASYNC`."),
+        ("6.2.0", "New option `SYNC`."),
+    ],
+    tips=["request_policy:all_shards", "response_policy:all_succeeded"],
+)
+def flush(ctx: Session, argv: list[bytes]) -> Reply:
+    return _flush(ctx, argv, [ctx.db])
+
+
+@GROUP.command(
+    "flushall",
+    -1,
+    "write",
+    group="server",
+    categories="keyspace dangerous",
+    since="1.0.0",
+    complexity="O(1); with SYNC O(N), N being the number of keys in all databases",
+    summary="Deletes all keys of all databases.",
+    syntax="[ASYNC@4.0.0 | SYNC@6.2.0]",
+    history=[
+        ("4.0.0", "New option `ASYNC`."),
+        ("6.2.0", "New option `SYNC`."),
+    ],
+    tips=["request_policy:all_shards", "response_policy:all_succeeded"],
+)
+def flush_all(ctx: Session, argv: list[bytes]) -> Reply:
+    keyspace = ctx.engine.keyspace
+    reply = _flush(ctx, argv, keyspace.databases)
+    keyspace.on_flushall()
+    return reply
+
+
+# OBJECT.
+
+GROUP.container(
+    "object", since="2.2.3", summary="Contains the commands that inspect a value's representation."
+)
+
+
+def _inspect(ctx: Session, name: bytes) -> Value | None:
+    """Return the value at ``name``, counting a hit or a miss, without marking the key as used."""
+    value = ctx.db.peek(name)
+    statistics = ctx.engine.keyspace.statistics
+    if value is None:
+        statistics.misses += 1
+    else:
+        statistics.hits += 1
+    return value
+
+
+@GROUP.command(
+    "object|encoding",
+    3,
+    "readonly",
+    keys=[key("RO", 2)],
+    since="2.2.3",
+    complexity="O(1)",
+    summary="Returns the internal encoding of the value at a key.",
+    syntax="key",
+    tips=["nondeterministic_output"],
+)
+def tell_encoding(ctx: Session, argv: list[bytes]) -> Reply:
+    value = _inspect(ctx, argv[2])
+    if value is None:
+        return None
+    return (value.encoding() if isinstance(value, Collection) else encoding(value)).encode()
+
+
+@GROUP.command(
+    "object|freq",
+    3,
+    "readonly",
+    keys=[key("RO", 2)],
+    since="4.0.0",
+    complexity="O(1)",
+    summary="Returns the logarithmic access counter of a key.",
+    syntax="key",
+    tips=["nondeterministic_output"],
+)
+def tell_frequency(ctx: Session, argv: list[bytes]) -> Reply:
+    if _inspect(ctx, argv[2]) is None:
+        return None
+    keyspace = ctx.engine.keyspace
+    if not keyspace.lfu:
+        raise ReplyError(
+            b"ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please "
+            b"note that when switching between policies at runtime LRU and LFU data will take some "
+            b"time to adjust."
+        )
+    return keyspace.lfu_decayed(ctx.db.clock(argv[2]))
+
+
+@GROUP.command(
+    "object|idletime",
+    3,
+    "readonly",
+    keys=[key("RO", 2)],
+    since="2.2.3",
+    complexity="O(1)",
+    summary="Returns the number of seconds since a key was last used.",
+    syntax="key",
+    tips=["nondeterministic_output"],
+)
+def tell_idle_time(ctx: Session, argv: list[bytes]) -> Reply:
+    if _inspect(ctx, argv[2]) is None:
+        return None
+    keyspace = ctx.engine.keyspace
+    if keyspace.lfu:
+        raise ReplyError(
+            b"ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that "
+            b"when switching between policies at runtime LRU and LFU data will take some time to "
+            b"adjust."
+        )
+    return keyspace.clock - ctx.db.clock(argv[2]) & 0xFFFFFF
+
+
+@GROUP.command(
+    "object|refcount",
+    3,
+    "readonly",
+    keys=[key("RO", 2)],
+    since="2.2.3",
+    complexity="O(1)",
+    summary="Returns the number of references to the value at a key.",
+    syntax="key",
+    tips=["nondeterministic_output"],
+)
+def tell_reference_count(ctx: Session, argv: list[bytes]) -> Reply:
+    value = _inspect(ctx, argv[2])
+    if value is None:
+        return None
+    if type(value) is bytes and len(value) < 5:
+        number = parse_integer(value)
+        if number is not None and 0 <= number < SHARED_INTEGERS and _shares_integers(ctx):
+            return SHARED_REFCOUNT
+    return 1
+
+
+def _shares_integers(ctx: Session) -> bool:
+    """Return whether Redis would share small integers.
+
+    It does not if each key needs its own access clock.
+    """
+    config = ctx.engine.config
+    if config.integer("maxmemory") == 0:
+        return True
+    return not config.text("maxmemory-policy").endswith(("lru", "lfu"))
+
+
+@GROUP.command(
+    "object|help",
+    2,
+    "loading stale",
+    since="6.2.0",
+    complexity="O(1)",
+    summary="Lists the subcommands of OBJECT.",
+)
+def tell_help(ctx: Session, argv: list[bytes]) -> Reply:
+    return help_reply(
+        "object",
+        (
+            "ENCODING <key>",
+            "    Return the internal encoding of the value at <key>.",
+            "FREQ <key>",
+            "    Return the access counter of <key>, which grows logarithmically. Available",
+            "    only with an LFU policy.",
+            "IDLETIME <key>",
+            "    Return the seconds since <key> was last used. Not available with an LFU policy.",
+            "REFCOUNT <key>",
+            "    Return the number of references to the value at <key>.",
+        ),
+    )

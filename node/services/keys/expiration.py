@@ -1,0 +1,245 @@
+"""Active expiry: deletes expired keys that no client accesses.
+
+As in Redis's ``expire.c``, the work is bounded and adapts to the share of expired keys. A cycle
+runs ``hz`` times a second. It examines keys in order, from where the last cycle stopped, and as
+many keys at random. While more than a tenth of the random ones are expired, it continues, up to a
+quarter of the processor's time (``active-expire-effort`` changes both figures). A cycle that ran
+out of time is followed by fast cycles, single slices at short intervals, until the next regular
+one. All work is done in slices of under a millisecond, and clients are served between slices.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.keyspace.database import Database
+from sentrio.node.server.waiting import wait_for_script
+from sentrio.node.types.hash.value import Hash
+
+if TYPE_CHECKING:
+    from sentrio.node.server.server import Server
+
+SLICE_NS: Final = 700_000
+# Seconds between two fast slices: twice their length (ACTIVE_EXPIRE_CYCLE_FAST_DURATION).
+FAST_INTERVAL: Final = 0.0014
+# The share of expired keys that INFO rounds to 0.
+FADED: Final = 0.00005
+# Keys examined between two readings of the clock.
+PORTION: Final = 8
+# The number of sampled keys whose average TTL fully replaces the old average (Redis: 50 times 20).
+AVERAGED: Final = 1000
+# Fields of a hash that are deleted at once.
+FIELDS: Final = 64
+# Keys to examine before the share of expired keys is considered known.
+SAMPLE: Final = 400
+
+
+class Expiration(Component):
+    """The task that deletes expired keys."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server.engine)
+        self._config = server.config
+        self._next_db = 0
+        self._interval = 0.1  # seconds between two cycles
+        self._budget_ns = 0  # processor time for a cycle
+        # The share of expired keys that may remain, and its estimate over all cycles.
+        self.acceptable = 0.1
+        self.stale = 0.0
+        # Random keys examined in this cycle, and how many of them had expired.
+        self._looked = 0
+        self._expired = 0
+        self._due = trio.Event()
+        server.config.on_change(
+            ("hz", "active-expire-effort", "lazyfree-lazy-expire"), self.configure
+        )
+        self.configure()
+
+    def configure(self) -> None:
+        """Apply the directives."""
+        config = self._config
+        self._interval = 1.0 / config.integer("hz")
+        effort = config.integer("active-expire-effort") - 1
+        self._budget_ns = int((25 + 2 * effort) / 100 * self._interval * 1e9)
+        self.acceptable = (10 - effort) / 100
+        lazy = config.boolean("lazyfree-lazy-expire")
+        self.engine.keyspace.expire_command = b"UNLINK" if lazy else b"DEL"
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Stats", self._collect, watch=int),)
+
+    def _collect(self) -> Fields:
+        return [("expired_stale_perc", self.stale * 100)]
+
+    def reset_statistics(self) -> None:
+        self.stale = 0.0
+
+    def tick(self, now_ns: int) -> None:
+        # Do not wake the task without need: on an idle node it would cost more than all else.
+        if self._may_work() and self._is_wanted():
+            self._due.set()
+
+    def idle_time(self) -> float:
+        # Keys with an expiry time, including those of a writable replica.
+        databases = self.engine.keyspace.databases
+        busy = any(map(_may_expire, databases))
+        return 0.0 if busy else LONGEST_IDLE_TIME
+
+    def _is_wanted(self) -> bool:
+        """Return whether anything can expire, or a statistic has yet to decay to 0."""
+        return self.stale > FADED or any(map(_may_expire, self.engine.keyspace.databases))
+
+    async def run(self) -> None:
+        """Run the cycles."""
+        while True:
+            await self._due.wait()
+            self._due = trio.Event()
+            while (unfinished := await self._run_cycle()) is not None:
+                await self._run_fast(unfinished)
+
+    def _may_work(self) -> bool:
+        keyspace = self.engine.keyspace
+        return keyspace.active_expiry and keyspace.expiring and not self.engine.cron_paused
+
+    async def _run_cycle(self) -> Database | None:
+        """Work until few expired keys are left, or until time is up.
+
+        Returns the current database if there is more to do, otherwise None.
+        """
+        keyspace = self.engine.keyspace
+        databases = keyspace.databases
+        clock = self.engine.clock
+        self._looked = self._expired = 0
+        spent = 0
+        unfinished: Database | None = None
+        for _ in databases:
+            db = databases[self._next_db]
+            self._next_db = (self._next_db + 1) % len(databases)
+            more = db.volatile > 0 or db.perishing is not None
+            if not db.volatile:
+                db.average_ttl = 0
+            while more and spent < self._budget_ns:
+                await wait_for_script(self.engine)
+                start = clock.monotonic_ns()
+                more = self._work(db)
+                spent += clock.monotonic_ns() - start
+                await trio.lowlevel.checkpoint()
+            if more:
+                keyspace.statistics.expired_time_cap_reached += 1
+                unfinished = db
+                break
+        keyspace.statistics.expire_cycle_cpu_ns += spent
+        self.stale = self.stale * 0.95 + self._expired / max(1, self._looked) * 0.05
+        return unfinished
+
+    async def _run_fast(self, db: Database) -> None:
+        """Work in single slices until the next cycle is due, or few expired keys are left."""
+        until = trio.current_time() + self._interval
+        more = True
+        while more and trio.current_time() < until:
+            await trio.sleep(FAST_INTERVAL)
+            await wait_for_script(self.engine)
+            more = self._work(db)
+        await trio.sleep_until(until)
+
+    def _work(self, db: Database) -> bool:
+        """Expire data for one slice and settle the effects. Return whether to continue."""
+        if not self._may_work():
+            return False  # a pause may begin, or the role change, between any two slices
+        engine = self.engine
+        engine.refresh()
+        start = engine.ended_ns
+        more = self.expire_slice(db, start + SLICE_NS, self.acceptable)
+        if db.perishing is not None:
+            more = self.expire_fields(db, start + SLICE_NS) or more
+        if engine.keyspace.pending:
+            engine.settle_background()
+        engine.on_stall(b"expire-cycle", engine.clock.monotonic_ns() - start)
+        return more
+
+    def expire_fields(self, db: Database, until: int) -> bool:
+        """Delete expired fields of hashes, in the order of their times. Return whether any is left.
+
+        ``until`` is in monotonic nanoseconds. At least one hash is examined.
+        """
+        clock = self.engine.clock
+        now = db.keyspace.now
+        passed = 0  # hashes that clients must not see yet
+        while (perishing := db.perishing) is not None and passed < len(perishing):
+            ((soonest, name),) = perishing.range(passed, passed + 1)
+            if soonest > now:
+                return False
+            if db.conceals(name):
+                passed += 1
+                continue
+            value = db.stored(name)
+            assert isinstance(value, Hash)
+            db.expire_fields(name, value, value.due(now, FIELDS))
+            if clock.monotonic_ns() > until:
+                return True
+        return False
+
+    def expire_slice(self, db: Database, until: int, acceptable: float) -> bool:
+        """Delete some expired keys of ``db``. Return whether it is worth continuing at once.
+
+        ``until`` is in monotonic nanoseconds. ``acceptable`` is the share of expired keys, among
+        those examined, that may remain.
+        """
+        clock = self.engine.clock
+        now = db.keyspace.now
+        table = db.table
+        random = db.keyspace.random.random
+        # Alternate between keys in order, which misses none, and random keys, which show the share
+        # of expired ones regardless of their order.
+        drawing = False
+        drawn = expired = 0
+        left = 0  # total TTL in milliseconds of the random keys that are not expired
+        cursor = db.expire_cursor
+        for looked in range(1, 2 * table.volatile + 1):
+            volatile = table.volatile
+            if not volatile:
+                break
+            if drawing:
+                place = int(random() * volatile)
+                drawn += 1
+            else:
+                # Walk downwards, since the last entry takes the place of a deleted one.
+                if not 0 < cursor <= volatile:
+                    cursor = volatile
+                cursor -= 1
+                place = cursor
+            key, deadline, _ = table.timed(place)
+            assert deadline is not None
+            if deadline <= now:
+                if db.conceals(key):
+                    continue
+                db.expire(key)
+                expired += drawing
+            elif drawing:
+                left += deadline - now
+            drawing = not drawing
+            # Read the clock often: freeing a large collection takes long, and so does returning an
+            # arena of memory to the operating system.
+            if looked % PORTION == 0:
+                if looked >= SAMPLE and expired <= drawn * acceptable:
+                    break
+                if clock.monotonic_ns() > until:
+                    break
+        db.expire_cursor = cursor
+        if drawn > expired:
+            ttl = left // (drawn - expired)
+            weight = min(1.0, drawn / AVERAGED)
+            db.average_ttl += int((ttl - db.average_ttl) * weight) if db.average_ttl else ttl
+        self._looked += drawn
+        self._expired += expired
+        return db.volatile > 0 and expired > drawn * acceptable
+
+
+def _may_expire(db: Database) -> bool:
+    """Return whether anything in a database can expire, or its average TTL has yet to become 0."""
+    return db.volatile > 0 or db.average_ttl > 0 or db.perishing is not None

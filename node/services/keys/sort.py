@@ -1,0 +1,309 @@
+"""SORT: returns the elements of a list, set or sorted set in order, or values that they refer to.
+
+Semantics follow Redis's ``sort.c``. Texts are compared byte by byte, as in the C locale.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE, integer
+from sentrio.node.engine.command import Group, key, keys_unknown
+from sentrio.node.engine.meter import OVERSIZED, reply_size
+from sentrio.node.engine.session import GATE_RESTRICTED, Session
+from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_LIST, Database
+from sentrio.node.protocol.number import LEADING_SPACE, parse_float
+from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.types.hash.commands import settle_fields
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.zset.value import SortedSet
+
+GROUP: Final = Group("generic")
+
+DENIED: Final = b"ERR %b option of SORT denied due to insufficient ACL permissions."
+_OUTER_KEYS_NOTE: Final = "The keys of BY and GET depend on the elements of the sorted key"
+_STORE_NOTE: Final = "The key of STORE, which may be anywhere among the options"
+
+
+class Reference:
+    """A pattern of BY or GET, which refers to a value for each element.
+
+    ``#`` refers to the element itself. Otherwise the element replaces the first ``*``, which gives
+    the key of a string. With ``->field`` after the ``*``, it is the key of a hash, and the pattern
+    refers to that field.
+    """
+
+    __slots__ = ("itself", "constant", "prefix", "suffix", "field")
+
+    def __init__(self, pattern: bytes) -> None:
+        self.itself = pattern == b"#"
+        self.prefix, star, rest = pattern.partition(b"*")
+        self.constant = not star
+        self.suffix, _, field = rest.partition(b"->")
+        self.field: bytes | None = field
+        if not field:
+            self.suffix = rest
+            self.field = None
+
+    def follow(self, db: Database, element: bytes) -> bytes | None:
+        """Return the text to which the pattern refers for ``element``, or None."""
+        if self.itself:
+            return element
+        if self.constant:
+            return None
+        name = self.prefix + element + self.suffix
+        value = db.find(name)
+        if self.field is not None:
+            if type(value) is not Hash:
+                return None
+            return settle_fields(db, name, value, [self.field]).get(self.field)
+        if type(value) is bytes:
+            return value
+        return bytes(value) if type(value) is bytearray else None
+
+
+class Options:
+    """The options of a SORT.
+
+    ``unsorted`` is true if any BY has no ``*``, even if another BY does.
+    """
+
+    __slots__ = ("descending", "alpha", "offset", "count", "by", "unsorted", "get", "store")
+
+    def __init__(self) -> None:
+        self.descending = False
+        self.alpha = False
+        self.offset = 0
+        self.count = -1
+        self.by: Reference | None = None
+        self.unsorted = False
+        self.get: list[Reference] = []
+        self.store: bytes | None = None
+
+
+def _parse(ctx: Session, argv: list[bytes], *, stores: bool) -> Options:
+    options = Options()
+    at = 2
+    argc = len(argv)
+    while at < argc:
+        word = argv[at].upper()
+        left = argc - at - 1
+        if word == b"ASC":
+            options.descending = False
+        elif word == b"DESC":
+            options.descending = True
+        elif word == b"ALPHA":
+            options.alpha = True
+        elif word == b"LIMIT" and left >= 2:
+            options.offset = integer(argv[at + 1])
+            options.count = integer(argv[at + 2])
+            at += 2
+        elif word == b"STORE" and left >= 1 and stores:
+            options.store = argv[at + 1]
+            at += 1
+        elif word == b"BY" and left >= 1:
+            options.by = Reference(argv[at + 1])
+            options.unsorted = options.unsorted or options.by.constant
+            if not options.by.constant and not _may_follow(ctx, argv):
+                raise ReplyError(DENIED % b"BY")
+            at += 1
+        elif word == b"GET" and left >= 1:
+            options.get.append(Reference(argv[at + 1]))
+            if not _may_follow(ctx, argv):
+                raise ReplyError(DENIED % b"GET")
+            at += 1
+        else:
+            raise ReplyError(SYNTAX_ERROR)
+        at += 1
+    return options
+
+
+def _may_follow(ctx: Session, argv: list[bytes]) -> bool:
+    """Return whether the client may read any key, since the elements decide which are read."""
+    if not ctx.gate & GATE_RESTRICTED or ctx.running is None:
+        return True
+    return ctx.user.allows_all_keys(ctx.running, argv)
+
+
+def _parse_weight(text: bytes) -> float:
+    """Return the number that strtod reads from the whole text; an empty text is zero."""
+    number = parse_float(text)
+    if number is None:
+        text = text.partition(b"\0")[0]
+        number = parse_float(text.lstrip(LEADING_SPACE)) if text else 0.0
+        if number is None:
+            raise ReplyError(b"ERR One or more scores can't be converted into double")
+    return number
+
+
+def _in_order(db: Database, elements: Sequence[bytes], options: Options) -> list[bytes]:
+    """Return the elements, sorted according to the options."""
+    by = options.by
+    descending = options.descending
+    if options.alpha:
+        if by is None:
+            return sorted(elements, reverse=descending)
+        texts: dict[bytes, tuple[bool, bytes]] = {}
+        for element in elements:
+            text = by.follow(db, element)
+            # Elements whose BY key is missing are first.
+            texts[element] = (text is not None, text or b"")
+        return sorted(elements, key=texts.__getitem__, reverse=descending)
+    weights: list[float]
+    if by is None:
+        weights = list(map(_parse_weight, elements))
+    else:
+        weights = []
+        for element in elements:
+            text = by.follow(db, element)
+            weights.append(0.0 if text is None else _parse_weight(text))
+    return [
+        element for _, element in sorted(zip(weights, elements, strict=True), reverse=descending)
+    ]
+
+
+def _select(ctx: Session, name: bytes, options: Options) -> list[bytes]:
+    """Return the elements that the options select, in order."""
+    db = ctx.db
+    value = db.find(name)
+    if value is None:
+        return []
+    if type(value) is not List and type(value) is not Set and type(value) is not SortedSet:
+        raise ReplyError(WRONG_TYPE)
+    size = len(value)
+    start = min(max(options.offset, 0), size)
+    stop = size if options.count < 0 else min(start + options.count, size)
+    if type(value) is SortedSet:
+        # Redis converts it to a skiplist permanently.
+        value.compact = False
+    # The order of a set differs from server to server. Replicas must store the same list, and as in
+    # Redis, a script gets the same reply everywhere.
+    is_reproducible = options.store is not None or ctx.caller is not None
+    if options.unsorted:
+        if type(value) is Set:
+            if not is_reproducible:
+                return list(value.members())[start:stop]
+            return sorted(value.members(), reverse=options.descending)[start:stop]
+        if options.descending:
+            start, stop = size - stop, size - start
+        if type(value) is List:
+            chosen = value.range(start, stop)
+        else:
+            assert type(value) is SortedSet
+            chosen = value.range_members(start, stop)
+        if options.descending:
+            chosen.reverse()
+        return chosen
+    elements: Sequence[bytes]
+    if type(value) is List:
+        elements = value.range(0, size)
+    elif type(value) is Set:
+        # With BY and ALPHA, elements of equal weight stay in this order.
+        elements = sorted(value.members()) if is_reproducible else list(value.members())
+    else:
+        assert type(value) is SortedSet
+        elements = value.range_members(0, size)
+    return _in_order(db, elements, options)[start:stop]
+
+
+def _look_up(ctx: Session, elements: list[bytes], options: Options) -> Reply:
+    """Return the values of all GET patterns for each element, or OVERSIZED."""
+    limit = ctx.engine.find_reply_limit(ctx)
+    values: list[Reply] = []
+    size = 0
+    for element in elements:
+        for reference in options.get:
+            value = reference.follow(ctx.db, element)
+            if limit:
+                size += reply_size(value, ctx.protocol)
+                if size >= limit:
+                    return OVERSIZED
+            values.append(value)
+    return values
+
+
+def _sort(ctx: Session, argv: list[bytes], *, stores: bool) -> Reply:
+    options = _parse(ctx, argv, stores=stores)
+    db = ctx.db
+    found: list[bytes] = _select(ctx, argv[1], options)
+    target = options.store
+    if not options.get:
+        if target is None:
+            return found
+    elif target is None:
+        return _look_up(ctx, found, options)
+    else:
+        found = [
+            reference.follow(db, element) or b"" for element in found for reference in options.get
+        ]
+    if found:
+        result = List(ctx.engine.keyspace.limits)
+        result.extend_right(found)
+        db.put(target, result)
+        db.changed(target, None, EVENT_LIST, b"sortstore", len(found))
+    elif db.delete(target):
+        db.changed(target, None, EVENT_GENERIC, b"del")
+    return len(found)
+
+
+def _find_keys(argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
+    """Return the key to sort, and the key of the last STORE."""
+    found: list[tuple[int, tuple[str, ...]]] = [(1, ("RO", "access"))]
+    store = 0
+    at = 2
+    while at < len(argv):
+        word = argv[at].upper()
+        if word == b"LIMIT":
+            at += 2
+        elif word in (b"GET", b"BY"):
+            at += 1
+        elif word == b"STORE" and at + 1 < len(argv):
+            store = at + 1
+        at += 1
+    if store:
+        found.append((store, ("OW", "update")))
+    return found
+
+
+@GROUP.command(
+    "sort",
+    -2,
+    "write denyoom",
+    keys=[
+        key("RO access"),
+        keys_unknown("RO access", notes=_OUTER_KEYS_NOTE),
+        keys_unknown("OW update", notes=_STORE_NOTE),
+    ],
+    key_finder=_find_keys,
+    categories="-keyspace set sortedset list dangerous",
+    since="1.0.0",
+    complexity="O(N+M*log(M)), N being the number of elements and M that of those returned; "
+    "O(N) without sorting",
+    summary="Returns the elements of a list, set or sorted set in order, or stores them.",
+    syntax="key [BY by-pattern:pattern#1] [LIMIT offset count] "
+    "[GET get-pattern:pattern#1 [GET get-pattern:pattern#1 ...]] [ASC | DESC] [sorting=[ALPHA]] "
+    "[STORE destination#2]",
+)
+def sort(ctx: Session, argv: list[bytes]) -> Reply:
+    return _sort(ctx, argv, stores=True)
+
+
+@GROUP.command(
+    "sort_ro",
+    -2,
+    "readonly",
+    keys=[key("RO access"), keys_unknown("RO access", notes=_OUTER_KEYS_NOTE)],
+    key_finder=lambda argv: [(1, ("RO", "access"))],
+    categories="-keyspace set sortedset list dangerous",
+    since="7.0.0",
+    complexity="O(N+M*log(M)), N being the number of elements and M that of those returned; "
+    "O(N) without sorting",
+    summary="Returns the elements of a list, set or sorted set in order.",
+    syntax="key [BY by-pattern:pattern#1] [LIMIT offset count] "
+    "[GET get-pattern:pattern#1 [GET get-pattern:pattern#1 ...]] [ASC | DESC] [sorting=[ALPHA]]",
+)
+def sort_readonly(ctx: Session, argv: list[bytes]) -> Reply:
+    return _sort(ctx, argv, stores=False)

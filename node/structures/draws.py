@@ -1,0 +1,56 @@
+"""Random elements of packed collections: fields of a hash, or members of a set or sorted set."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.structures.collection import SMALL
+from sentrio.node.types.hash.fields import ALL
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Fields, Members, ScoreMap
+
+LARGE_PART: Final = 10
+"""To draw a tenth of the elements or more, it is faster to make objects of all of them first."""
+
+
+def random_name(elements: Fields | Members | ScoreMap, rng: Random) -> bytes:
+    """Return a random element, all being equally likely. Raises IndexError if there are none."""
+    draw = elements.draw
+    while True:
+        name = draw(rng.random())
+        if name is not None:
+            return name
+
+
+def random_names(elements: Fields | Members | ScoreMap, rng: Random, n: int) -> list[bytes]:
+    """Return n elements drawn independently, so elements may repeat.
+
+    Raises IndexError if there are none.
+    """
+    count = len(elements)
+    if n > 2 and (count <= SMALL or n >= count):
+        names = elements.names(ALL)
+        draw = rng.random
+        return [names[int(draw() * count)] for _ in range(n)]
+    return [random_name(elements, rng) for _ in range(n)]
+
+
+def sample_names(elements: Fields | Members | ScoreMap, rng: Random, n: int) -> list[bytes]:
+    """Return n distinct elements, or all if there are fewer; every subset is equally likely."""
+    count = len(elements)
+    if n >= count:
+        return elements.names(ALL)
+    if n * LARGE_PART >= count:
+        names = elements.names(ALL)
+        draw = rng.random
+        for at in range(n):
+            other = at + int(draw() * (count - at))
+            names[at], names[other] = names[other], names[at]
+        del names[n:]
+        return names
+    chosen: dict[bytes, None] = {}
+    while len(chosen) < n:
+        chosen[random_name(elements, rng)] = None
+    return list(chosen)

@@ -1,0 +1,518 @@
+"""The commands of hashes (Redis's ``t_hash.c``)."""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import Final
+
+from sentrio.node.engine.arguments import (
+    NOT_A_FLOAT,
+    SYNTAX_ERROR,
+    WRONG_TYPE,
+    find_typed,
+    find_typed_for_write,
+    integer,
+    random_count,
+    scan_cursor,
+    scan_options,
+    scan_reply,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_HASH, UNHIDDEN, Database
+from sentrio.node.protocol.long_double import INFINITE, add, format_long_double, parse_long_double
+from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
+from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
+from sentrio.node.types.hash.fields import ALL
+from sentrio.node.types.hash.value import Hash
+
+GROUP: Final = Group("hash")
+
+MOST_DUE: Final = 1000
+"""The most expired fields that are deleted for a command that reads a whole hash."""
+
+
+# Expired fields.
+
+
+def settle_fields(
+    db: Database, name: bytes, value: Hash, fields: list[bytes], writing: bool = False
+) -> Hash:
+    """Delete those of ``fields`` that have expired, and return the hash, which may be empty then.
+
+    Where expired data must not be deleted, as on a replica, return another hash for a command that
+    only reads: it has those of ``fields`` that have not expired.
+    """
+    keyspace = db.keyspace
+    now = keyspace.now
+    if value.soonest > now or keyspace.still & UNHIDDEN:
+        return value
+    due = [field for field in dict.fromkeys(fields) if value.is_due(field, now)]
+    if not due:
+        return value
+    if keyspace.expiring or writing:
+        db.expire_fields(name, value, due)
+        return value
+    visible = Hash(keyspace.limits)
+    for field in fields:
+        text = value.fields.get(field)
+        if text is not None and not value.is_due(field, now):
+            visible.set(field, text)
+    return visible
+
+
+def _hide_due(db: Database, name: bytes, value: Hash) -> Hash:
+    """Return the hash without expired fields, for a command that reads all of it."""
+    keyspace = db.keyspace
+    now = keyspace.now
+    if value.soonest > now or keyspace.still & UNHIDDEN:
+        return value
+    if keyspace.expiring:
+        db.expire_fields(name, value, value.due(now, MOST_DUE))
+    return value if value.soonest > now else value.without_due(now)
+
+
+# Setting.
+
+
+@GROUP.command(
+    "hset",
+    -4,
+    "write denyoom fast",
+    keys=[key("RW update")],
+    since="2.0.0",
+    complexity="O(1) for each field, O(N) for N of them.",
+    summary="Sets fields of a hash, which is created if it does not exist.",
+    syntax="key field value [field value ...]",
+    history=[("4.0.0", "Several fields and values at once.")],
+)
+def hset(ctx: Session, argv: list[bytes]) -> Reply:
+    count = len(argv)
+    if count & 1:
+        raise ReplyError(b"ERR wrong number of arguments for 'hset' command")
+    db = ctx.db
+    name = argv[1]
+    value = db.find_for_write(name)
+    if type(value) is Hash:
+        if count == 4:
+            created = 1 if value.set(argv[2], argv[3]) else 0
+            db.changed(name, value, EVENT_HASH, b"hset")
+        else:
+            created = _set_several(value, argv)
+            db.changed(name, value, EVENT_HASH, b"hset", (count - 2) // 2)
+        if value.deadlines is not None:
+            db.reschedule(name, value)
+        return created
+    if value is not None:
+        raise ReplyError(WRONG_TYPE)
+    limits = db.keyspace.limits
+    created = 0
+    if count > 4:
+        most, longest = limits.hash_max_listpack_entries, limits.hash_max_listpack_value
+        created = db.create(Hash, argv, most, longest)
+    if not created:
+        value = Hash(limits)
+        created = _set_several(value, argv)
+        db.put(name, value)
+    db.changed(name, None, EVENT_HASH, b"hset", (count - 2) // 2)
+    return created
+
+
+@GROUP.command(
+    "hmset",
+    -4,
+    "write denyoom fast",
+    keys=[key("RW update")],
+    since="2.0.0",
+    complexity="O(N) for N fields.",
+    summary="Sets fields of a hash.",
+    syntax="key field value [field value ...]",
+    deprecated_since="4.0.0",
+    replaced_by="`HSET` with multiple field-value pairs",
+    doc_flags=["deprecated"],
+)
+def hmset(ctx: Session, argv: list[bytes]) -> Reply:
+    if len(argv) & 1:
+        raise ReplyError(b"ERR wrong number of arguments for 'hmset' command")
+    hset(ctx, argv)
+    return OK
+
+
+def _set_several(value: Hash, argv: list[bytes]) -> int:
+    """Set the fields that begin at ``argv[2]`` and return how many are new."""
+    created = 0
+    value.expect((len(argv) - 2) // 2)
+    for at in range(2, len(argv), 2):
+        if value.set(argv[at], argv[at + 1]):
+            created += 1
+    return created
+
+
+def _set_one(
+    db: Database, name: bytes, value: Hash | None, field: bytes, text: bytes, event: bytes
+) -> None:
+    """Set one field of ``value``, or of a new hash if ``value`` is None. Keep its expiry."""
+    if value is None:
+        fresh = Hash(db.keyspace.limits)
+        fresh.set(field, text)
+        db.put(name, fresh)
+    else:
+        value.set(field, text, keep_deadline=True)
+    db.changed(name, value, EVENT_HASH, event)
+
+
+def _find_settled(db: Database, name: bytes, field: bytes) -> Hash | None:
+    """Return the hash at ``name`` for writing, or None. Delete an expired ``field`` first."""
+    value = find_typed_for_write(db, name, Hash)
+    if value is None or value.deadlines is None:
+        return value
+    value = settle_fields(db, name, value, [field], writing=True)
+    return value if len(value.fields) else None
+
+
+@GROUP.command(
+    "hsetnx",
+    4,
+    "write denyoom fast",
+    keys=[key("RW insert")],
+    since="2.0.0",
+    complexity="O(1)",
+    summary="Sets a field of a hash only if the field does not exist.",
+    syntax="key field value",
+)
+def hsetnx(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    value = _find_settled(db, argv[1], argv[2])
+    if value is not None and argv[2] in value.fields:
+        return 0
+    _set_one(db, argv[1], value, argv[2], argv[3], b"hset")
+    return 1
+
+
+@GROUP.command(
+    "hincrby",
+    4,
+    "write denyoom fast",
+    keys=[key("RW access update")],
+    since="2.0.0",
+    complexity="O(1)",
+    summary="Adds an integer to the value of a field.",
+    syntax="key field increment",
+)
+def hincrby(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    number = integer(argv[3])
+    value = _find_settled(db, argv[1], argv[2])
+    if value is None:
+        _set_one(db, argv[1], None, argv[2], b"%d" % number, b"hincrby")
+        return number
+    field = argv[2]
+    text = value.fields.get(field)
+    if text is not None:
+        old = parse_integer(text)
+        if old is None:
+            raise ReplyError(b"ERR hash value is not an integer")
+        number += old
+        if not MIN_INTEGER <= number <= MAX_INTEGER:
+            raise ReplyError(b"ERR increment or decrement would overflow")
+    value.set(field, b"%d" % number, keep_deadline=True)
+    db.changed(argv[1], value, EVENT_HASH, b"hincrby")
+    return number
+
+
+@GROUP.command(
+    "hincrbyfloat",
+    4,
+    "write denyoom fast",
+    keys=[key("RW access update")],
+    since="2.6.0",
+    complexity="O(1)",
+    summary="Adds a floating point number to the value of a field.",
+    syntax="key field increment:double",
+)
+def hincrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    field = argv[2]
+    number = parse_long_double(argv[3])
+    if number is None:
+        raise ReplyError(NOT_A_FLOAT)
+    if number[1] == INFINITE:
+        raise ReplyError(b"ERR value is NaN or Infinity")
+    value = _find_settled(db, name, field)
+    text = None if value is None else value.fields.get(field)
+    if text is not None:
+        old = parse_long_double(text)
+        if old is None:
+            raise ReplyError(b"ERR hash value is not a float")
+        try:
+            number = add(old, number)
+        except OverflowError:
+            raise ReplyError(b"ERR increment would produce NaN or Infinity") from None
+    result = format_long_double(number)
+    _set_one(db, name, value, field, result, b"hincrbyfloat")
+    # Log the result, since another machine may round differently.
+    if value is None or value.deadline(field) is None:
+        ctx.propagate(b"HSET", name, field, result)
+    else:
+        ctx.propagate(b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, result)
+    return result
+
+
+# Deleting.
+
+
+@GROUP.command(
+    "hdel",
+    -3,
+    "write fast",
+    keys=[key("RW delete")],
+    since="2.0.0",
+    complexity="O(N) for N fields.",
+    summary="Deletes fields of a hash, and the hash if it becomes empty.",
+    syntax="key field [field ...]",
+    history=[("2.4.0", "Several fields at once.")],
+)
+def hdel(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    value = find_typed_for_write(db, name, Hash)
+    if value is None:
+        return 0
+    deleted = 0
+    for at in range(2, len(argv)):
+        if value.delete(argv[at]):
+            deleted += 1
+    if deleted:
+        db.changed(name, value, EVENT_HASH, b"hdel", deleted)
+        if value.deadlines is not None:
+            db.reschedule(name, value)
+        db.delete_if_empty(name, value)
+    return deleted
+
+
+# Reading.
+
+
+@GROUP.command(
+    "hget",
+    3,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="2.0.0",
+    complexity="O(1)",
+    summary="Returns the value of a field.",
+    syntax="key field",
+)
+def hget(ctx: Session, argv: list[bytes]) -> Reply:
+    value = ctx.db.find(argv[1])
+    if value is None:
+        return None
+    if type(value) is not Hash:
+        raise ReplyError(WRONG_TYPE)
+    if value.deadlines is not None:
+        value = settle_fields(ctx.db, argv[1], value, argv[2:])
+    return value.fields.get(argv[2])
+
+
+@GROUP.command(
+    "hmget",
+    -3,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="2.0.0",
+    complexity="O(N) for N fields.",
+    summary="Returns the values of several fields.",
+    syntax="key field [field ...]",
+)
+def hmget(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Hash)
+    if value is None:
+        return [None] * (len(argv) - 2)
+    if value.deadlines is not None:
+        value = settle_fields(ctx.db, argv[1], value, argv[2:])
+    return list(map(value.fields.get, argv[2:]))
+
+
+@GROUP.command(
+    "hgetall",
+    2,
+    "readonly",
+    keys=[key("RO access")],
+    since="2.0.0",
+    complexity="O(N) for N fields.",
+    summary="Returns all fields of a hash and their values.",
+    syntax="key",
+    tips=["nondeterministic_output_order"],
+)
+def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
+    value = ctx.db.find(argv[1])
+    if value is None:
+        return Map([])
+    if type(value) is not Hash:
+        raise ReplyError(WRONG_TYPE)
+    if value.deadlines is not None:
+        value = _hide_due(ctx.db, argv[1], value)
+    return Map(value.fields.entries(ALL))
+
+
+@GROUP.command(
+    "hkeys",
+    2,
+    "readonly",
+    keys=[key("RO access")],
+    since="2.0.0",
+    complexity="O(N) for N fields.",
+    summary="Returns all fields of a hash.",
+    syntax="key",
+    tips=["nondeterministic_output_order"],
+)
+def hkeys(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Hash)
+    return [] if value is None else _hide_due(ctx.db, argv[1], value).fields.names(ALL)
+
+
+@GROUP.command(
+    "hvals",
+    2,
+    "readonly",
+    keys=[key("RO access")],
+    since="2.0.0",
+    complexity="O(N) for N fields.",
+    summary="Returns the values of all fields of a hash.",
+    syntax="key",
+    tips=["nondeterministic_output_order"],
+)
+def hvals(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Hash)
+    return [] if value is None else _hide_due(ctx.db, argv[1], value).fields.texts(ALL)
+
+
+@GROUP.command(
+    "hlen",
+    2,
+    "readonly fast",
+    keys=[key("RO")],
+    since="2.0.0",
+    complexity="O(1)",
+    summary="Returns the number of fields in a hash.",
+    syntax="key",
+)
+# Like Redis, count expired fields until they are deleted, which takes a fraction of a second.
+def hlen(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Hash)
+    return 0 if value is None else len(value.fields)
+
+
+@GROUP.command(
+    "hexists",
+    3,
+    "readonly fast",
+    keys=[key("RO")],
+    since="2.0.0",
+    complexity="O(1)",
+    summary="Returns whether a field of a hash exists.",
+    syntax="key field",
+)
+def hexists(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Hash)
+    if value is None:
+        return 0
+    if value.deadlines is not None:
+        value = settle_fields(ctx.db, argv[1], value, argv[2:])
+    return 1 if argv[2] in value.fields else 0
+
+
+@GROUP.command(
+    "hstrlen",
+    3,
+    "readonly fast",
+    keys=[key("RO")],
+    since="3.2.0",
+    complexity="O(1)",
+    summary="Returns the length of a field's value.",
+    syntax="key field",
+)
+def hstrlen(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Hash)
+    if value is None:
+        return 0
+    if value.deadlines is not None:
+        value = settle_fields(ctx.db, argv[1], value, argv[2:])
+    return len(value.fields.get(argv[2]) or b"")
+
+
+@GROUP.command(
+    "hscan",
+    -3,
+    "readonly",
+    keys=[key("RO access")],
+    since="2.8.0",
+    complexity="O(1) for each call, O(N) for a whole iteration over N fields.",
+    summary="Iterates over the fields of a hash and their values.",
+    syntax="key cursor [MATCH pattern] [COUNT count] [NOVALUES]@7.4.0",
+    history=[("7.4.0", "Added the option `NOVALUES`.")],
+    tips=["nondeterministic_output"],
+)
+def hscan(ctx: Session, argv: list[bytes]) -> Reply:
+    cursor = scan_cursor(argv[2])
+    value = find_typed(ctx.db, argv[1], Hash)
+    if value is None:
+        return scan_reply(0, [])
+    options = scan_options(argv, 3, flag=b"novalues")
+    following, fields = value.scan(cursor, options.count)
+    if value.soonest <= ctx.now and not ctx.db.keyspace.still & UNHIDDEN:
+        fields = [field for field in fields if not value.is_due(field, ctx.now)]
+    if options.match is not None:
+        fields = list(filter(options.match, fields))
+    if options.names_only:
+        return scan_reply(following, [*fields])
+    return scan_reply(following, _with_values(value, fields))
+
+
+def _with_values(value: Hash, fields: list[bytes]) -> list[Reply]:
+    """Return fields of a hash, each followed by its value."""
+    return list(chain.from_iterable(zip(fields, map(value.fields.get, fields), strict=True)))
+
+
+@GROUP.command(
+    "hrandfield",
+    -2,
+    "readonly",
+    keys=[key("RO access")],
+    since="6.2.0",
+    complexity="O(1) without a count, O(N) for a count of N or -N.",
+    summary="Returns random fields of a hash.",
+    syntax="key options=[count [WITHVALUES]]",
+    tips=["nondeterministic_output"],
+)
+def hrandfield(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    rng = db.keyspace.random
+    if len(argv) == 2:
+        value = find_typed(db, argv[1], Hash)
+        if value is not None:
+            value = _hide_due(db, argv[1], value)
+        return None if value is None or not len(value.fields) else value.random_field(rng)
+    count = random_count(ctx, argv[2])
+    if len(argv) > 4 or (len(argv) == 4 and argv[3].lower() != b"withvalues"):
+        raise ReplyError(SYNTAX_ERROR)
+    if len(argv) == 4 and count > MAX_INTEGER // 2:
+        raise ReplyError(b"ERR value is out of range")
+    value = find_typed(db, argv[1], Hash)
+    if value is None or count == 0:
+        return []
+    value = _hide_due(db, argv[1], value)
+    if not len(value.fields):
+        return []
+    if count < 0:
+        fields = value.random_fields(rng, -count)
+    elif count >= len(value.fields):
+        fields = value.fields.names(ALL)
+    else:
+        fields = value.sample_fields(rng, count)
+    if len(argv) == 3:
+        return fields
+    if ctx.protocol == 2:
+        return _with_values(value, fields)
+    return [[field, value.fields.get(field)] for field in fields]

@@ -1,0 +1,592 @@
+"""The commands that list fields after FIELDS: their expiry, HGETEX, HSETEX and HGETDEL.
+
+Semantics follow ``t_hash.c`` of Redis 8.8, where options may also follow the fields. As with keys,
+the command log contains no relative time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from sentrio.node.engine.arguments import SYNTAX_ERROR, find_typed, find_typed_for_write, integer
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_HASH, UNHIDDEN, Database
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.types.hash.commands import settle_fields
+from sentrio.node.types.hash.value import LATEST, Hash
+
+GROUP: Final = Group("hash")
+
+# Errors of HEXPIRE, HSETEX and similar commands.
+NO_FIELDS: Final = b"ERR missing FIELDS argument"
+TWICE: Final = b"ERR FIELDS keyword specified multiple times"
+TOO_FEW: Final = b"ERR wrong number of arguments"
+NO_TIME: Final = b"ERR missing expire time"
+
+MOST_FIELDS: Final = (1 << 31) - 1
+
+# Replies for a field.
+MISSING: Final = -2
+LASTING: Final = -1  # it does not expire
+REFUSED: Final = 0  # the condition is not met
+CHANGED: Final = 1
+DELETED: Final = 2  # the time is in the past
+
+# Milliseconds in the unit of an option, and whether it counts from now.
+_TIMES: Final = {
+    b"EX": (1000, True),
+    b"PX": (1, True),
+    b"EXAT": (1000, False),
+    b"PXAT": (1, False),
+}
+
+_FIELDS: Final = " FIELDS fields=<numfields:integer field:string [field:string ...]>"
+_TIME: Final = "EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds"
+_COMPLEXITY: Final = "O(N) for N fields."
+
+
+class Form:
+    """What distinguishes the commands whose options and fields are parsed by :class:`_Options`.
+
+    ``width`` is the number of words per field. ``lasting`` is the option that replaces a time.
+    """
+
+    __slots__ = ("start", "width", "conditions", "clash", "lasting", "bad_count", "no_field")
+
+    def __init__(
+        self,
+        start: int,
+        width: int,
+        conditions: Sequence[bytes],
+        clash: bytes,
+        lasting: bytes,
+        bad_count: bytes = b"ERR invalid number of fields",
+        no_field: bytes = TOO_FEW,
+    ) -> None:
+        self.start = start
+        self.width = width
+        self.conditions = conditions
+        self.clash = clash  # the error for several conditions
+        self.lasting = lasting
+        self.bad_count = bad_count
+        self.no_field = no_field
+
+
+_HEXPIRE: Final = Form(
+    3,
+    1,
+    (b"NX", b"XX", b"GT", b"LT"),
+    b"ERR Multiple condition flags specified",
+    b"",
+    b"ERR Parameter `numFields` should be greater than 0",
+    b"ERR FIELDS requires at least numfields and one field argument",
+)
+_HGETEX: Final = Form(2, 1, (), b"", b"PERSIST")
+_HSETEX: Final = Form(
+    2,
+    2,
+    (b"FNX", b"FXX"),
+    b"ERR Only one of FXX or FNX arguments can be specified",
+    b"KEEPTTL",
+)
+
+
+class _Options:
+    """Options and fields, in any order.
+
+    condition  one of the form's, or empty
+    existence  Valkey's NX or XX of HSETEX, which is about the key, or empty
+    lasts      whether PERSIST or KEEPTTL was given
+    deadline   the time in Unix milliseconds, or None
+    words      the words after FIELDS and the number of fields
+    """
+
+    __slots__ = ("condition", "existence", "lasts", "deadline", "words")
+
+    def __init__(self, ctx: Session, argv: list[bytes], form: Form) -> None:
+        self.condition = b""
+        self.existence = b""
+        self.lasts = False
+        self.deadline: int | None = None
+        self.words: list[bytes] = []
+        clashes = False
+        at = form.start
+        while at < len(argv):
+            option = argv[at].upper()
+            if option == b"FIELDS":
+                if self.words:
+                    raise ReplyError(TWICE)
+                self.words = _take_words(ctx, argv, at + 1, form)
+                at += len(self.words) + 1
+            elif option in form.conditions:
+                # HEXPIRE permits the same condition twice, and complains last.
+                if self.condition and form is not _HEXPIRE:
+                    raise ReplyError(form.clash)
+                clashes |= self.condition not in (b"", option)
+                self.condition = option
+            elif form is _HSETEX and option in (b"NX", b"XX"):
+                if self.existence not in (b"", option):
+                    raise ReplyError(SYNTAX_ERROR)
+                self.existence = option
+            elif form.lasting and (option == form.lasting or option in _TIMES):
+                if self.lasts or self.deadline is not None:
+                    raise ReplyError(
+                        b"ERR Only one of EX, PX, EXAT, PXAT or %b arguments can be specified"
+                        % form.lasting
+                    )
+                if option == form.lasting:
+                    self.lasts = True
+                else:
+                    at += 1
+                    if at == len(argv):
+                        raise ReplyError(NO_TIME)
+                    scale, relative = _TIMES[option]
+                    self.deadline = _read_time(ctx, argv[at], scale, relative)
+            else:
+                raise ReplyError(b"ERR unknown argument: %b" % argv[at].partition(b"\0")[0])
+            at += 1
+        if not self.words:
+            raise ReplyError(NO_FIELDS)
+        if clashes:
+            raise ReplyError(form.clash)
+
+
+def _take_words(ctx: Session, argv: list[bytes], at: int, form: Form) -> list[bytes]:
+    """Return as many words as the number ``argv[at]`` demands."""
+    if at == len(argv):
+        command = ctx.running
+        assert command is not None
+        raise ReplyError(b"ERR wrong number of arguments for '%b' command" % command.name)
+    if at + 1 == len(argv):
+        raise ReplyError(form.no_field)
+    count = parse_integer(argv[at])
+    if count is None or not 0 < count <= MOST_FIELDS:
+        raise ReplyError(form.bad_count)
+    words = argv[at + 1 : at + 1 + count * form.width]
+    if len(words) < count * form.width:
+        raise ReplyError(TOO_FEW)
+    return words
+
+
+def _list_fields(argv: list[bytes]) -> list[bytes]:
+    """Return the fields of a command without options: all that follows FIELDS and their number."""
+    if argv[2].upper() != b"FIELDS":
+        raise ReplyError(b"ERR Mandatory argument FIELDS is missing or not at the right position")
+    count = parse_integer(argv[3])
+    if count is None or count <= 0:
+        raise ReplyError(b"ERR Number of fields must be a positive integer")
+    if count != len(argv) - 4:
+        raise ReplyError(b"ERR The `numfields` parameter must match the number of arguments")
+    return argv[4:]
+
+
+def _read_time(ctx: Session, text: bytes, scale: int, relative: bool) -> int:
+    """Return a deadline in Unix milliseconds. Its unit is ``scale`` milliseconds."""
+    amount = integer(text)
+    if amount < 0:
+        raise ReplyError(b"ERR invalid expire time, must be >= 0")
+    deadline = amount * scale + (ctx.now if relative else 0)
+    if deadline > LATEST:
+        if not ctx.db.keyspace.expiring:
+            return LATEST  # from a log of Valkey, which has no such limit
+        command = ctx.running
+        assert command is not None
+        raise ReplyError(b"ERR invalid expire time in '%b' command" % command.name)
+    return deadline
+
+
+def _note(db: Database, name: bytes, value: Hash, event: bytes, count: int) -> None:
+    """Record that ``count`` fields of the hash were changed."""
+    db.changed(name, value, EVENT_HASH, event, count)
+    db.reschedule(name, value)
+
+
+def _delete(ctx: Session, name: bytes, value: Hash, fields: list[bytes], count: int) -> None:
+    """Delete fields because their new deadline is in the past. Record ``count`` changes."""
+    for field in fields:
+        value.delete(field)
+        ctx.propagate(b"HDEL", name, field)
+    _note(ctx.db, name, value, b"hdel", count)
+    ctx.db.delete_if_empty(name, value)
+
+
+def _log_deadline(
+    ctx: Session, name: bytes, deadline: int, condition: list[bytes], fields: list[bytes]
+) -> None:
+    """Log a new deadline. Replicas check the condition, too."""
+    if not ctx.engine.command_log.readers:
+        return
+    count = b"%d" % len(fields)
+    time = b"%d" % deadline
+    ctx.propagate(b"HPEXPIREAT", name, time, *condition, b"FIELDS", count, *fields)
+
+
+# Setting deadlines.
+
+
+def _is_met(condition: bytes, current: int | None, deadline: int) -> bool:
+    """Return whether a field may get a new deadline. One without counts as later than any."""
+    if condition == b"NX":
+        return current is None
+    if condition == b"XX":
+        return current is not None
+    if condition == b"GT":
+        return current is not None and deadline > current
+    return current is None or deadline < current
+
+
+def _expire(ctx: Session, argv: list[bytes], scale: int, relative: bool) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    value = find_typed_for_write(db, name, Hash)
+    deadline = _read_time(ctx, argv[2], scale, relative)
+    options = _Options(ctx, argv, _HEXPIRE)
+    fields = options.words
+    condition = options.condition
+    if value is None:
+        return [MISSING] * len(fields)
+    past = deadline <= ctx.now and db.keyspace.expiring
+    replies: list[Reply] = []
+    affected: list[bytes] = []
+    gone: set[bytes] = set()
+    for field in fields:
+        if field not in value.fields or field in gone:
+            replies.append(MISSING)
+        elif condition and not _is_met(condition, value.deadline(field), deadline):
+            replies.append(REFUSED)
+        else:
+            if past:
+                gone.add(field)
+            else:
+                value.set_deadline(field, deadline)
+            affected.append(field)
+            replies.append(DELETED if past else CHANGED)
+    if affected and past:
+        _delete(ctx, name, value, affected, len(affected))
+    elif affected:
+        _note(db, name, value, b"hexpire", len(affected))
+        _log_deadline(ctx, name, deadline, [condition] if condition else [], affected)
+    return replies
+
+
+_CONDITION: Final = " [NX | XX | GT | LT]"
+
+
+@GROUP.command(
+    "hexpire",
+    -6,
+    "write fast",
+    keys=[key("RW update")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Sets the expiry of fields of a hash in seconds from now.",
+    syntax="key seconds" + _CONDITION + _FIELDS,
+)
+def expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
+    return _expire(ctx, argv, 1000, True)
+
+
+@GROUP.command(
+    "hpexpire",
+    -6,
+    "write fast",
+    keys=[key("RW update")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Sets the expiry of fields of a hash in milliseconds from now.",
+    syntax="key milliseconds" + _CONDITION + _FIELDS,
+)
+def expire_fields_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
+    return _expire(ctx, argv, 1, True)
+
+
+@GROUP.command(
+    "hexpireat",
+    -6,
+    "write fast",
+    keys=[key("RW update")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Sets the expiry of fields of a hash to a Unix time in seconds.",
+    syntax="key unix-time-seconds" + _CONDITION + _FIELDS,
+)
+def expire_fields_at(ctx: Session, argv: list[bytes]) -> Reply:
+    return _expire(ctx, argv, 1000, False)
+
+
+@GROUP.command(
+    "hpexpireat",
+    -6,
+    "write fast",
+    keys=[key("RW update")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Sets the expiry of fields of a hash to a Unix time in milliseconds.",
+    syntax="key unix-time-milliseconds" + _CONDITION + _FIELDS,
+)
+def expire_fields_at_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
+    return _expire(ctx, argv, 1, False)
+
+
+@GROUP.command(
+    "hpersist",
+    -5,
+    "write fast",
+    keys=[key("RW update")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Removes the expiry of fields of a hash.",
+    syntax="key" + _FIELDS,
+)
+def persist_fields(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    value = find_typed_for_write(db, argv[1], Hash)
+    fields = _list_fields(argv)
+    if value is None:
+        return [MISSING] * len(fields)
+    # A request that is replayed ran in the past, when its fields had not expired.
+    is_replayed = db.keyspace.still & UNHIDDEN
+    replies: list[Reply] = []
+    current: list[bytes] = []
+    for field in fields:
+        if not is_replayed and value.is_due(field, ctx.now):
+            replies.append(MISSING)
+            continue
+        current.append(field)
+        if field not in value.fields:
+            replies.append(MISSING)
+        else:
+            replies.append(CHANGED if value.drop_deadline(field) else LASTING)
+    count = replies.count(CHANGED)
+    if count:
+        _note(db, argv[1], value, b"hpersist", count)
+        if len(current) < len(fields):
+            # A replay would revive the expired fields.
+            ctx.propagate(b"HPERSIST", argv[1], b"FIELDS", b"%d" % len(current), *current)
+    return replies
+
+
+# Reading deadlines.
+
+
+def _tell(ctx: Session, argv: list[bytes], convert: Callable[[int], int]) -> Reply:
+    """Return the deadlines of fields, each converted from Unix milliseconds."""
+    value = find_typed(ctx.db, argv[1], Hash)
+    fields = _list_fields(argv)
+    if value is None:
+        return [MISSING] * len(fields)
+    replies: list[Reply] = []
+    for field in fields:
+        deadline = value.deadline(field)
+        if field not in value.fields or (deadline is not None and deadline <= ctx.now):
+            replies.append(MISSING)
+        else:
+            replies.append(LASTING if deadline is None else convert(deadline))
+    return replies
+
+
+@GROUP.command(
+    "httl",
+    -5,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Returns the number of seconds until fields of a hash expire.",
+    syntax="key" + _FIELDS,
+    tips=["nondeterministic_output"],
+)
+def seconds_left(ctx: Session, argv: list[bytes]) -> Reply:
+    now = ctx.now
+    return _tell(ctx, argv, lambda deadline: (deadline - now + 999) // 1000)
+
+
+@GROUP.command(
+    "hpttl",
+    -5,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Returns the number of milliseconds until fields of a hash expire.",
+    syntax="key" + _FIELDS,
+    tips=["nondeterministic_output"],
+)
+def milliseconds_left(ctx: Session, argv: list[bytes]) -> Reply:
+    now = ctx.now
+    return _tell(ctx, argv, lambda deadline: deadline - now)
+
+
+@GROUP.command(
+    "hexpiretime",
+    -5,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Returns the Unix times in seconds at which fields of a hash expire.",
+    syntax="key" + _FIELDS,
+)
+def expire_time(ctx: Session, argv: list[bytes]) -> Reply:
+    return _tell(ctx, argv, lambda deadline: (deadline + 999) // 1000)
+
+
+@GROUP.command(
+    "hpexpiretime",
+    -5,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="7.4.0",
+    complexity=_COMPLEXITY,
+    summary="Returns the Unix times in milliseconds at which fields of a hash expire.",
+    syntax="key" + _FIELDS,
+)
+def expire_time_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
+    return _tell(ctx, argv, lambda deadline: deadline)
+
+
+# Reading and setting values.
+
+
+@GROUP.command(
+    "hgetex",
+    -5,
+    "write fast",
+    keys=[key("RW access update", notes="RW and UPDATE because it changes the TTL")],
+    since="8.0.0",
+    complexity=_COMPLEXITY,
+    summary="Returns the values of fields, and sets or removes their expiry.",
+    syntax="key [" + _TIME + " | PERSIST]" + _FIELDS,
+)
+def get_and_expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    value = find_typed_for_write(db, name, Hash)
+    options = _Options(ctx, argv, _HGETEX)
+    fields = options.words
+    if value is None:
+        return [None] * len(fields)
+    value = settle_fields(db, name, value, fields, writing=True)
+    deadline = options.deadline
+    replies: list[Reply]
+    if len(fields) == 1:
+        text = value.fields.get(fields[0])
+        replies = [text]
+        present = [] if text is None else fields
+    else:
+        replies = list(map(value.fields.get, fields))
+        present = [field for field in dict.fromkeys(fields) if field in value.fields]
+    if options.lasts:
+        count = sum([value.drop_deadline(field) for field in present])
+        if count:
+            _note(db, name, value, b"hpersist", count)
+            ctx.propagate(b"HPERSIST", name, b"FIELDS", b"%d" % len(present), *present)
+    elif not present or deadline is None:
+        return replies
+    elif deadline <= ctx.now and db.keyspace.expiring:
+        _delete(ctx, name, value, present, len(present))
+        gone: set[bytes] = set()
+        for at, field in enumerate(fields):
+            if field in gone:
+                replies[at] = None  # it was deleted before it was read again
+            gone.add(field)
+    else:
+        for field in present:
+            value.set_deadline(field, deadline)
+        _note(db, name, value, b"hexpire", len(present))
+        _log_deadline(ctx, name, deadline, [], present)
+    return replies
+
+
+@GROUP.command(
+    "hsetex",
+    -6,
+    "write denyoom fast",
+    keys=[key("RW update")],
+    since="8.0.0",
+    complexity=_COMPLEXITY,
+    summary="Sets fields of a hash and their expiry, if all fields exist or none does.",
+    syntax="key [NX | XX]@9.0.0 [FNX | FXX] ["
+    + _TIME
+    + " | KEEPTTL] FIELDS fields=<numfields:integer data=<field:string value:string>"
+    " [data=<field:string value:string> ...]>",
+)
+def set_fields_and_expire(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    options = _Options(ctx, argv, _HSETEX)
+    value = find_typed_for_write(db, name, Hash)
+    words = options.words
+    fields = words[::2]
+    if value is not None and (options.condition or options.lasts):
+        # With KEEPTTL, Redis keeps even a time that has passed, and so loses the new value.
+        value = settle_fields(db, name, value, fields, writing=True)
+        if not len(value):
+            value = None
+    if options.existence and (value is None) != (options.existence == b"NX"):
+        return 0
+    if options.condition:
+        present = [value is not None and field in value.fields for field in fields]
+        if any(present) if options.condition == b"FNX" else not all(present):
+            return 0
+    new = value is None
+    if value is None:
+        value = Hash(db.keyspace.limits)
+    value.expect(len(fields))
+    deadline = options.deadline
+    # A deadline that is replaced is not removed first.
+    keep = options.lasts or deadline is not None
+    for at in range(0, len(words), 2):
+        value.set(words[at], words[at + 1], keep_deadline=keep)
+    if new:
+        db.put(name, value)
+    db.changed(name, value, EVENT_HASH, b"hset", len(fields))
+    count = b"%d" % len(fields)
+    if deadline is None:
+        db.reschedule(name, value)
+        # Valkey refuses options after the fields, which Redis permits.
+        keeping = [b"KEEPTTL"] if options.lasts else []
+        ctx.propagate(b"HSETEX", name, *keeping, b"FIELDS", count, *words)
+        return 1
+    if deadline <= ctx.now and db.keyspace.expiring:
+        _delete(ctx, name, value, list(dict.fromkeys(fields)), 0)
+        return 1
+    for field in fields:
+        value.set_deadline(field, deadline)
+    _note(db, name, value, b"hexpire", 0)
+    if ctx.engine.command_log.readers:
+        ctx.propagate(b"HSETEX", name, b"PXAT", b"%d" % deadline, b"FIELDS", count, *words)
+    return 1
+
+
+@GROUP.command(
+    "hgetdel",
+    -5,
+    "write fast",
+    keys=[key("RW access delete")],
+    since="8.0.0",
+    complexity=_COMPLEXITY,
+    summary="Returns the values of fields and deletes them.",
+    syntax="key" + _FIELDS,
+)
+def get_and_delete_fields(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    value = find_typed_for_write(db, name, Hash)
+    fields = _list_fields(argv)
+    if value is None:
+        return [None] * len(fields)
+    value = settle_fields(db, name, value, fields, writing=True)
+    replies: list[Reply] = []
+    for field in fields:
+        replies.append(value.fields.get(field))
+        value.delete(field)
+    count = len(replies) - replies.count(None)
+    if count:
+        _note(db, name, value, b"hdel", count)
+        db.delete_if_empty(name, value)
+        ctx.propagate(b"HDEL", name, *fields)
+    return replies

@@ -1,0 +1,200 @@
+"""The fields of a hash with their values and, if they expire, their times.
+
+With a compiler they are packed (``packed.c``): a field of a dozen bytes takes a fifth of the memory
+that it takes as two bytes objects in a dict, and a forked child can read it without copying pages.
+Without one, they are in a dict, or a Table, which this module wraps.
+
+A field is in one of ``size`` buckets, which :mod:`sentrio.node.structures.table` addresses in the same way. While a hash
+is small, it has one, whose entries are in the order in which they were added.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from itertools import chain
+from typing import TYPE_CHECKING, Final, cast
+
+from sentrio.node.structures.collection import (
+    ALIGNED,
+    DICT_BYTES,
+    OBJECT_BYTES,
+    SMALL,
+    measure_dict,
+)
+from sentrio.node.structures.elements import drain_map, measure_room, resized
+from sentrio.node.structures.table import Table, nth_key
+from sentrio.node.system.compilation import USE_C
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Fields
+
+ALL: Final = -1
+"""Stands for all buckets."""
+
+
+class PlainFields:
+    """Fields in Python's own objects, which no compiler is needed for."""
+
+    __slots__ = ("_fields", "_objects", "_times")
+
+    def __init__(self) -> None:
+        self._fields: dict[bytes, bytes] | Table[bytes] = {}
+        self._times: dict[bytes, int] = {}
+        self._objects = 0  # bytes
+
+    @property
+    def size(self) -> int:
+        """The number of buckets."""
+        return self._fields.size if isinstance(self._fields, Table) else 1
+
+    @property
+    def mask(self) -> int:
+        """The smallest 2**k - 1 that is not below ``size``."""
+        return self._fields.mask if isinstance(self._fields, Table) else 1
+
+    @property
+    def room(self) -> int:
+        """Bytes beyond an empty object of this kind."""
+        times = measure_dict(self._times.__sizeof__()) - DICT_BYTES[0]
+        return self._objects + measure_room(self._fields) + times
+
+    def __len__(self) -> int:
+        return len(self._fields)
+
+    def __contains__(self, name: bytes) -> bool:
+        return name in self._fields
+
+    def get(self, name: bytes, default: bytes | None = None, /) -> bytes | None:
+        """Return a field's value, or the default."""
+        return self._fields.get(name, default)
+
+    def put(self, name: bytes, text: bytes, keep_time: bool, /) -> int:
+        """Set a field. Return -1 if it is new, or else the time that it no longer has, or 0."""
+        fields = self._fields
+        old = fields.get(name)
+        fields[name] = text
+        self._objects += _measure(text)
+        if old is not None:
+            self._objects -= _measure(old)
+            return 0 if keep_time else self._times.pop(name, 0)
+        self._objects += _measure(name)
+        if isinstance(fields, dict):
+            self._fields = Table(fields) if len(fields) > SMALL else resized(fields)
+        return -1
+
+    def fill(self, words: list[bytes], /) -> int:
+        """Set the fields in a list that has their values in between. Return the longest size."""
+        for at in range(0, len(words) - 1, 2):
+            self.put(words[at], words[at + 1], False)
+        return max(map(len, words), default=0)
+
+    def delete(self, name: bytes, /) -> int:
+        """Delete a field. Return -1 if there is none, or else its time, or 0."""
+        old = self._fields.pop(name, None)
+        if old is None:
+            return -1
+        self._objects -= _measure(name) + _measure(old)
+        time = self._times.pop(name, 0)
+        if not len(self._fields):
+            self._clear()
+        return time
+
+    def _clear(self) -> None:
+        """Begin anew, without the room that deleted fields leave behind."""
+        self._fields = {}
+        self._times = {}
+        self._objects = 0
+
+    def time(self, name: bytes, /) -> int:
+        """Return when a field expires, or 0."""
+        return self._times.get(name, 0)
+
+    def set_time(self, name: bytes, time: int, /) -> int:
+        """Set when a field expires, or 0 for never. Return the previous time.
+
+        Raises KeyError if there is no such field.
+        """
+        if name not in self._fields:
+            raise KeyError(name)
+        old = self._times.pop(name, 0)
+        if time:
+            self._times[name] = time
+        return old
+
+    def _buckets(self, bucket: int) -> list[dict[bytes, bytes]]:
+        fields = self._fields
+        found = fields.buckets if isinstance(fields, Table) else [fields]
+        return found if bucket == ALL else [found[bucket]]
+
+    def names(self, bucket: int, /) -> list[bytes]:
+        """Return the fields in a bucket, or in all."""
+        return list(chain.from_iterable(self._buckets(bucket)))
+
+    def texts(self, bucket: int, /) -> list[bytes]:
+        """Return the values in a bucket, or in all."""
+        return [text for each in self._buckets(bucket) for text in each.values()]
+
+    def entries(self, bucket: int, /) -> list[bytes]:
+        """Return each field in a bucket, or in all, followed by its value."""
+        return [word for each in self._buckets(bucket) for pair in each.items() for word in pair]
+
+    def draw(self, share: float, /) -> bytes | None:
+        """Return the field, or None, at a place from 0 to below 1; all fields have equal shares.
+
+        Raises IndexError if there are no fields.
+        """
+        buckets = self._buckets(ALL)
+        rows = max(map(len, buckets))
+        if not rows:
+            raise IndexError("random field of an empty hash")
+        place, row = divmod(int(share * len(buckets) * rows), rows)
+        return nth_key(buckets[place], row) if row < len(buckets[place]) else None
+
+    def copy(self) -> PlainFields:
+        """Return independent fields."""
+        other = PlainFields()
+        self._copy_to(other)
+        return other
+
+    def _copy_to(self, other: PlainFields) -> None:
+        other._fields = self._fields.copy()
+        other._times = self._times.copy()
+        other._objects = self._objects
+
+    def unpack(self, packed: bytes, /) -> None:
+        """Add the fields that the key table has packed. There must be none yet."""
+        raise NotImplementedError  # Without a compiler, it packs nothing.
+
+    def drain(self, budget: int, /) -> int:
+        """Delete about ``budget`` fields, at least one if there are any. Return how many."""
+        count = len(self._fields)
+        removed = drain_map(self._fields, budget)
+        if removed == count:
+            self._clear()
+        else:
+            self._objects -= self._objects * removed // count
+        return removed
+
+
+def _measure(text: bytes) -> int:
+    """Return the memory of a text. The whole process shares the empty one."""
+    return (len(text) + OBJECT_BYTES) & ALIGNED if text else 0
+
+
+make_fields: Callable[[], Fields] = cast("Callable[[], Fields]", PlainFields)
+
+if USE_C:
+    from sentrio.node.native import packed
+
+    make_fields = packed.Fields
+
+
+def measure_empty(elements: object) -> int:
+    """Return the memory of an object without elements."""
+    dicts = 2 * DICT_BYTES[0] if isinstance(elements, PlainFields) else 0
+    return ((sys.getsizeof(elements) + 15) & ALIGNED) + dicts
+
+
+EMPTY_BYTES: Final = measure_empty(make_fields())
+"""The memory of an object without fields."""

@@ -1,0 +1,246 @@
+"""The hash: a map from fields to values (Redis's `t_hash.c`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.structures.collection import Limits, Packable
+from sentrio.node.structures.draws import random_name, random_names, sample_names
+from sentrio.node.structures.table import scan_buckets
+from sentrio.node.types.hash.field_deadlines import NO_DEADLINE, FieldDeadlines
+from sentrio.node.types.hash.fields import ALL, EMPTY_BYTES, make_fields
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Fields
+
+BASE_BYTES: Final = 80 + EMPTY_BYTES
+"""The memory of an empty hash: this object and that of its fields."""
+
+LATEST: Final = (1 << 46) - 1
+"""The latest time at which a field can expire, in Unix milliseconds (HFE_MAX_ABS_TIME_MSEC)."""
+
+
+@mypyc_attr(acyclic=True)
+class Hash(Packable):
+    """Fields and their values, both bytes.
+
+    `fields` may be read directly (see :mod:`.fields`). `compact` is true while the encoding is
+    "listpack".
+
+    `deadlines` is None until a field expires. Fields that have expired remain until they are
+    deleted like others.
+    """
+
+    __slots__ = ("compact", "deadlines", "fields")
+
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+        self.accounted = 0
+        self.memory = BASE_BYTES
+        self.compact = True
+        self.fields: Fields = make_fields()
+        self.deadlines: FieldDeadlines | None = None
+
+    @property
+    def soonest(self) -> int:
+        """When the next field expires, in Unix milliseconds, or NO_DEADLINE."""
+        deadlines = self.deadlines
+        return NO_DEADLINE if deadlines is None else deadlines.soonest
+
+    @property
+    def plain(self) -> Fields | None:
+        """The fields if they are all that there is to this hash, or None."""
+        return self.fields if self.compact and self.deadlines is None else None
+
+    def measure(self) -> None:
+        """Calculate `memory` anew."""
+        deadlines = self.deadlines
+        ranked = 0 if deadlines is None else deadlines.memory
+        self.memory = BASE_BYTES + self.fields.room + ranked
+
+    @staticmethod
+    def from_entries(limits: Limits, entries: list[bytes]) -> Hash:
+        """Make a hash from alternating fields and values, as if they were set in this order."""
+        result = Hash(limits)
+        fields = result.fields
+        longest = fields.fill(entries)
+        result.compact = (
+            len(fields) <= limits.hash_max_listpack_entries
+            and longest <= limits.hash_max_listpack_value
+        )
+        result.memory = BASE_BYTES + fields.room
+        return result
+
+    def __len__(self) -> int:
+        return len(self.fields)
+
+    def __contains__(self, field: bytes) -> bool:
+        return field in self.fields
+
+    def encoding(self) -> str:
+        if not self.compact:
+            return "hashtable"
+        return "listpack" if self.deadlines is None else "listpackex"
+
+    def get(self, field: bytes) -> bytes | None:
+        return self.fields.get(field)
+
+    def set(self, field: bytes, value: bytes, keep_deadline: bool = False) -> bool:
+        """Set a field and return whether it is new. Remove its deadline unless `keep_deadline`."""
+        fields = self.fields
+        old = fields.put(field, value, keep_deadline)
+        if self.compact:
+            limits = self.limits
+            if (
+                len(value) > limits.hash_max_listpack_value
+                or len(field) > limits.hash_max_listpack_value
+                or len(fields) > limits.hash_max_listpack_entries
+            ):
+                self.compact = False
+        if old > 0 and self.deadlines is not None:
+            self.deadlines.discard(field, old)
+        self.measure()
+        return old < 0
+
+    def expect(self, count: int) -> None:
+        """Choose the encoding for a command that is about to set `count` fields, new or not."""
+        if count > self.limits.hash_max_listpack_entries:
+            self.compact = False
+
+    def delete(self, field: bytes) -> bool:
+        """Delete a field and return whether it existed."""
+        fields = self.fields
+        old = fields.delete(field)
+        if old < 0:
+            return False
+        if old > 0 and self.deadlines is not None:
+            self.deadlines.discard(field, old)
+        self.measure()
+        return True
+
+    # Deadlines.
+
+    def deadline(self, field: bytes) -> int | None:
+        """Return when a field expires, in Unix milliseconds, or None if it does not."""
+        return None if self.deadlines is None else self.fields.time(field) or None
+
+    def set_deadline(self, field: bytes, time: int) -> None:
+        """Let a field, which must exist, expire at `time`."""
+        time = max(1, time)  # 0 would mean that it does not expire
+        old = self.fields.set_time(field, time)
+        if old == time:
+            return
+        deadlines = self.deadlines
+        if deadlines is None:
+            deadlines = self.deadlines = FieldDeadlines()
+        if old:
+            deadlines.move(field, old, time)
+        else:
+            deadlines.add(field, time)
+        self.measure()
+
+    def drop_deadline(self, field: bytes) -> bool:
+        """Let a field not expire and return whether it would have."""
+        if self.deadlines is None or field not in self.fields:
+            return False
+        old = self.fields.set_time(field, 0)
+        if not old:
+            return False
+        self.deadlines.discard(field, old)
+        self.measure()
+        return True
+
+    def is_due(self, field: bytes, now: int) -> bool:
+        """Return whether a field has expired by `now`."""
+        return self.soonest <= now and 0 < self.fields.time(field) <= now
+
+    def due(self, now: int, most: int) -> list[bytes]:
+        """Return up to `most` fields that have expired by `now`, in the order of their times."""
+        return [] if self.deadlines is None else self.deadlines.due(now, most)
+
+    def timed(self) -> Iterator[tuple[int, bytes]]:
+        """Iterate over the fields that expire, as pairs (time, field), in the order of times."""
+        return iter(()) if self.deadlines is None else iter(self.deadlines)
+
+    def without_due(self, now: int) -> Hash:
+        """Return a copy without the fields that have expired by `now`."""
+        other = self.copy()
+        for field in self.due(now, len(self.fields)):
+            other.delete(field)
+        return other
+
+    # Reading.
+
+    def keys(self) -> Iterator[bytes]:
+        fields = self.fields
+        return chain.from_iterable(map(fields.names, range(fields.size)))
+
+    def values(self) -> Iterator[bytes]:
+        fields = self.fields
+        return chain.from_iterable(map(fields.texts, range(fields.size)))
+
+    def items(self) -> Iterator[tuple[bytes, bytes]]:
+        return chain.from_iterable(map(self._pairs, range(self.fields.size)))
+
+    def _pairs(self, bucket: int) -> Iterator[tuple[bytes, bytes]]:
+        words = self.fields.entries(bucket)
+        return zip(words[::2], words[1::2], strict=True)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.keys()
+
+    def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
+        """Return the next cursor (0 at the end) and about `count` fields, or all if compact."""
+        fields = self.fields
+        if self.compact:
+            return 0, fields.names(ALL)
+        return scan_buckets(fields.names, fields.mask, fields.size, cursor, count)
+
+    def random_field(self, rng: Random) -> bytes:
+        """Return a random field, all being equally likely.
+
+        Raises IndexError if the hash is empty.
+        """
+        return random_name(self.fields, rng)
+
+    def random_fields(self, rng: Random, n: int) -> list[bytes]:
+        """Return n fields drawn independently, so fields may repeat.
+
+        Raises IndexError if the hash is empty.
+        """
+        return random_names(self.fields, rng, n)
+
+    def sample_fields(self, rng: Random, n: int) -> list[bytes]:
+        """Return n distinct fields, or all if there are fewer; every subset is equally likely."""
+        return sample_names(self.fields, rng, n)
+
+    # The whole.
+
+    def copy(self) -> Hash:
+        other = Hash(self.limits)
+        other.compact = self.compact
+        other.fields = self.fields.copy()
+        if self.deadlines is not None:
+            other.deadlines = self.deadlines.copy()
+        other.measure()
+        return other
+
+    def unpack(self, packed: bytes) -> None:
+        self.fields.unpack(packed)
+        self.measure()
+
+    def drain(self, budget: int) -> bool:
+        if self.deadlines is not None:
+            if not self.deadlines.drain(budget):
+                self.measure()
+                return False
+            self.deadlines = None
+        fields = self.fields
+        fields.drain(budget)
+        self.memory = BASE_BYTES + fields.room
+        return not len(fields)

@@ -1,0 +1,177 @@
+"""The blocking commands of lists (Redis's ``t_list.c``).
+
+A blocked command is executed again from its beginning when one of its keys appears, and then either
+finds an element or continues to wait. The command log receives the equivalent command that does not
+block.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.arguments import find_typed_for_write, timeout_ms
+from sentrio.node.engine.command import Group, key, keys_counted
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_LIST
+from sentrio.node.protocol.resp import NULL_ARRAY, Reply
+from sentrio.node.types.list.commands import (
+    HOW_MANY,
+    Batch,
+    move,
+    move_several,
+    parse_end,
+    parse_pop,
+    pop_first,
+)
+from sentrio.node.types.list.value import List
+
+GROUP: Final = Group("list")
+
+
+@GROUP.command(
+    "blpop",
+    -3,
+    "write blocking",
+    keys=[key("RW access delete", last=-2)],
+    since="2.0.0",
+    complexity="O(N) for N keys.",
+    summary="Pops the first element of the first non-empty list, blocking until there is one.",
+    syntax="key [key ...] timeout:double",
+    history=[("6.0.0", "Fractions of a second as timeout.")],
+)
+def blpop(ctx: Session, argv: list[bytes]) -> Reply:
+    return _pop_or_wait(ctx, argv, True)
+
+
+@GROUP.command(
+    "brpop",
+    -3,
+    "write blocking",
+    keys=[key("RW access delete", last=-2)],
+    since="2.0.0",
+    complexity="O(N) for N keys.",
+    summary="Pops the last element of the first non-empty list, blocking until there is one.",
+    syntax="key [key ...] timeout:double",
+    history=[("6.0.0", "Fractions of a second as timeout.")],
+)
+def brpop(ctx: Session, argv: list[bytes]) -> Reply:
+    return _pop_or_wait(ctx, argv, False)
+
+
+def _pop_or_wait(ctx: Session, argv: list[bytes], left: bool) -> Reply:
+    timeout = timeout_ms(argv[-1], ctx.now)
+    db = ctx.db
+    keys = argv[1:-1]
+    for name in keys:
+        value = find_typed_for_write(db, name, List)
+        if value is None:
+            continue
+        if left:
+            element = value.pop_left()
+            db.changed(name, value, EVENT_LIST, b"lpop")
+            ctx.propagate(b"LPOP", name)
+        else:
+            element = value.pop_right()
+            db.changed(name, value, EVENT_LIST, b"rpop")
+            ctx.propagate(b"RPOP", name)
+        db.delete_if_empty(name, value)
+        return [name, element]
+    return ctx.engine.blocking.wait_for_keys(ctx, argv, keys, List, timeout, NULL_ARRAY)
+
+
+@GROUP.command(
+    "blmpop",
+    -5,
+    "write blocking",
+    keys=[keys_counted("RW access delete", 2)],
+    since="7.0.0",
+    complexity="O(N+M) for N keys and M elements taken.",
+    summary="Pops elements of the first non-empty list, blocking until there is one.",
+    syntax="timeout:double numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
+)
+def blmpop(ctx: Session, argv: list[bytes]) -> Reply:
+    keys, left, count = parse_pop(argv, 2)
+    timeout = timeout_ms(argv[1], ctx.now)
+    reply = pop_first(ctx, keys, left, count)
+    if reply is not None:
+        return reply
+    return ctx.engine.blocking.wait_for_keys(ctx, argv, keys, List, timeout, NULL_ARRAY)
+
+
+@GROUP.command(
+    "blmove",
+    6,
+    "write denyoom blocking",
+    keys=[key("RW access delete"), key("RW insert", 2)],
+    since="6.2.0",
+    complexity="O(1)",
+    summary="Moves an element between lists like LMOVE, blocking until there is one.",
+    syntax="source destination wherefrom=<LEFT | RIGHT> whereto=<LEFT | RIGHT> timeout:double",
+)
+def blmove(ctx: Session, argv: list[bytes]) -> Reply:
+    from_left = parse_end(argv[3])
+    to_left = parse_end(argv[4])
+    timeout = timeout_ms(argv[5], ctx.now)
+    element = move(ctx.db, argv[1], argv[2], from_left, to_left)
+    if element is None:
+        return _wait_for_source(ctx, argv, timeout)
+    ctx.propagate(b"LMOVE", argv[1], argv[2], argv[3], argv[4])
+    return element
+
+
+@GROUP.command(
+    "blmovem",
+    -6,
+    "write denyoom blocking",
+    keys=[key("RW access delete"), key("RW insert", 2)],
+    since="8.10.0",
+    complexity="O(N) for N elements moved.",
+    summary="Moves several elements between lists like LMOVEM, blocking until there are enough.",
+    syntax="source destination wherefrom=<LEFT | RIGHT> whereto=<LEFT | RIGHT> timeout:double"
+    + HOW_MANY,
+)
+def blmovem(ctx: Session, argv: list[bytes]) -> Reply:
+    batch = Batch(argv, 6)
+    timeout = timeout_ms(argv[5], ctx.now)
+    elements = move_several(ctx.db, batch)
+    if elements is None:
+        # With EXACTLY, the source may exist and be too short.
+        return ctx.engine.blocking.wait_for_keys(
+            ctx, argv, [batch.source], List, timeout, NULL_ARRAY, follows=batch.exact
+        )
+    order = b"OBO" if batch.one_by_one else b"BULK"
+    ctx.propagate(b"LMOVEM", *argv[1:5], b"EXACTLY", b"%d" % len(elements), order)
+    return elements
+
+
+@GROUP.command(
+    "brpoplpush",
+    4,
+    "write denyoom blocking",
+    keys=[key("RW access delete"), key("RW insert", 2)],
+    since="2.2.0",
+    complexity="O(1)",
+    summary="Moves an element between lists like RPOPLPUSH, blocking until there is one.",
+    syntax="source destination timeout:double",
+    history=[("6.0.0", "Fractions of a second as timeout.")],
+    deprecated_since="6.2.0",
+    replaced_by="`BLMOVE` with the `RIGHT` and `LEFT` arguments",
+    doc_flags=["deprecated"],
+)
+def brpoplpush(ctx: Session, argv: list[bytes]) -> Reply:
+    timeout = timeout_ms(argv[3], ctx.now)
+    element = move(ctx.db, argv[1], argv[2], False, True)
+    if element is None:
+        return _wait_for_source(ctx, argv, timeout)
+    ctx.propagate(b"RPOPLPUSH", argv[1], argv[2])
+    return element
+
+
+def _wait_for_source(ctx: Session, argv: list[bytes], timeout: int) -> Reply:
+    """Wait for the source list.
+
+    The reply after the timeout is a null array, but in a transaction it is a null.
+    """
+    if ctx.deny_blocking:
+        return None
+    return ctx.engine.blocking.wait_for_keys(ctx, argv, [argv[1]], List, timeout, NULL_ARRAY)

@@ -1,0 +1,208 @@
+"""The list (Redis's `t_list.c`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.structures.collection import Limits, Packable
+from sentrio.node.types.list.elements import EMPTY_BYTES, make_elements
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Elements
+
+BASE_BYTES: Final = 64 + EMPTY_BYTES
+"""The memory of an empty list: this object and that of its elements."""
+
+
+@mypyc_attr(acyclic=True)
+class List(Packable):
+    """A sequence of bytes with fast access to both ends.
+
+    `elements` may be read directly (see :mod:`.elements`). Indexes count from 0 at the left;
+    negative ones count from -1 at the right. Where a method takes a range, `stop` is exclusive and
+    both ends must be within the list.
+    """
+
+    __slots__ = ("elements",)
+
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+        self.accounted = 0
+        self.memory = BASE_BYTES
+        self.elements: Elements = make_elements()
+
+    @staticmethod
+    def from_elements(limits: Limits, elements: list[bytes]) -> List:
+        """Make a list of these elements. The caller sets the encoding."""
+        result = List(limits)
+        result.extend_right(elements)
+        return result
+
+    @property
+    def count(self) -> int:
+        return len(self.elements)
+
+    def __len__(self) -> int:
+        return len(self.elements)
+
+    @property
+    def compact(self) -> bool:
+        """Whether the encoding is "listpack"."""
+        return self.elements.compact
+
+    @compact.setter
+    def compact(self, compact: bool) -> None:
+        self.elements.compact = compact
+
+    def encoding(self) -> str:
+        return "listpack" if self.elements.compact else "quicklist"
+
+    @property
+    def plain(self) -> Elements | None:
+        """The elements if they can be packed, or None."""
+        elements = self.elements
+        return elements if elements.compact else None
+
+    def measure(self) -> None:
+        self.memory = BASE_BYTES + self.elements.room
+
+    # The ends.
+
+    def push_left(self, value: bytes) -> None:
+        room = self.elements.push_left(value, self.limits.list_max_listpack_size)
+        if room is not None:
+            self.memory = BASE_BYTES + room
+
+    def push_right(self, value: bytes) -> None:
+        room = self.elements.push_right(value, self.limits.list_max_listpack_size)
+        if room is not None:
+            self.memory = BASE_BYTES + room
+
+    def extend_left(self, values: Sequence[bytes]) -> None:
+        """Push several values one after the other; the last one becomes the first element."""
+        self.elements.extend(values, True, self.limits.list_max_listpack_size)
+        self.measure()
+
+    def extend_right(self, values: Sequence[bytes]) -> None:
+        """Push several values one after the other."""
+        self.elements.extend(values, False, self.limits.list_max_listpack_size)
+        self.measure()
+
+    def pop_left(self) -> bytes:
+        """Remove and return the first element. Raises IndexError if the list is empty."""
+        found = self.elements.pop_left(self.limits.list_max_listpack_size)
+        return found if isinstance(found, bytes) else self._popped(found)
+
+    def pop_right(self) -> bytes:
+        """Remove and return the last element. Raises IndexError if the list is empty."""
+        found = self.elements.pop_right(self.limits.list_max_listpack_size)
+        return found if isinstance(found, bytes) else self._popped(found)
+
+    def _popped(self, found: tuple[bytes, int]) -> bytes:
+        value, room = found
+        self.memory = BASE_BYTES + room
+        return value
+
+    # Elements and ranges.
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over the elements, with not too many objects at a time."""
+        elements = self.elements
+        return chain.from_iterable(map(elements.part, range(elements.size)))
+
+    def get(self, index: int) -> bytes | None:
+        """Return an element, or None if the index is out of range."""
+        return self.elements.get(index)
+
+    def set(self, index: int, value: bytes) -> bool:
+        """Replace an element and return whether the index is in range."""
+        is_there = self.elements.set(index, value, self.limits.list_max_listpack_size)
+        if is_there:
+            self.measure()
+        return is_there
+
+    def range(self, start: int, stop: int) -> list[bytes]:
+        """Return the elements from `start` up to, but not including, `stop`."""
+        return self.elements.range(start, stop)
+
+    def encode(self, start: int, stop: int) -> bytes:
+        """Return the same elements as an array of RESP."""
+        return self.elements.encode(start, stop)
+
+    def trim(self, start: int, stop: int) -> None:
+        """Remove all elements but those from `start` up to, but not including, `stop`."""
+        if start >= stop:
+            start = stop = 0
+        self.elements.trim(start, stop, self.limits.list_max_listpack_size)
+        self.measure()
+
+    def take_left(self, n: int) -> list[bytes]:
+        """Remove and return the first n elements, or all if there are fewer."""
+        count = len(self.elements)
+        n = min(n, count)
+        found = self.elements.range(0, n)
+        self.trim(n, count)
+        return found
+
+    def take_right(self, n: int) -> list[bytes]:
+        """Remove and return the last n elements, or all if there are fewer, in reverse order."""
+        count = len(self.elements)
+        start = max(count - n, 0)
+        found = self.elements.range(start, count)
+        found.reverse()
+        self.trim(0, start)
+        return found
+
+    # By value.
+
+    def insert(self, pivot: bytes, value: bytes, before: bool) -> bool:
+        """Insert a value before or after the first element equal to `pivot`.
+
+        Returns False if there is none; then at most the encoding has changed.
+        """
+        fill = self.limits.list_max_listpack_size
+        is_there = self.elements.insert(pivot, value, before, fill)
+        if is_there:
+            self.measure()
+        return is_there
+
+    def remove(self, value: bytes, count: int = 0) -> int:
+        """Remove elements equal to a value and return how many were removed.
+
+        A positive `count` limits this to the first `count` matches, a negative one to the last
+        -count; 0 removes all.
+        """
+        removed = self.elements.remove(value, count, self.limits.list_max_listpack_size)
+        if removed:
+            self.measure()
+        return removed
+
+    def find(self, value: bytes, rank: int = 1, count: int = 1, maxlen: int = 0) -> list[int]:
+        """Return the indexes of elements equal to a value, as LPOS does.
+
+        `rank` 1 starts with the first match from the left, -1 with the first from the right, and so
+        on. `count` 0 returns all matches. `maxlen` limits the number of comparisons; 0 means no
+        limit.
+        """
+        return self.elements.find(value, rank, count, maxlen)
+
+    # The whole.
+
+    def copy(self) -> List:
+        other = List(self.limits)
+        other.elements = self.elements.copy()
+        other.measure()
+        return other
+
+    def unpack(self, packed: bytes) -> None:
+        self.elements.unpack(packed)
+        self.measure()
+
+    def drain(self, budget: int) -> bool:
+        self.elements.drain(budget)
+        self.measure()
+        return not len(self.elements)

@@ -1,0 +1,591 @@
+"""The commands of sets (Redis's ``t_set.c``).
+
+Unions, intersections and differences are those of :mod:`sentrio.node.types.set.members`. SPOP is
+logged as the removal of the members that were drawn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from sys import maxsize
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.arguments import (
+    SYNTAX_ERROR,
+    WRONG_TYPE,
+    bounded_integer,
+    find_typed,
+    find_typed_for_write,
+    positive_integer,
+    random_count,
+    scan_cursor,
+    scan_options,
+    scan_reply,
+)
+from sentrio.node.engine.command import Group, key, keys_counted
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_SET
+from sentrio.node.protocol.resp import Reply, ReplyError, SetReply
+from sentrio.node.types.set.members import DIFFERENCE, INTERSECTION, INTSET, LISTPACK, UNION
+from sentrio.node.types.set.value import Set, choose_form
+from sentrio.node.types.string.hyperloglog import REGISTERS, estimate, locate
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Members
+
+GROUP: Final = Group("set")
+
+LOGGED_AT_ONCE: Final = 1024
+"""SPOP with a count is logged as SREM commands with up to this many members."""
+
+POP_BY_KEEPING: Final = 5
+"""SPOP moves the remaining members to a new set if at least this many times as many are removed."""
+
+ESTIMATED_AFTER: Final = 1024
+"""SUNIONCARD compares its estimate with the limit after at least this many members."""
+
+
+# Members.
+
+
+@GROUP.command(
+    "sadd",
+    -3,
+    "write denyoom fast",
+    keys=[key("RW insert")],
+    since="1.0.0",
+    complexity="O(1) for each member, O(N) for N of them.",
+    summary="Adds members to a set, which is created if it does not exist.",
+    syntax="key member [member ...]",
+    history=[("2.4.0", "Several members at once.")],
+)
+def sadd(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    value = db.find_for_write(name)
+    if type(value) is Set:
+        if len(argv) == 3:
+            if not value.add(argv[2]):
+                return 0
+            added = 1
+        else:
+            value.expect(len(argv) - 2)
+            added = value.update(argv[2:])
+            if added == 0:
+                return 0
+        db.changed(name, value, EVENT_SET, b"sadd", added)
+        return added
+    if value is not None:
+        raise ReplyError(WRONG_TYPE)
+    limits = db.keyspace.limits
+    added = 0
+    if len(argv) > 3:
+        most = min(limits.set_max_intset_entries, limits.set_max_listpack_entries)
+        added = db.create(Set, argv, most, limits.set_max_listpack_value)
+    if not added:
+        value = Set(limits, argv[2], len(argv) - 2)
+        added = value.update(argv[2:])
+        db.put(name, value)
+    db.changed(name, None, EVENT_SET, b"sadd", added)
+    return added
+
+
+@GROUP.command(
+    "srem",
+    -3,
+    "write fast",
+    keys=[key("RW delete")],
+    since="1.0.0",
+    complexity="O(N) for N members.",
+    summary="Removes members from a set, which is deleted if it becomes empty.",
+    syntax="key member [member ...]",
+    history=[("2.4.0", "Several members at once.")],
+)
+def srem(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    value = find_typed_for_write(db, name, Set)
+    if value is None:
+        return 0
+    removed = 0
+    for member in argv[2:]:
+        if value.remove(member):
+            removed += 1
+    if removed:
+        db.changed(name, value, EVENT_SET, b"srem", removed)
+        db.delete_if_empty(name, value)
+    return removed
+
+
+@GROUP.command(
+    "smove",
+    4,
+    "write fast",
+    keys=[key("RW access delete"), key("RW insert", 2)],
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Moves a member from one set to another.",
+    syntax="source destination member",
+)
+def smove(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    source_name, target_name, member = argv[1:]
+    source = db.find_for_write(source_name)
+    target = db.find_for_write(target_name)
+    if source is None:
+        return 0
+    if type(source) is not Set or (target is not None and type(target) is not Set):
+        raise ReplyError(WRONG_TYPE)
+    if source is target:
+        return 1 if member in source.elements else 0
+    if not source.remove(member):
+        return 0
+    db.changed(source_name, source, EVENT_SET, b"srem")
+    db.delete_if_empty(source_name, source)
+    if target is None:
+        target = Set(db.keyspace.limits, member, 1)
+        target.add(member)
+        db.put(target_name, target)
+        db.changed(target_name, None, EVENT_SET, b"sadd")
+    elif target.add(member):
+        db.changed(target_name, target, EVENT_SET, b"sadd")
+    return 1
+
+
+@GROUP.command(
+    "scard",
+    2,
+    "readonly fast",
+    keys=[key("RO")],
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Returns the number of members in a set.",
+    syntax="key",
+)
+def scard(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Set)
+    return 0 if value is None else len(value.elements)
+
+
+@GROUP.command(
+    "sismember",
+    3,
+    "readonly fast",
+    keys=[key("RO")],
+    since="1.0.0",
+    complexity="O(1)",
+    summary="Returns whether a value is a member of a set.",
+    syntax="key member",
+)
+def sismember(ctx: Session, argv: list[bytes]) -> Reply:
+    value = ctx.db.find(argv[1])
+    if type(value) is Set:
+        return 1 if argv[2] in value.elements else 0
+    if value is not None:
+        raise ReplyError(WRONG_TYPE)
+    return 0
+
+
+@GROUP.command(
+    "smismember",
+    -3,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="6.2.0",
+    complexity="O(N) for N members asked for.",
+    summary="Returns for each of several values whether it is a member of a set.",
+    syntax="key member [member ...]",
+)
+def smismember(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Set)
+    if value is None:
+        return [0] * (len(argv) - 2)
+    elements = value.elements
+    return [1 if member in elements else 0 for member in argv[2:]]
+
+
+@GROUP.command(
+    "smembers",
+    2,
+    "readonly",
+    keys=[key("RO access")],
+    since="1.0.0",
+    complexity="O(N) for N members.",
+    summary="Returns all members of a set.",
+    syntax="key",
+    tips=["nondeterministic_output_order"],
+)
+def smembers(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Set)
+    return SetReply([] if value is None else value.members())
+
+
+@GROUP.command(
+    "sscan",
+    -3,
+    "readonly",
+    keys=[key("RO access")],
+    since="2.8.0",
+    complexity="O(1) for each call, O(N) for a whole iteration over N members.",
+    summary="Iterates over the members of a set.",
+    syntax="key cursor [MATCH pattern] [COUNT count]",
+    tips=["nondeterministic_output"],
+)
+def sscan(ctx: Session, argv: list[bytes]) -> Reply:
+    cursor = scan_cursor(argv[2])
+    value = find_typed(ctx.db, argv[1], Set)
+    if value is None:
+        return scan_reply(0, [])
+    options = scan_options(argv, 3)
+    following, members = value.scan(cursor, options.count)
+    if options.match is not None:
+        members = list(filter(options.match, members))
+    return scan_reply(following, members)
+
+
+# Random members.
+
+
+@GROUP.command(
+    "spop",
+    -2,
+    "write fast",
+    keys=[key("RW access delete")],
+    since="1.0.0",
+    complexity="O(1) without a count, O(N) for a count of N.",
+    summary="Removes and returns random members of a set.",
+    syntax="key [count@3.2.0]",
+    tips=["nondeterministic_output"],
+    history=[("3.2.0", "A number of members.")],
+)
+def spop(ctx: Session, argv: list[bytes]) -> Reply:
+    if len(argv) > 2:
+        return _pop_several(ctx, argv)
+    db = ctx.db
+    name = argv[1]
+    value = db.find_for_write(name)
+    if type(value) is not Set:
+        if value is not None:
+            raise ReplyError(WRONG_TYPE)
+        return None
+    member = value.pop_random(db.keyspace.random)
+    db.changed(name, value, EVENT_SET, b"spop")
+    if not len(value.elements):
+        db.delete_if_empty(name, value)
+    ctx.propagate(b"SREM", name, member)
+    return member
+
+
+def _pop_several(ctx: Session, argv: list[bytes]) -> Reply:
+    if len(argv) > 3:
+        raise ReplyError(SYNTAX_ERROR)
+    db = ctx.db
+    name = argv[1]
+    count = positive_integer(argv[2])
+    value = find_typed_for_write(db, name, Set)
+    if value is None or count == 0:
+        return SetReply([])
+    size = len(value.elements)
+    if count >= size:
+        members = value.members()
+        db.delete(name)
+        db.changed(name, None, EVENT_SET, b"spop", size)
+        db.notify(EVENT_GENERIC, b"del", name)
+        lazy = ctx.engine.config.boolean("lazyfree-lazy-server-del")
+        ctx.propagate(b"UNLINK" if lazy else b"DEL", name)
+        return SetReply(members)
+    rng = db.keyspace.random
+    if (size - count) * POP_BY_KEEPING > count:
+        members = value.sample_members(rng, count)
+        for member in members:
+            value.remove(member)
+    else:
+        kept = dict.fromkeys(value.sample_members(rng, size - count))
+        members = [member for member in value.members() if member not in kept]
+        value = Set.from_members(value.limits, kept, min(value.form, LISTPACK))
+        db.put(name, value, keep_ttl=True)
+    db.changed(name, value, EVENT_SET, b"spop", count)
+    for start in range(0, count, LOGGED_AT_ONCE):
+        ctx.propagate(b"SREM", name, *members[start : start + LOGGED_AT_ONCE])
+    return SetReply(members)
+
+
+@GROUP.command(
+    "srandmember",
+    -2,
+    "readonly",
+    keys=[key("RO access")],
+    since="1.0.0",
+    complexity="O(1) without a count, O(N) for a count of N or -N.",
+    summary="Returns random members of a set.",
+    syntax="key [count@2.6.0]",
+    tips=["nondeterministic_output"],
+    history=[("2.6.0", "A number of members.")],
+)
+def srandmember(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    rng = db.keyspace.random
+    if len(argv) == 2:
+        value = find_typed(db, argv[1], Set)
+        return None if value is None else value.random_member(rng)
+    if len(argv) > 3:
+        raise ReplyError(SYNTAX_ERROR)
+    count = random_count(ctx, argv[2])
+    value = find_typed(db, argv[1], Set)
+    if value is None or count == 0:
+        return []
+    if count < 0:
+        return value.random_members(rng, -count)
+    if count >= len(value.elements):
+        return value.members()
+    return value.sample_members(rng, count)
+
+
+# Several sets.
+
+
+def _find_all(ctx: Session, names: Sequence[bytes]) -> list[Set | None]:
+    db = ctx.db
+    return [find_typed(db, name, Set) for name in names]
+
+
+def _store(ctx: Session, name: bytes, members: Members | None, form: int, event: bytes) -> int:
+    """Store ``members`` as the set at ``name``, or delete the key if there are none.
+
+    Returns their number. ``form`` is the initial encoding, as in :meth:`Set.from_members`.
+    """
+    db = ctx.db
+    if members is None or not len(members):
+        if db.delete(name):
+            db.changed(name, None, EVENT_GENERIC, b"del")
+        return 0
+    result = Set.from_elements(db.keyspace.limits, members, form)
+    if event == b"sinterstore":
+        result.compress()
+    db.put(name, result)
+    db.changed(name, None, EVENT_SET, event)
+    return len(members)
+
+
+def _intersect(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
+    """Return the smallest set, or None if the intersection is empty, and the others."""
+    found = [value for value in sets if value is not None]
+    if len(found) < len(sets):
+        return None, []
+    found.sort(key=len)
+    smallest = found[0]
+    return smallest, [value.elements for value in found if value is not smallest]
+
+
+@GROUP.command(
+    "sinter",
+    -2,
+    "readonly",
+    keys=[key("RO access", last=-1)],
+    since="1.0.0",
+    complexity="O(N*M) at worst, N members in the smallest of M sets.",
+    summary="Returns the intersection of several sets.",
+    syntax="key [key ...]",
+    tips=["nondeterministic_output_order"],
+)
+def sinter(ctx: Session, argv: list[bytes]) -> Reply:
+    smallest, others = _intersect(_find_all(ctx, argv[1:]))
+    return SetReply([] if smallest is None else smallest.elements.combine(INTERSECTION, others))
+
+
+@GROUP.command(
+    "sintercard",
+    -3,
+    "readonly",
+    keys=[keys_counted("RO access")],
+    since="7.0.0",
+    complexity="O(N*M) at worst, N members in the smallest of M sets.",
+    summary="Returns the number of members in the intersection of several sets.",
+    syntax="numkeys key [key ...] [LIMIT limit]",
+)
+def sintercard(ctx: Session, argv: list[bytes]) -> Reply:
+    names, limit, _ = _parse_cardinality(argv, False)
+    smallest, others = _intersect(_find_all(ctx, names))
+    return 0 if smallest is None else smallest.elements.count(INTERSECTION, others, limit)
+
+
+def _parse_cardinality(argv: list[bytes], estimates: bool) -> tuple[list[bytes], int, bool]:
+    """Return the keys, the limit, and whether to estimate the number of members.
+
+    Only with ``estimates`` does the command have the option APPROX.
+    """
+    count = bounded_integer(argv[1], 1, error=b"ERR numkeys should be greater than 0")
+    if count > len(argv) - 2:
+        raise ReplyError(b"ERR Number of keys can't be greater than number of args")
+    limit = 0
+    approximate = False
+    at = 2 + count
+    while at < len(argv):
+        option = argv[at].lower()
+        if option == b"approx" and estimates:
+            approximate = True
+            at += 1
+            continue
+        if option != b"limit" or at + 1 == len(argv):
+            raise ReplyError(SYNTAX_ERROR)
+        limit = positive_integer(argv[at + 1], b"ERR LIMIT can't be negative")
+        at += 2
+    return argv[2 : 2 + count], limit or maxsize, approximate
+
+
+@GROUP.command(
+    "sinterstore",
+    -3,
+    "write denyoom",
+    keys=[key("RW update"), key("RO access", 2, last=-1)],
+    since="1.0.0",
+    complexity="O(N*M) at worst, N members in the smallest of M sets.",
+    summary="Stores the intersection of several sets.",
+    syntax="destination key [key ...]",
+)
+def sinterstore(ctx: Session, argv: list[bytes]) -> Reply:
+    smallest, others = _intersect(_find_all(ctx, argv[2:]))
+    members = None if smallest is None else smallest.elements.merge(INTERSECTION, others)
+    form = INTSET if smallest is None else min(smallest.form, LISTPACK)
+    return _store(ctx, argv[1], members, form, b"sinterstore")
+
+
+@GROUP.command(
+    "sunion",
+    -2,
+    "readonly",
+    keys=[key("RO access", last=-1)],
+    since="1.0.0",
+    complexity="O(N) for N members in all sets together.",
+    summary="Returns the union of several sets.",
+    syntax="key [key ...]",
+    tips=["nondeterministic_output_order"],
+)
+def sunion(ctx: Session, argv: list[bytes]) -> Reply:
+    found = [value.elements for value in _find_all(ctx, argv[1:]) if value is not None]
+    return SetReply(found[0].combine(UNION, found[1:]) if found else [])
+
+
+@GROUP.command(
+    "sunioncard",
+    -3,
+    "readonly",
+    keys=[keys_counted("RO access")],
+    since="8.10.0",
+    complexity="O(N) for N members in all sets together.",
+    summary="Returns the number of members in the union of several sets.",
+    syntax="numkeys key [key ...] [APPROX] [LIMIT limit]",
+)
+def sunioncard(ctx: Session, argv: list[bytes]) -> Reply:
+    names, limit, approximate = _parse_cardinality(argv, True)
+    found = [value for value in _find_all(ctx, names) if value is not None]
+    if not found:
+        return 0
+    if approximate:
+        return _estimate_union(found, limit)
+    largest = max(found, key=len)
+    if limit <= len(largest):
+        return limit
+    others = [value.elements for value in found if value is not largest]
+    return largest.elements.count(UNION, others, limit)
+
+
+def _estimate_union(sets: Sequence[Set], limit: int) -> int:
+    """Return what PFCOUNT would, at most ``limit``."""
+    registers = bytearray(REGISTERS)
+    pending = max(limit, ESTIMATED_AFTER)  # members until the next comparison with the limit
+    for value in sets:
+        for member in value.members():
+            index, count = locate(member)
+            if registers[index] < count:
+                registers[index] = count
+            pending -= 1
+            if not pending:
+                missing = limit - estimate(registers)
+                if missing <= 0:
+                    return limit
+                pending = max(missing, ESTIMATED_AFTER)
+    found = estimate(registers)
+    return min(found, limit)
+
+
+@GROUP.command(
+    "sunionstore",
+    -3,
+    "write denyoom",
+    keys=[key("OW update"), key("RO access", 2, last=-1)],
+    since="1.0.0",
+    complexity="O(N) for N members in all sets together.",
+    summary="Stores the union of several sets.",
+    syntax="destination key [key ...]",
+)
+def sunionstore(ctx: Session, argv: list[bytes]) -> Reply:
+    found = [value.elements for value in _find_all(ctx, argv[2:]) if value is not None]
+    members = found[0].merge(UNION, found[1:]) if found else None
+    return _store(ctx, argv[1], members, INTSET, b"sunionstore")
+
+
+def _subtract(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
+    """Return the first set, or None if the difference is empty, and the others."""
+    first = sets[0]
+    others = [value for value in sets[1:] if value is not None]
+    if first is None or any(value is first for value in others):
+        return None, []
+    # Look into the largest set first, since it is the most likely to contain a member.
+    others.sort(key=len, reverse=True)
+    return first, [value.elements for value in others]
+
+
+@GROUP.command(
+    "sdiff",
+    -2,
+    "readonly",
+    keys=[key("RO access", last=-1)],
+    since="1.0.0",
+    complexity="O(N) for N members in all sets together.",
+    summary="Returns the members of the first set that are in none of the others.",
+    syntax="key [key ...]",
+    tips=["nondeterministic_output_order"],
+)
+def sdiff(ctx: Session, argv: list[bytes]) -> Reply:
+    first, others = _subtract(_find_all(ctx, argv[1:]))
+    return SetReply([] if first is None else first.elements.combine(DIFFERENCE, others))
+
+
+@GROUP.command(
+    "sdiffcard",
+    -3,
+    "readonly",
+    keys=[keys_counted("RO access")],
+    since="8.10.0",
+    complexity="O(N) for N members in all sets together.",
+    summary="Returns the number of members of the first set that are in none of the others.",
+    syntax="numkeys key [key ...] [LIMIT limit]",
+)
+def sdiffcard(ctx: Session, argv: list[bytes]) -> Reply:
+    names, limit, _ = _parse_cardinality(argv, False)
+    first, others = _subtract(_find_all(ctx, names))
+    return 0 if first is None else first.elements.count(DIFFERENCE, others, limit)
+
+
+@GROUP.command(
+    "sdiffstore",
+    -3,
+    "write denyoom",
+    keys=[key("OW update"), key("RO access", 2, last=-1)],
+    since="1.0.0",
+    complexity="O(N) for N members in all sets together.",
+    summary="Stores the members of the first set that are in none of the others.",
+    syntax="destination key [key ...]",
+)
+def sdiffstore(ctx: Session, argv: list[bytes]) -> Reply:
+    first, others = _subtract(_find_all(ctx, argv[2:]))
+    if first is None:
+        return _store(ctx, argv[1], None, INTSET, b"sdiffstore")
+    form = INTSET
+    size = len(first.elements)
+    if size * (len(others) + 1) // 2 > size + sum(map(len, others)):
+        # Redis removes the members of the others from a copy of the first set then, and the result
+        # keeps the encoding of this copy.
+        form = choose_form(first.limits, first.elements, INTSET)
+    return _store(ctx, argv[1], first.elements.merge(DIFFERENCE, others), form, b"sdiffstore")

@@ -1,0 +1,252 @@
+"""The set (Redis's `t_set.c`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.protocol.number import is_integer
+from sentrio.node.structures.collection import Limits, Packable
+from sentrio.node.structures.draws import random_name, random_names, sample_names
+from sentrio.node.structures.table import scan_buckets
+from sentrio.node.types.hash.fields import ALL
+from sentrio.node.types.set.members import EMPTY_BYTES, HASHTABLE, INTSET, LISTPACK, make_members
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Members
+
+BASE_BYTES: Final = 64 + EMPTY_BYTES
+"""The memory of an empty set: this object and that of its members."""
+
+MOST_INTEGERS: Final = 1 << 30
+"""No intset has more members, whatever the configured limit."""
+WHOLE: Final = 512
+"""Up to so many buckets, with a few members each, are read at once."""
+ENCODINGS: Final = ("intset", "listpack", "hashtable")
+
+
+@mypyc_attr(acyclic=True)
+class Set(Packable):
+    """Distinct members, without order unless the encoding is "intset", which is in ascending order.
+
+    `elements` may be read directly (see :mod:`.members`). `form` is the index of the encoding in
+    ENCODINGS.
+    """
+
+    __slots__ = ("elements",)
+
+    def __init__(self, limits: Limits, first: bytes = b"0", expected: int = 0) -> None:
+        """Make an empty set for a command that is about to add `expected` members.
+
+        Redis chooses the encoding by this number, which includes duplicates, and by the first
+        member (`setTypeCreate`).
+        """
+        self.limits = limits
+        self.accounted = 0
+        self.memory = BASE_BYTES
+        self.elements: Members = make_members()
+        if expected > limits.set_max_listpack_entries:
+            if expected > limits.set_max_intset_entries or not is_integer(first):
+                self.form = HASHTABLE
+        elif expected > limits.set_max_intset_entries:
+            self.form = LISTPACK
+
+    @property
+    def form(self) -> int:
+        return self.elements.form
+
+    @form.setter
+    def form(self, form: int) -> None:
+        self.elements.form = form
+
+    @property
+    def plain(self) -> Members | None:
+        return None if self.elements.form == HASHTABLE else self.elements
+
+    def measure(self) -> None:
+        self.memory = BASE_BYTES + self.elements.room
+
+    def __len__(self) -> int:
+        return len(self.elements)
+
+    def __contains__(self, member: bytes) -> bool:
+        return member in self.elements
+
+    def encoding(self) -> str:
+        return ENCODINGS[self.form]
+
+    def expect(self, count: int) -> None:
+        """Choose the encoding for a command that is about to add `count` members, new or not."""
+        limits = self.limits
+        form = self.form
+        if (form == LISTPACK and count > limits.set_max_listpack_entries) or (
+            form == INTSET and count > limits.set_max_intset_entries
+        ):
+            self.form = HASHTABLE
+
+    def add(self, member: bytes) -> bool:
+        """Add a member and return whether it is new."""
+        elements = self.elements
+        form = elements.add(member)
+        if form < 0:
+            return False
+        if form != HASHTABLE:
+            self._reconsider(member, form)
+        self.memory = BASE_BYTES + elements.room
+        return True
+
+    def _reconsider(self, member: bytes, form: int) -> None:
+        """Choose the encoding after a member was added."""
+        limits = self.limits
+        elements = self.elements
+        count = len(elements)
+        if form == INTSET:
+            if is_integer(member):
+                if count > min(limits.set_max_intset_entries, MOST_INTEGERS):
+                    self.form = HASHTABLE
+                return
+            elements.form = LISTPACK
+            # A listpack would hold the integers as strings of up to 20 characters.
+            longest = limits.set_max_listpack_value
+            if longest < 20 and any(len(other) > longest for other in elements.names(ALL)):
+                elements.form = HASHTABLE
+                return
+        if count > limits.set_max_listpack_entries or len(member) > limits.set_max_listpack_value:
+            elements.form = HASHTABLE
+
+    def update(self, members: Iterable[bytes]) -> int:
+        """Add all members and return how many are new."""
+        elements = self.elements
+        before = len(elements)
+        if before and elements.form != HASHTABLE:
+            for member in members:
+                self.add(member)
+        else:
+            elements.add_all(list(members))
+            self._settle()
+        return len(elements) - before
+
+    @staticmethod
+    def from_members(limits: Limits, members: Iterable[bytes], form: int = INTSET) -> Set:
+        """Make a set as if its members were added in turn to an empty one with encoding `form`."""
+        result = Set(limits)
+        result.form = form
+        result.update(members)
+        return result
+
+    @staticmethod
+    def from_elements(limits: Limits, elements: Members, form: int) -> Set:
+        """Make a set of `elements` in the same way. They belong to it afterwards."""
+        result = Set(limits)
+        result.elements = elements
+        result.form = form
+        result._settle()
+        return result
+
+    def _settle(self) -> None:
+        """Measure the first members, and choose the encoding as if they had been added in turn."""
+        elements = self.elements
+        self.memory = BASE_BYTES + elements.room
+        elements.form = choose_form(self.limits, elements, elements.form)
+
+    def remove(self, member: bytes) -> bool:
+        """Remove a member and return whether it existed."""
+        elements = self.elements
+        if not elements.remove(member):
+            return False
+        self.memory = BASE_BYTES + elements.room
+        return True
+
+    def members(self) -> list[bytes]:
+        """Return the members; those of an intset are in ascending order."""
+        return self.elements.names(ALL)
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over the members in the same order, with not too many objects at a time."""
+        elements = self.elements
+        if elements.size <= WHOLE or elements.form == INTSET:
+            return iter(elements.names(ALL))
+        return chain.from_iterable(map(elements.names, range(elements.size)))
+
+    def random_member(self, rng: Random) -> bytes:
+        """Return a random member, all being equally likely.
+
+        Raises IndexError if the set is empty.
+        """
+        return random_name(self.elements, rng)
+
+    def random_members(self, rng: Random, n: int) -> list[bytes]:
+        """Return n members drawn independently, so members may repeat."""
+        return random_names(self.elements, rng, n)
+
+    def sample_members(self, rng: Random, n: int) -> list[bytes]:
+        """Return n distinct members, or all if there are fewer; every subset is equally likely."""
+        return sample_names(self.elements, rng, n)
+
+    def pop_random(self, rng: Random) -> bytes:
+        """Remove and return a random member. Raises IndexError if the set is empty."""
+        elements = self.elements
+        while True:
+            member = elements.pop(rng.random())
+            if member is not None:
+                self.memory = BASE_BYTES + elements.room
+                return member
+
+    def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
+        """Return the next cursor (0 at the end) and about `count` members, or all if compact."""
+        elements = self.elements
+        if elements.form != HASHTABLE:
+            return 0, elements.names(ALL)
+        return scan_buckets(elements.names, elements.mask, elements.size, cursor, count)
+
+    def compress(self) -> None:
+        """Change the encoding to intset if all members are integers and there are not too many.
+
+        Redis stores the results of set operations like this, whatever the encodings of their
+        sources.
+        """
+        elements = self.elements
+        count = len(elements)
+        if count <= self.limits.set_max_intset_entries and elements.survey()[1] == count:
+            elements.form = INTSET
+
+    def copy(self) -> Set:
+        other = Set(self.limits)
+        other.elements = self.elements.copy()
+        other.measure()
+        return other
+
+    def unpack(self, packed: bytes) -> None:
+        self.elements.unpack(packed)
+        self.measure()
+
+    def drain(self, budget: int) -> bool:
+        elements = self.elements
+        elements.drain(budget)
+        self.measure()
+        return not len(elements)
+
+
+def choose_form(limits: Limits, elements: Members, form: int) -> int:
+    """Return the encoding of an empty set after these members were added to it in turn.
+
+    `form` is its encoding before.
+    """
+    count = len(elements)
+    if form == HASHTABLE or count > max(
+        limits.set_max_intset_entries, limits.set_max_listpack_entries
+    ):
+        return HASHTABLE
+    longest, integers = elements.survey()
+    if form == INTSET:
+        if integers > min(limits.set_max_intset_entries, MOST_INTEGERS):
+            return HASHTABLE
+        if integers == count:
+            return INTSET
+    if count > limits.set_max_listpack_entries or longest > limits.set_max_listpack_value:
+        return HASHTABLE
+    return LISTPACK

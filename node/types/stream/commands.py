@@ -1,0 +1,651 @@
+"""The commands of streams that concern the entries alone (Redis's ``t_stream.c``).
+
+The command log gets the ID that XADD has chosen, and how many entries are left when only whole
+blocks were trimmed. So a replica, whose blocks may end elsewhere, keeps the same entries.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from librt.strings import BytesWriter
+from mypy_extensions import i64
+
+from sentrio.node.engine.arguments import (
+    NO_SUCH_KEY,
+    SYNTAX_ERROR,
+    WRONG_TYPE,
+    find_typed,
+    find_typed_for_write,
+    integer,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_STREAM
+from sentrio.node.protocol.resp import (
+    CRLF,
+    NULL_ARRAY,
+    OK,
+    Encoded,
+    Reply,
+    ReplyError,
+)
+from sentrio.node.types.stream.entry_block import Entry
+from sentrio.node.types.stream.entry_id import (
+    GREATEST,
+    HALF,
+    LONGEST,
+    format_halves,
+    format_id,
+    parse_half,
+    parse_id,
+)
+from sentrio.node.types.stream.producers import derive_mark
+from sentrio.node.types.stream.references import KEEP_REFERENCES, POLICIES, References
+from sentrio.node.types.stream.value import EVERY_ID, UNLIMITED, Stream
+
+GROUP: Final = Group("stream")
+
+CLOCK: Final = -1
+"""In place of a new entry's ID: the current time."""
+
+INVALID_ID: Final = b"ERR Invalid stream ID specified as stream command argument"
+
+# Without LIMIT, approximate trimming deletes the entries of at most this many blocks.
+BLOCKS_TRIMMED: Final = 100
+MOST_TRIMMED: Final = 1_000_000
+LEAST_TRIMMED: Final = 10_000  # if blocks have no limit
+
+
+# Arguments and replies that the stream commands share.
+
+
+def stream_id(argument: bytes, missing: int = 0) -> int:
+    """Return an ID. ``missing`` is the sequence number if only a time is given."""
+    identifier = parse_id(argument, missing)
+    if identifier is None:
+        raise ReplyError(INVALID_ID)
+    return identifier
+
+
+def range_start(argument: bytes) -> int:
+    """Return the lowest ID of a range. "-" is the lowest of all, and "(" excludes the ID."""
+    if argument == b"-":
+        return 0
+    if argument == b"+":
+        return GREATEST
+    if argument[:1] == b"(" and len(argument) > 1:
+        identifier = stream_id(argument[1:]) + 1
+        if identifier > GREATEST:
+            raise ReplyError(b"ERR invalid start ID for the interval")
+        return identifier
+    return stream_id(argument)
+
+
+def range_end(argument: bytes) -> int:
+    """Return the highest ID of a range."""
+    if argument == b"+":
+        return GREATEST
+    if argument == b"-":
+        return 0
+    if argument[:1] == b"(" and len(argument) > 1:
+        identifier = stream_id(argument[1:], HALF) - 1
+        if identifier < 0:
+            raise ReplyError(b"ERR invalid end ID for the interval")
+        return identifier
+    return stream_id(argument, HALF)
+
+
+# The beginnings of parts of a reply, so that each part takes few writes.
+_ID_HEADS: Final = [b"*2\r\n$%d\r\n" % size for size in range(42)]
+_LIST_HEADS: Final = [b"\r\n*%d" % size for size in range(128)]
+_WORD_HEADS: Final = [b"\r\n$%d\r\n" % size for size in range(256)]
+
+
+def encode_entries(entries: list[Entry]) -> Encoded:
+    """Encode an array of entries, which is the same in both protocols.
+
+    A reply of plain lists would take several times as long.
+    """
+    out = BytesWriter()
+    out.write(b"*%d\r\n" % len(entries))
+    for entry in entries:
+        write_entry(out, entry)
+    return Encoded(out.getvalue())
+
+
+def write_entry(out: BytesWriter, entry: Entry) -> None:
+    """Write an entry: an array of its ID, and of the array of its fields and values."""
+    text = format_halves(entry.time, entry.sequence)
+    out.write(_ID_HEADS[len(text)])
+    out.write(text)
+    words = entry.words
+    count: i64 = len(words)
+    out.write(_LIST_HEADS[count] if count < 128 else b"\r\n*%d" % count)
+    for word in words:
+        size: i64 = len(word)
+        out.write(_WORD_HEADS[size] if size < 256 else b"\r\n$%d\r\n" % size)
+        out.write(word)
+    out.write(CRLF)
+
+
+class _Trimming:
+    """The options of XADD and XTRIM.
+
+    at        the index of the argument after the options
+    create    XADD may create the stream
+    where     the index of the threshold, or 0 without trimming
+    most      how many entries to keep; 0 with MINID
+    before    the ID before which entries are deleted; EVERY_ID with MAXLEN
+    exact     not only whole blocks are deleted
+    limit     how many entries may be deleted; 0: any number
+    id        the new entry's ID, or CLOCK
+    partial   only the ID's time is given
+    policy    what happens to consumer groups that reference deleted entries; empty if not given
+    producer  who must not add an entry twice; empty if not given
+    mark      the entry's idempotent ID; empty until it is derived
+    """
+
+    __slots__ = (
+        *("at", "before", "create", "exact", "id", "limit", "most", "partial", "where"),
+        *("_references", "mark", "policy", "producer"),
+    )
+
+    def __init__(self, ctx: Session, argv: list[bytes], adds: bool) -> None:
+        self.create = True
+        self.where = 0
+        self.most = 0
+        self.before = EVERY_ID
+        self.exact = True
+        self.limit = -1
+        self.id = CLOCK
+        self.partial = False
+        self.policy = b""
+        self.producer = b""
+        self.mark = b""
+        self._references: References | None = None
+        argc = len(argv)
+        at = 2
+        while at < argc:
+            option = argv[at].lower()
+            more = at + 1 < argc
+            if option == b"maxlen" and more:
+                at = self._find_threshold(argv, at)
+                self.most = integer(argv[at])
+                if self.most < 0:
+                    raise ReplyError(b"ERR The MAXLEN argument must be >= 0.")
+            elif option == b"minid" and more:
+                at = self._find_threshold(argv, at)
+                self.before = stream_id(argv[at])
+            elif option == b"limit" and more:
+                at += 1
+                self.limit = integer(argv[at])
+                if self.limit < 0:
+                    raise ReplyError(b"ERR The LIMIT argument must be >= 0.")
+            elif option == b"nomkstream" and adds:
+                self.create = False
+            elif option in POLICIES and not self.policy:
+                self.policy = option
+            elif option == b"idmpauto" and more and adds:
+                at += 1
+                self._set_producer(argv[at], b"IDMPAUTO")
+            elif option == b"idmp" and at + 2 < argc and adds:
+                self._set_producer(argv[at + 1], b"IDMP")
+                at += 2
+                self.mark = argv[at]
+                if not self.mark:
+                    raise ReplyError(b"ERR syntax error, IDMP requires a non-empty idempotent ID")
+            elif adds:
+                break
+            else:
+                raise ReplyError(SYNTAX_ERROR)
+            at += 1
+        self.at = at
+        if adds and at < argc and argv[at] != b"*":
+            self._parse_id(argv[at])
+            if self.producer and not ctx.obeys:
+                raise ReplyError(
+                    b"ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
+                )
+        self._check_limit(ctx, adds)
+
+    def _set_producer(self, producer: bytes, option: bytes) -> None:
+        if self.producer:
+            raise ReplyError(b"ERR syntax error, IDMP/IDMPAUTO specified multiple times")
+        if not producer:
+            raise ReplyError(b"ERR syntax error, %b requires a non-empty producer ID" % option)
+        self.producer = producer
+
+    def _parse_id(self, argument: bytes) -> None:
+        if argument.endswith(b"-*") and len(argument) <= LONGEST:
+            time = parse_half(argument[:-2])
+            if time is None:
+                raise ReplyError(INVALID_ID)
+            self.id = time << 64
+            self.partial = True
+        else:
+            self.id = stream_id(argument)
+
+    def _find_threshold(self, argv: list[bytes], at: int) -> int:
+        """Return the index of the threshold after MAXLEN or MINID."""
+        if self.where:
+            raise ReplyError(
+                b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
+            )
+        at += 1
+        if at + 1 < len(argv) and argv[at] in (b"~", b"="):
+            self.exact = argv[at] == b"="
+            at += 1
+        self.where = at
+        return at
+
+    def _check_limit(self, ctx: Session, adds: bool) -> None:
+        if self.limit > 0 and not self.where:
+            raise ReplyError(
+                b"ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+            )
+        if not adds and not self.where:
+            raise ReplyError(b"ERR syntax error, XTRIM must be called with a trimming strategy")
+        if ctx.obeys:
+            # The threshold is how far the master has come, with whatever limit.
+            self.limit = 0
+        elif self.limit >= 0:
+            if self.exact:
+                raise ReplyError(
+                    b"ERR syntax error, LIMIT cannot be used without the special ~ option"
+                )
+        elif self.exact:
+            self.limit = 0
+        else:
+            entries = ctx.engine.keyspace.limits.stream_node_max_entries
+            self.limit = min(BLOCKS_TRIMMED * entries or LEAST_TRIMMED, MOST_TRIMMED)
+
+    def trim(self, value: Stream) -> int:
+        """Trim a stream and return how many entries were deleted."""
+        if self.policy in (b"", KEEP_REFERENCES):
+            return value.trim(self.most, self.before, self.exact, self.limit)
+        self._references = References(value.groups, self.policy)
+        return value.trim_released(self.most, self.before, self.limit, self._references)
+
+    def settle(self, ctx: Session, name: bytes, value: Stream) -> list[bytes]:
+        """Log what trimming has done to groups. Return options that delete the same entries.
+
+        Older servers know them, too, unless entries were spared because groups reference them.
+        """
+        references = self._references
+        if references is not None:
+            log_acknowledged(ctx, name, references)
+            if references.spared:
+                return [b"MINID", b"=", format_id(references.last + 1), b"ACKED"]
+        return [b"MAXLEN", b"=", b"%d" % value.length]
+
+    def name_producer(self) -> list[bytes]:
+        """Return the option that names the producer and the idempotent ID, if there is one."""
+        return [b"IDMP", self.producer, self.mark] if self.producer else []
+
+    def make_exact(self, argv: list[bytes], value: Stream) -> list[bytes]:
+        """Return a request that deletes the same entries, although it does not say "~"."""
+        words = argv.copy()
+        words[self.where - 1] = b"="
+        if self.before == EVERY_ID:
+            words[self.where] = b"%d" % value.length
+        else:
+            # Deleted entries count, too.
+            first = value.blocks[0].first if value.blocks else GREATEST
+            words[self.where] = format_id(first)
+        return words
+
+
+def log_acknowledged(ctx: Session, name: bytes, references: References) -> None:
+    """Log that entries are no longer pending because they were deleted."""
+    for group, identifiers in references.acknowledged.items():
+        ctx.propagate(b"XACK", name, group, *[format_id(each) for each in identifiers])
+
+
+# Writing.
+
+
+@GROUP.command(
+    "xadd",
+    -5,
+    "write denyoom fast",
+    keys=[key("RW update", notes="UPDATE instead of INSERT because of the trimming options.")],
+    since="5.0.0",
+    complexity="O(1), and O(N) for N entries that are trimmed.",
+    summary="Appends an entry to a stream, which is created if it does not exist.",
+    syntax=(
+        "key [NOMKSTREAM]@6.2.0 condition=[KEEPREF | DELREF | ACKED]"
+        " idmp=[IDMPAUTO pid:string | IDMP idmp=<pid:string iid:string>]@8.6.0"
+        " trim=[strategy=<MAXLEN | MINID@6.2.0> [= | ~] threshold:string"
+        " [LIMIT count]@6.2.0] id_or_auto=<* | id:string>"
+        " field:string value:string field_value=[field:string value:string ...]"
+    ),
+    history=[
+        ("6.2.0", "New options `NOMKSTREAM`, `MINID` and `LIMIT`."),
+        ("7.0.0", "IDs of the form `<ms>-*`."),
+        ("8.2.0", "New options `KEEPREF`, `DELREF` and `ACKED`."),
+        ("8.6.0", "New options `IDMP` and `IDMPAUTO`."),
+    ],
+    tips=["nondeterministic_output"],
+)
+def xadd(ctx: Session, argv: list[bytes]) -> Reply:
+    trimming: _Trimming | None = None
+    given = CLOCK
+    partial = False
+    at = 2
+    if argv[2] != b"*":
+        trimming = _Trimming(ctx, argv, True)
+        given = trimming.id
+        partial = trimming.partial
+        at = trimming.at
+    words = argv[at + 1 :]
+    if not words or len(words) % 2:
+        raise ReplyError(b"ERR wrong number of arguments for 'xadd' command")
+    if given == 0 and not partial:
+        raise ReplyError(b"ERR The ID specified in XADD must be greater than 0-0")
+    db = ctx.db
+    name = argv[1]
+    value = db.find_for_write(name)
+    if value is None:
+        if trimming is not None and not trimming.create:
+            return None
+        stream = Stream(db.keyspace.limits)
+    elif isinstance(value, Stream):
+        stream = value
+    else:
+        raise ReplyError(WRONG_TYPE)
+    if trimming is not None and trimming.producer:
+        known = _find_addition(ctx, stream, trimming, words)
+        if known >= 0:
+            return _refuse_addition(ctx, argv, stream, at, known)
+    identifier = _choose_id(stream.last, given, partial, ctx.now)
+    if not stream.add(identifier, words):
+        raise ReplyError(b"ERR Elements are too large to be stored")
+    text = format_id(identifier)
+    trimmed = 0
+    had_producers = stream.producers is not None
+    if trimming is not None:
+        if trimming.where:
+            trimmed = trimming.trim(stream)
+        if trimming.producer:
+            now = 0 if ctx.obeys else ctx.now
+            stream.remember(trimming.producer, trimming.mark, identifier, now)
+            db.note_produced(name)
+    if value is None:
+        db.put(name, stream)
+        db.changed(name, None, EVENT_STREAM, b"xadd")
+    else:
+        db.changed(name, stream, EVENT_STREAM, b"xadd")
+        if db.awaited:
+            db.awaken(name)
+    if trimmed:
+        db.notify(EVENT_STREAM, b"xtrim", name)
+    if ctx.engine.command_log.readers:
+        logged = argv
+        if trimming is not None and trimming.policy:
+            # Older servers do not know the policies.
+            options = trimming.settle(ctx, name, stream) if trimmed else []
+            logged = [argv[0], name, *trimming.name_producer(), *options, text, *words]
+        else:
+            if trimming is not None and trimming.where and not trimming.exact:
+                logged = trimming.make_exact(argv, stream)
+            if given == CLOCK or partial:
+                if logged is argv:
+                    logged = argv.copy()
+                logged[at] = text
+        if logged is not argv:
+            ctx.propagate(*logged)
+        if trimming is not None and trimming.producer and not had_producers and not ctx.obeys:
+            log_producer_limits(ctx, name, stream)
+            if identifier in stream:  # a reader whose limits were others has just forgotten it
+                ctx.propagate(b"XIDMPRECORD", name, trimming.producer, trimming.mark, text)
+    return text
+
+
+def log_producer_limits(ctx: Session, name: bytes, value: Stream) -> None:
+    """Log for how long, and of how many entries, a stream remembers idempotent IDs.
+
+    A reader of the log would otherwise take the limits from its own directives.
+    """
+    producers = value.get_producers()
+    ctx.propagate(
+        *(b"XCFGSET", name, b"IDMP-DURATION", b"%d" % producers.duration),
+        *(b"IDMP-MAXSIZE", b"%d" % producers.most),
+    )
+
+
+def _find_addition(ctx: Session, stream: Stream, trimming: _Trimming, words: list[bytes]) -> int:
+    """Return the ID of the entry that the producer has already added, or -1."""
+    if not trimming.mark:
+        trimming.mark = derive_mark(words)
+    producers = stream.get_producers()
+    if not ctx.obeys:
+        known = producers.find(trimming.producer, trimming.mark, ctx.now)
+        return -1 if known is None else known
+    # The master has decided, and its ID tells how, whatever this server remembers or has forgotten.
+    known = producers.find(trimming.producer, trimming.mark, 0)
+    if trimming.id == CLOCK:
+        return stream.last if known is None else known  # how Redis 8.8.0 logs a recognized entry
+    return trimming.id if trimming.id <= stream.last or trimming.id == known else -1
+
+
+def _refuse_addition(ctx: Session, argv: list[bytes], stream: Stream, at: int, known: int) -> bytes:
+    """Reply to a producer that adds an entry again. The ID is the argument ``at``."""
+    text = format_id(known)
+    stream.open_producers().duplicates += 1
+    ctx.db.note_produced(argv[1])
+    ctx.db.adjusted(argv[1], stream)
+    logged = argv.copy()
+    logged[at] = text
+    ctx.propagate(*logged)
+    return text
+
+
+def _choose_id(last: int, given: int, partial: bool, now: int) -> int:
+    """Return the ID of a new entry, of which all or only the time may be given."""
+    if last == GREATEST:
+        raise ReplyError(
+            b"ERR The stream has exhausted the last possible ID, unable to add more items"
+        )
+    if given == CLOCK:
+        identifier = now << 64
+        return identifier if identifier > last else last + 1
+    identifier = given
+    if partial:
+        if last >> 64 == given >> 64:
+            # After the greatest sequence number, there is none left for this time.
+            identifier = last + 1 if last & HALF != HALF else last
+        elif identifier == 0:
+            identifier = 1
+    if identifier <= last:
+        raise ReplyError(
+            b"ERR The ID specified in XADD is equal or smaller than the target stream top item"
+        )
+    return identifier
+
+
+@GROUP.command(
+    "xtrim",
+    -4,
+    "write",
+    keys=[key("RW delete")],
+    since="5.0.0",
+    complexity="O(N) for N deleted entries; most of them are deleted a whole block at a time.",
+    summary="Deletes the oldest entries of a stream.",
+    syntax=(
+        "key trim=<strategy=<MAXLEN | MINID@6.2.0> [= | ~] threshold:string [LIMIT count]@6.2.0"
+        " condition=[KEEPREF | DELREF | ACKED]>"
+    ),
+    history=[
+        ("6.2.0", "New options `MINID` and `LIMIT`."),
+        ("8.2.0", "New options `KEEPREF`, `DELREF` and `ACKED`."),
+    ],
+    tips=["nondeterministic_output"],
+)
+def xtrim(ctx: Session, argv: list[bytes]) -> Reply:
+    trimming = _Trimming(ctx, argv, False)
+    db = ctx.db
+    name = argv[1]
+    value = find_typed_for_write(db, name, Stream)
+    if value is None:
+        return 0
+    deleted = trimming.trim(value)
+    if deleted:
+        db.changed(name, value, EVENT_STREAM, b"xtrim", deleted)
+        if trimming.policy:
+            ctx.propagate(argv[0], name, *trimming.settle(ctx, name, value))
+        elif not trimming.exact:
+            ctx.propagate(*trimming.make_exact(argv, value))
+    return deleted
+
+
+@GROUP.command(
+    "xdel",
+    -3,
+    "write fast",
+    keys=[key("RW delete")],
+    since="5.0.0",
+    complexity="O(1) for each entry.",
+    summary="Deletes entries and returns how many of them existed.",
+    syntax="key id:string [id:string ...]",
+)
+def xdel(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    name = argv[1]
+    value = find_typed_for_write(db, name, Stream)
+    if value is None:
+        return 0
+    deleted = 0
+    for identifier in [stream_id(argument) for argument in argv[2:]]:
+        if value.delete(identifier):
+            deleted += 1
+    if deleted:
+        db.changed(name, value, EVENT_STREAM, b"xdel", deleted)
+    return deleted
+
+
+@GROUP.command(
+    "xsetid",
+    -3,
+    "write denyoom fast",
+    keys=[key("RW update")],
+    since="5.0.0",
+    complexity="O(1)",
+    summary="Sets a stream's last ID and counters. The append-only file uses it.",
+    syntax=(
+        "key last-id:string [ENTRIESADDED entries_added:integer]@7.0.0"
+        " [MAXDELETEDID max_deleted_entry_id:string]@7.0.0"
+    ),
+    history=[("7.0.0", "New options `ENTRIESADDED` and `MAXDELETEDID`.")],
+)
+def xsetid(ctx: Session, argv: list[bytes]) -> Reply:
+    last = stream_id(argv[2])
+    added = -1
+    deleted = 0
+    for at in range(3, len(argv), 2):
+        option = argv[at].lower()
+        if at + 1 == len(argv):
+            raise ReplyError(SYNTAX_ERROR)
+        if option == b"entriesadded":
+            added = integer(argv[at + 1])
+            if added < 0:
+                raise ReplyError(b"ERR entries_added must be positive")
+        elif option == b"maxdeletedid":
+            deleted = stream_id(argv[at + 1])
+            if last < deleted:
+                raise ReplyError(
+                    b"ERR The ID specified in XSETID is smaller than the provided "
+                    b"max_deleted_entry_id"
+                )
+        else:
+            raise ReplyError(SYNTAX_ERROR)
+    value = find_typed_for_write(ctx.db, argv[1], Stream)
+    if value is None:
+        raise ReplyError(NO_SUCH_KEY)
+    if last < value.deleted:
+        raise ReplyError(
+            b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
+        )
+    if value.length:
+        if last < value.read_back(0, GREATEST, 1)[0].id:
+            raise ReplyError(
+                b"ERR The ID specified in XSETID is smaller than the target stream top item"
+            )
+        if 0 <= added < value.length:
+            raise ReplyError(
+                b"ERR The entries_added specified in XSETID is smaller than the target stream "
+                b"length"
+            )
+    value.set_last(last)
+    if added >= 0:
+        value.added = added
+    if deleted:
+        value.deleted = deleted
+    ctx.db.adjusted(argv[1], value)
+    ctx.db.notify(EVENT_STREAM, b"xsetid", argv[1])
+    return OK
+
+
+# Reading.
+
+
+@GROUP.command(
+    "xlen",
+    2,
+    "readonly fast",
+    keys=[key("RO")],
+    since="5.0.0",
+    complexity="O(1)",
+    summary="Returns the number of entries in a stream.",
+    syntax="key",
+)
+def xlen(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Stream)
+    return 0 if value is None else value.length
+
+
+@GROUP.command(
+    "xrange",
+    -4,
+    "readonly",
+    keys=[key("RO access")],
+    since="5.0.0",
+    complexity="O(N) for N entries returned.",
+    summary="Returns the entries in a range of IDs.",
+    syntax="key start:string end:string [COUNT count]",
+    history=[("6.2.0", "Exclusive ranges.")],
+)
+def xrange(ctx: Session, argv: list[bytes]) -> Reply:
+    return _read_range(ctx, argv, range_start(argv[2]), range_end(argv[3]), False)
+
+
+@GROUP.command(
+    "xrevrange",
+    -4,
+    "readonly",
+    keys=[key("RO access")],
+    since="5.0.0",
+    complexity="O(N) for N entries returned.",
+    summary="Returns the entries in a range of IDs, the latest first.",
+    syntax="key end:string start:string [COUNT count]",
+    history=[("6.2.0", "Exclusive ranges.")],
+)
+def xrevrange(ctx: Session, argv: list[bytes]) -> Reply:
+    end = range_end(argv[2])
+    return _read_range(ctx, argv, range_start(argv[3]), end, True)
+
+
+def _read_range(ctx: Session, argv: list[bytes], start: int, end: int, reverse: bool) -> Reply:
+    count = UNLIMITED
+    for at in range(4, len(argv), 2):
+        if argv[at].lower() != b"count" or at + 1 == len(argv):
+            raise ReplyError(SYNTAX_ERROR)
+        count = max(integer(argv[at + 1]), 0)
+    value = find_typed(ctx.db, argv[1], Stream)
+    if value is None:
+        return []
+    if count == 0:
+        return NULL_ARRAY
+    if reverse:
+        return encode_entries(value.read_back(start, end, count))
+    return encode_entries(value.read(start, end, count))

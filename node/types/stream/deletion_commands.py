@@ -1,0 +1,147 @@
+"""XDELEX and XACKDEL of Redis 8.2, which delete entries with regard to consumer groups.
+
+An entry is *referenced* by a group that has yet to deliver it, or for which it is pending. The
+command log gets XDEL and XACK instead, which older servers also know.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.arguments import SYNTAX_ERROR, find_typed_for_write, positive_integer
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_STREAM
+from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.types.stream.commands import log_acknowledged, stream_id
+from sentrio.node.types.stream.entry_id import format_id
+from sentrio.node.types.stream.references import KEEP_REFERENCES, POLICIES, References
+from sentrio.node.types.stream.value import Stream
+
+GROUP: Final = Group("stream")
+
+# Replies for one ID.
+MISSING: Final = -1
+DELETED: Final = 1
+REFERENCED: Final = 2
+
+_SYNTAX: Final = (
+    " condition=[KEEPREF | DELREF | ACKED] IDS ids=<numids:integer id:string [id:string ...]>"
+)
+
+
+def _parse(argv: list[bytes], at: int) -> tuple[bytes, list[bytes]]:
+    """Return the policy and the IDs, from the argument ``at`` on."""
+    policy = b""
+    ids: list[bytes] = []
+    while at < len(argv):
+        option = argv[at].lower()
+        at += 1
+        if option in POLICIES and not policy:
+            policy = option
+        elif option == b"ids" and at < len(argv):
+            error = b"ERR Number of IDs must be a positive integer"
+            count = positive_integer(argv[at], error)
+            if not count:
+                raise ReplyError(error)
+            ids = argv[at + 1 : at + 1 + count]
+            if len(ids) < count:
+                raise ReplyError(b"ERR The `numids` parameter must match the number of arguments")
+            at += 1 + count
+        else:
+            raise ReplyError(SYNTAX_ERROR)
+    if not ids:
+        raise ReplyError(SYNTAX_ERROR)
+    return policy or KEEP_REFERENCES, ids
+
+
+class _Deletion:
+    """Deletes entries of one stream, and logs what was done."""
+
+    __slots__ = ("_ctx", "_deleted", "_name", "_references", "_value")
+
+    def __init__(self, ctx: Session, name: bytes, value: Stream, policy: bytes) -> None:
+        self._ctx = ctx
+        self._name = name
+        self._value = value
+        self._references = References(value.groups, policy)
+        self._deleted: list[bytes] = []
+
+    def acknowledge(self, group: bytes, identifier: int) -> bool:
+        """Remove an entry from a group's pending ones. Return whether it was pending."""
+        return self._references.acknowledge(group, identifier)
+
+    def delete(self, identifier: int) -> int:
+        """Delete an entry if the policy permits it. Return the reply for its ID."""
+        if not self._references.release(identifier):
+            return REFERENCED
+        if not self._value.delete(identifier):
+            return MISSING
+        self._deleted.append(format_id(identifier))
+        return DELETED
+
+    def finish(self) -> None:
+        """Record and log the changes."""
+        db = self._ctx.db
+        name = self._name
+        references = self._references
+        self._ctx.propagate_nothing()
+        log_acknowledged(self._ctx, name, references)
+        for identifiers in references.acknowledged.values():
+            self._value.settle_pending(-len(identifiers))
+            db.adjusted(name, self._value, len(identifiers))
+        if self._deleted:
+            db.changed(name, self._value, EVENT_STREAM, b"xdel", len(self._deleted))
+            self._ctx.propagate(b"XDEL", name, *self._deleted)
+
+
+@GROUP.command(
+    "xdelex",
+    -5,
+    "write fast",
+    keys=[key("RW delete")],
+    since="8.2.0",
+    complexity="O(1) for each entry and group.",
+    summary="Deletes entries, also from consumer groups, or only if all groups are done with them.",
+    syntax="key" + _SYNTAX,
+)
+def xdelex(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed_for_write(ctx.db, argv[1], Stream)
+    policy, ids = _parse(argv, 2)
+    if value is None:
+        return [MISSING] * len(ids)
+    deletion = _Deletion(ctx, argv[1], value, policy)
+    replies: list[Reply] = []
+    for identifier in [stream_id(argument) for argument in ids]:
+        reply = deletion.delete(identifier)
+        replies.append(reply)
+    deletion.finish()
+    return replies
+
+
+@GROUP.command(
+    "xackdel",
+    -6,
+    "write fast",
+    keys=[key("RW update delete")],
+    since="8.2.0",
+    complexity="O(1) for each entry and group.",
+    summary="Acknowledges entries for a group, and deletes them like XDELEX.",
+    syntax="key group:string" + _SYNTAX,
+)
+def xackdel(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed_for_write(ctx.db, argv[1], Stream)
+    policy, ids = _parse(argv, 3)
+    if value is None or argv[2] not in value.groups:
+        return [MISSING] * len(ids)
+    deletion = _Deletion(ctx, argv[1], value, policy)
+    replies: list[Reply] = []
+    for identifier in [stream_id(argument) for argument in ids]:
+        if not deletion.acknowledge(argv[2], identifier):
+            replies.append(MISSING)
+        elif deletion.delete(identifier) == REFERENCED:
+            replies.append(REFERENCED)
+        else:
+            replies.append(DELETED)
+    deletion.finish()
+    return replies

@@ -1,0 +1,561 @@
+"""A run of a stream's entries, packed as in one node of Redis's streams (`t_stream.c`).
+
+The entries of a listpack describe a block: the numbers of live and of deleted entries, the number
+of fields of the first entry, these fields, a zero, and then the entries of the stream:
+
+    flags  time  sequence  [number of fields]  field value ...  number of items before this one
+
+Times and sequence numbers are relative to those of the first entry. An entry with the same fields
+as the first one has the flag SAME, and lists only its values. A deleted entry keeps its place and
+has the flag DELETED. So blocks end where they end in Redis, which decides what XTRIM leaves.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from librt.strings import BytesWriter
+from mypy_extensions import i64, mypyc_attr, u8
+
+from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
+from sentrio.node.structures.listpack import (
+    find_end,
+    find_start,
+    read_integer,
+    read_text,
+    write_integer,
+    write_text,
+)
+from sentrio.node.types.stream.entry_id import HALF
+
+DELETED: Final = 1
+SAME: Final = 2
+
+FRAME_BYTES: Final = 7
+"""The bytes of a listpack's head and end mark."""
+
+BLOCK_BYTES: Final = 112 + 8
+"""The memory of a block without its data: the object, and the stream's reference."""
+
+LONG: Final = 16384
+"""New entries are appended to blocks of more bytes only when they are needed. Otherwise each would
+copy the whole block. By default, blocks are smaller."""
+
+UNKNOWN_COUNT: Final = 65535
+"""The number of items that a listpack states if it has at least this many."""
+
+_SMALL: Final = (1 << 62) - 1
+
+
+@mypyc_attr(acyclic=True)
+class Entry:
+    """An entry that was read from a stream. `words` alternates fields and values."""
+
+    __slots__ = ("sequence", "time", "words")
+
+    def __init__(self, time: int, sequence: int, words: list[bytes]) -> None:
+        self.time = time
+        self.sequence = sequence
+        self.words = words
+
+    @property
+    def id(self) -> int:
+        """The entry's ID as one number."""
+        return self.time << 64 | self.sequence
+
+
+def _to_signed(difference: int) -> i64:
+    """Return the difference of two unsigned 64-bit numbers as it is stored, with overflow."""
+    if -_SMALL <= difference <= _SMALL:
+        return difference
+    difference &= HALF
+    return difference - (HALF + 1) if difference > HALF >> 1 else difference
+
+
+def _add(base: int, difference: i64) -> int:
+    """Return the unsigned 64-bit number that differs from `base` by a stored difference."""
+    # The sum of an `int` and an `i64` would be an `i64`, which may be too small.
+    unbounded: int = difference
+    number = base + unbounded
+    return number if 0 <= number <= _SMALL else number & HALF
+
+
+def measure_number(number: i64) -> i64:
+    """Return the bytes of a listpack's entry for a count."""
+    if number < 128:
+        return 2
+    if number < 4096:
+        return 3
+    if number < 32768:
+        return 4
+    return 5 if number < 8388608 else 6
+
+
+NOTHING: list[bytes] = []
+"""Shared by all blocks without new entries. It stays empty."""
+
+
+@mypyc_attr(acyclic=True)
+class Block:
+    """Up to a few thousand bytes of consecutive entries.
+
+    `data` are the listpack's entries, except for the two counts, which are `live` and `dead`.
+    `items` is the number of entries of the listpack in `data`. The first and the last entry may be
+    deleted. Their IDs are stored in halves, because arithmetic with numbers of 128 bits is slow.
+    """
+
+    __slots__ = (
+        *("dead", "items", "live"),
+        *("_data", "_fresh", "_last_sequence", "_last_time", "_length", "_sequence", "_time"),
+    )
+
+    def __init__(
+        self, first: int, last: int, live: int, dead: int, items: int, data: bytes
+    ) -> None:
+        self._time = first >> 64
+        self._sequence = first & HALF
+        self._last_time = last >> 64
+        self._last_sequence = last & HALF
+        self.live = live
+        self.dead = dead
+        self.items = items
+        self._data = data
+        self._fresh = NOTHING  # entries that follow `_data`
+        self._length = len(data)  # with them
+
+    @property
+    def first(self) -> int:
+        """The ID of the first entry."""
+        return self._time << 64 | self._sequence
+
+    @property
+    def last(self) -> int:
+        """The ID of the last entry."""
+        return self._last_time << 64 | self._last_sequence
+
+    @property
+    def data(self) -> bytes:
+        """The entries of the listpack, except for the two counts."""
+        if self._fresh:
+            self._data = b"".join([self._data, *self._fresh])
+            self._fresh = NOTHING
+        return self._data
+
+    @property
+    def size(self) -> int:
+        """The size of the listpack in bytes."""
+        return FRAME_BYTES + measure_number(self.live) + measure_number(self.dead) + self._length
+
+    @property
+    def memory(self) -> int:
+        """The memory of the block, in bytes."""
+        return BLOCK_BYTES + ((self._length + OBJECT_BYTES) & ALIGNED)
+
+    def end_at(self, last: int) -> None:
+        """Set the ID of the last entry."""
+        self._last_time = last >> 64
+        self._last_sequence = last & HALF
+
+    def copy(self) -> Block:
+        """Return an independent block with the same entries."""
+        return Block(self.first, self.last, self.live, self.dead, self.items, self.data)
+
+    def pack(self) -> bytes:
+        """Return the block as a listpack."""
+        out = BytesWriter()
+        size: i64 = self.size
+        items: i64 = min(self.items + 2, UNKNOWN_COUNT)
+        for shift in range(0, 32, 8):
+            out.append(u8(size >> shift & 255))
+        out.append(u8(items & 255))
+        out.append(u8(items >> 8))
+        write_integer(out, self.live)
+        write_integer(out, self.dead)
+        out.write(self.data)
+        out.append(255)
+        return out.getvalue()
+
+    # Adding.
+
+    def append(self, time: int, sequence: int, words: list[bytes], same: bool) -> None:
+        """Add an entry with a greater ID. `same` tells that its fields are those of the first."""
+        out = BytesWriter()
+        count: i64 = len(words)
+        write_integer(out, SAME if same else 0)
+        write_integer(out, _to_signed(time - self._time))
+        write_integer(out, _to_signed(sequence - self._sequence))
+        at: i64 = 0
+        items: i64 = count // 2 + 3
+        if same:
+            while at < count:
+                write_text(out, words[at + 1])
+                at += 2
+        else:
+            write_integer(out, count // 2)
+            while at < count:
+                write_text(out, words[at])
+                at += 1
+            items += count // 2 + 1
+        write_integer(out, items)
+        entry = out.getvalue()
+        self._length += len(entry)
+        if self._length < LONG:
+            self._data += entry
+        elif self._fresh:
+            self._fresh.append(entry)
+        else:
+            self._fresh = [entry]
+        self.items += items + 1
+        self._last_time = time
+        self._last_sequence = sequence
+        self.live += 1
+
+    # Finding. A position is the offset of an entry in `data`.
+
+    def fields(self) -> list[bytes]:
+        """Return the fields of the first entry."""
+        data = self.data
+        count: i64 = read_integer(data, 0)
+        at: i64 = find_end(data, 0)
+        found: list[bytes] = []
+        while count > 0:
+            found.append(read_text(data, at))
+            at = find_end(data, at)
+            count -= 1
+        return found
+
+    def _begin(self) -> i64:
+        """Return the position of the first entry."""
+        data = self.data
+        count: i64 = read_integer(data, 0) + 2
+        at: i64 = 0
+        while count > 0:
+            at = find_end(data, at)
+            count -= 1
+        return at
+
+    def _advance(self, at: i64, fields: i64) -> i64:
+        """Return the position of the next entry. The first one has this number of fields."""
+        data = self.data
+        count: i64 = fields + 1
+        flags: i64 = data[at]
+        at = find_end(data, find_end(data, at + 2))
+        if not flags & SAME:
+            count = read_integer(data, at) * 2 + 2
+        while count > 0:
+            at = find_end(data, at)
+            count -= 1
+        return at
+
+    def _retreat(self, at: i64) -> i64:
+        """Return the position of the previous entry."""
+        data = self.data
+        at = find_start(data, at)
+        count: i64 = read_integer(data, at)
+        while count > 0:
+            at = find_start(data, at)
+            count -= 1
+        return at
+
+    def _identify(self, at: i64) -> int:
+        """Return the ID of an entry."""
+        data = self.data
+        time = _add(self._time, read_integer(data, at + 2))
+        return time << 64 | _add(self._sequence, read_integer(data, find_end(data, at + 2)))
+
+    def _is_before(self, at: i64, time: int, sequence: int) -> bool:
+        """Return whether the ID of an entry is lower than another."""
+        data = self.data
+        own = _add(self._time, read_integer(data, at + 2))
+        if own != time:
+            return own < time
+        return _add(self._sequence, read_integer(data, find_end(data, at + 2))) < sequence
+
+    def begins_after(self, time: int, sequence: int) -> bool:
+        """Return whether the ID of the first entry is greater than another."""
+        return time < self._time or (time == self._time and sequence < self._sequence)
+
+    def _ends_before(self, time: int, sequence: int) -> bool:
+        return self._last_time < time or (
+            self._last_time == time and self._last_sequence < sequence
+        )
+
+    def _seek(self, time: int, sequence: int, fields: i64) -> i64:
+        """Return the position of the first entry whose ID is not lower, or the end.
+
+        The search begins at the end that is probably nearer. Most readers want recent entries.
+        """
+        if self.begins_after(time, sequence):
+            return self._begin()
+        end: i64 = len(self.data)
+        if self._ends_before(time, sequence):
+            return end
+        if self._time == self._last_time:
+            from_start = sequence - self._sequence < self._last_sequence - sequence
+        else:
+            from_start = time - self._time < self._last_time - time
+        if from_start:
+            at: i64 = self._begin()
+            while at < end and self._is_before(at, time, sequence):
+                at = self._advance(at, fields)
+            return at
+        start: i64 = self._begin()
+        at = end
+        while at > start:
+            before: i64 = self._retreat(at)
+            if self._is_before(before, time, sequence):
+                break
+            at = before
+        return at
+
+    def find(self, identifier: int) -> int:
+        """Return the position of a live entry, or -1."""
+        fields: i64 = read_integer(self.data, 0)
+        at: i64 = self._seek(identifier >> 64, identifier & HALF, fields)
+        if at < len(self.data) and self._identify(at) == identifier:
+            return -1 if self.data[at] & DELETED else at
+        return -1
+
+    # Reading.
+
+    def entries(self) -> list[Entry]:
+        """Return the live entries."""
+        found: list[Entry] = []
+        self.read(self.first, self.last, self.live, found)
+        return found
+
+    def read(self, low: int, high: int, limit: int, found: list[Entry]) -> None:
+        """Append the live entries from `low` to `high` to `found`, until it has `limit` entries."""
+        data = self.data
+        fields = self.fields()
+        count: i64 = len(fields)
+        at: i64 = self._seek(low >> 64, low & HALF, count)
+        end: i64 = len(data)
+        if high < self.last:
+            high += 1
+            end = self._seek(high >> 64, high & HALF, count)
+        left: i64 = limit - len(found)
+        time = self._time
+        sequence = self._sequence
+        while at < end and left > 0:
+            if data[at] & DELETED:
+                at = self._advance(at, count)
+                continue
+            # Like `_get`, but the next position is known afterwards.
+            same = data[at] & SAME != 0
+            at += 2
+            own_time = _add(time, read_integer(data, at))
+            at = find_end(data, at)
+            own_sequence = _add(sequence, read_integer(data, at))
+            at = find_end(data, at)
+            words: list[bytes] = []
+            if same:
+                for field in fields:
+                    words.append(field)
+                    words.append(read_text(data, at))
+                    at = find_end(data, at)
+            else:
+                more: i64 = read_integer(data, at) * 2
+                at = find_end(data, at)
+                while more > 0:
+                    words.append(read_text(data, at))
+                    at = find_end(data, at)
+                    more -= 1
+            at = find_end(data, at)
+            found.append(Entry(own_time, own_sequence, words))
+            left -= 1
+
+    def read_back(self, low: int, high: int, limit: int, found: list[Entry]) -> None:
+        """Do the same in descending order."""
+        fields = self.fields()
+        count: i64 = len(fields)
+        at: i64 = len(self.data)
+        if high < self.last:
+            high += 1
+            at = self._seek(high >> 64, high & HALF, count)
+        start: i64 = self._seek(low >> 64, low & HALF, count)
+        while at > start and len(found) < limit:
+            at = self._retreat(at)
+            if not self.data[at] & DELETED:
+                found.append(self._get(at, fields))
+
+    def _get(self, at: i64, fields: list[bytes]) -> Entry:
+        """Return the entry at a position."""
+        data = self.data
+        identifier = self._identify(at)
+        same = data[at] & SAME != 0
+        at = find_end(data, find_end(data, at + 2))
+        words: list[bytes] = []
+        if same:
+            for field in fields:
+                words.append(field)
+                words.append(read_text(data, at))
+                at = find_end(data, at)
+        else:
+            count: i64 = read_integer(data, at) * 2
+            while count > 0:
+                at = find_end(data, at)
+                words.append(read_text(data, at))
+                count -= 1
+        return Entry(identifier >> 64, identifier & HALF, words)
+
+    # Deleting.
+
+    def delete(self, at: int) -> None:
+        """Mark the live entry at a position as deleted."""
+        data = self.data
+        self._data = data[:at] + bytes((data[at] | DELETED,)) + data[at + 1 :]
+        self.live -= 1
+        self.dead += 1
+
+    def delete_first(self, most: int, before: int) -> int:
+        """Delete up to `most` live entries whose ID is lower than `before`. Return their number."""
+        data = self.data
+        fields: i64 = read_integer(data, 0)
+        out = BytesWriter()
+        at: i64 = self._begin()
+        out.write(data[:at])
+        deleted = 0
+        time = before >> 64
+        sequence = before & HALF
+        while deleted < most and at < len(data) and self._is_before(at, time, sequence):
+            end: i64 = self._advance(at, fields)
+            if not data[at] & DELETED:
+                deleted += 1
+            out.append(u8(data[at] | DELETED))
+            out.write(data[at + 1 : end])
+            at = end
+        out.write(data[at:])
+        self._data = out.getvalue()
+        self.live -= deleted
+        self.dead += deleted
+        return deleted
+
+    def cut_after(self, last: int) -> None:
+        """Remove the entries after an ID. They must be deleted ones, and another must remain."""
+        data = self.data
+        end: i64 = len(data)
+        while self.last > last:
+            self.items -= read_integer(data, find_start(data, end)) + 1
+            self.dead -= 1
+            end = self._retreat(end)
+            self.end_at(self._identify(self._retreat(end)))
+        self._data = data[:end]
+        self._length = end
+
+    def identify_live(self) -> list[int]:
+        """Return the IDs of the live entries."""
+        data = self.data
+        fields: i64 = read_integer(data, 0)
+        at: i64 = self._begin()
+        found: list[int] = []
+        while at < len(data):
+            if not data[at] & DELETED:
+                found.append(self._identify(at))
+            at = self._advance(at, fields)
+        return found
+
+    def delete_all(self, identifiers: list[int]) -> None:
+        """Delete live entries, whose IDs are in ascending order."""
+        data = self.data
+        fields: i64 = read_integer(data, 0)
+        out = BytesWriter()
+        at: i64 = self._begin()
+        out.write(data[:at])
+        count: i64 = len(identifiers)
+        done: i64 = 0
+        while done < count:
+            end: i64 = self._advance(at, fields)
+            flags: i64 = data[at]
+            if self._identify(at) == identifiers[done]:
+                flags |= DELETED
+                done += 1
+            out.append(u8(flags))
+            out.write(data[at + 1 : end])
+            at = end
+        out.write(data[at:])
+        self._data = out.getvalue()
+        self.live -= len(identifiers)
+        self.dead += len(identifiers)
+
+
+def begin_block(time: int, sequence: int, words: list[bytes], fields: list[bytes]) -> Block:
+    """Return a block with its first entry."""
+    out = BytesWriter()
+    write_integer(out, len(fields))
+    for field in fields:
+        write_text(out, field)
+    write_integer(out, 0)
+    identifier = time << 64 | sequence
+    block = Block(identifier, identifier, 0, 0, len(fields) + 2, out.getvalue())
+    block.append(time, sequence, words, True)
+    return block
+
+
+def read_block(first: int, packed: bytes, items: int) -> Block:
+    """Return the block in a listpack whose entries have been checked. `items` is their number.
+
+    Raises ValueError unless they describe a block (``streamValidateListpackIntegrity``).
+    """
+    end: i64 = len(packed) - 1
+    at: i64 = 6
+    start = at  # of the last count, which may have a longer form than it needs
+    counts: list[int] = []
+    while len(counts) < 3:
+        if at >= end:
+            raise ValueError("Stream node without a head")
+        start = at
+        counts.append(read_integer(packed, at))
+        at = find_end(packed, at)
+    fields = counts[2]
+    if items < 4 or not 0 < fields <= items - 4:
+        raise ValueError("Stream node with a wrong number of fields")
+    block = Block(first, first, counts[0], counts[1], items - 2, packed[start:end])
+    _check(block, fields)
+    return block
+
+
+def _check(block: Block, fields: i64) -> None:
+    """Check the entries of a block, and find the last one. Raises ValueError."""
+    data = block.data
+    end: i64 = len(data)
+    # The items that are left. Each step needs some, so no position exceeds the data.
+    left: i64 = block.items - fields - 2
+    at: i64 = find_end(data, 0)
+    for _ in range(fields):
+        at = find_end(data, at)
+    if data[at] != 0:
+        raise ValueError("Stream node without the end of its fields")
+    at += 2
+    live = 0
+    dead = 0
+    previous = -1
+    while at < end:
+        if data[at] > DELETED | SAME or left < 5:
+            raise ValueError("Stream entry with unknown flags")
+        flags: i64 = data[at]
+        identifier = block._identify(at)
+        if identifier <= previous or identifier < block.first:
+            raise ValueError("Stream entries are not in ascending order")
+        previous = identifier
+        at = find_end(data, find_end(data, at + 2))
+        count: i64 = fields
+        if not flags & SAME:
+            count = read_integer(data, at)
+            # The double of a huge number could overflow.
+            count = count * 2 + 1 if 0 < count < left else left
+        if count + 4 > left:
+            raise ValueError("Stream entry with a wrong number of fields")
+        left -= count + 4
+        for _ in range(count):
+            at = find_end(data, at)
+        if read_integer(data, at) != count + 3:
+            raise ValueError("Stream entry with a wrong number of items")
+        at = find_end(data, at)
+        if flags & DELETED:
+            dead += 1
+        else:
+            live += 1
+    if left or live != block.live or dead != block.dead or previous < 0:
+        raise ValueError("Stream node with a wrong number of entries")
+    block.end_at(previous)

@@ -1,0 +1,674 @@
+"""Consumer groups: XGROUP, XACK, XNACK, XPENDING, XCLAIM, XAUTOCLAIM (Redis's ``t_stream.c``)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.arguments import (
+    SYNTAX_ERROR,
+    WRONG_TYPE,
+    cut_word,
+    find_typed,
+    find_typed_for_write,
+    help_reply,
+    integer,
+    subcommand_error,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_STREAM
+from sentrio.node.keyspace.key_table import Value
+from sentrio.node.protocol.number import MAX_INTEGER
+from sentrio.node.protocol.resp import NULL_ARRAY, OK, Reply, ReplyError
+from sentrio.node.types.stream.commands import encode_entries, range_end, range_start, stream_id
+from sentrio.node.types.stream.consumer_group import UNKNOWN, ConsumerGroup
+from sentrio.node.types.stream.entry_block import Entry
+from sentrio.node.types.stream.entry_id import GREATEST, format_id, parse_id
+from sentrio.node.types.stream.read_commands import (
+    log_claim,
+    log_position,
+    meet_consumer,
+    notify_claimers,
+)
+from sentrio.node.types.stream.value import Stream
+
+GROUP: Final = Group("stream")
+
+KEY_NEEDED: Final = (
+    b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to "
+    b"use the MKSTREAM option to create an empty stream automatically."
+)
+
+# XAUTOCLAIM looks at this many times as many pending entries as it may return.
+ATTEMPTS: Final = 10
+CLAIMED: Final = 100  # XAUTOCLAIM's default
+# Greater counts would overflow in Redis.
+MOST_CLAIMED: Final = MAX_INTEGER // 16
+
+MOST_IDS: Final = (1 << 31) - 1
+NUMBER_OF_IDS: Final = b"ERR numids must be a positive integer"
+
+
+def find_group(ctx: Session, name: bytes, group: bytes) -> tuple[Stream, ConsumerGroup]:
+    """Return the stream at ``name`` and its consumer group, or raise NOGROUP."""
+    return check_group(ctx.db.find(name), name, group)
+
+
+def check_group(value: Value | None, name: bytes, group: bytes) -> tuple[Stream, ConsumerGroup]:
+    """Do the same for the value at ``name``, or None if there is none."""
+    if isinstance(value, Stream):
+        found = value.groups.get(group)
+        if found is not None:
+            return value, found
+    elif value is not None:
+        raise ReplyError(WRONG_TYPE)
+    raise ReplyError(
+        b"NOGROUP No such key '%b' or consumer group '%b'" % (cut_word(name), cut_word(group))
+    )
+
+
+# XGROUP.
+
+GROUP.container(
+    "xgroup", since="5.0.0", summary="Contains the commands that change consumer groups."
+)
+
+
+def _find_stream(ctx: Session, argv: list[bytes]) -> Stream:
+    value = find_typed_for_write(ctx.db, argv[2], Stream)
+    if value is None:
+        raise ReplyError(KEY_NEEDED)
+    return value
+
+
+def _find_group(argv: list[bytes], value: Stream) -> ConsumerGroup:
+    group = value.groups.get(argv[3])
+    if group is None:
+        raise ReplyError(
+            b"NOGROUP No such consumer group '%b' for key name '%b'"
+            % (cut_word(argv[3]), cut_word(argv[2]))
+        )
+    return group
+
+
+def _parse_options(argv: list[bytes], creates: bool) -> tuple[bool, int]:
+    """Return whether MKSTREAM is given, and the argument of ENTRIESREAD."""
+    create = False
+    read = UNKNOWN
+    at = 5
+    while at < len(argv):
+        option = argv[at].lower()
+        if option == b"mkstream" and creates:
+            create = True
+        elif option == b"entriesread" and at + 1 < len(argv):
+            at += 1
+            read = integer(argv[at])
+            if read < UNKNOWN:
+                raise ReplyError(b"ERR value for ENTRIESREAD must be positive or -1")
+        else:
+            raise subcommand_error(argv)
+        at += 1
+    return create, read
+
+
+@GROUP.command(
+    "xgroup|create",
+    -5,
+    "write denyoom",
+    keys=[key("RW insert", 2)],
+    since="5.0.0",
+    complexity="O(1)",
+    summary="Creates a consumer group.",
+    syntax=(
+        "key groupname:string id=<id:string | $> [MKSTREAM] [ENTRIESREAD entries_read:integer]"
+    ),
+    history=[("7.0.0", "New option `ENTRIESREAD`.")],
+)
+def xgroup_create(ctx: Session, argv: list[bytes]) -> Reply:
+    create, read = _parse_options(argv, True)
+    db = ctx.db
+    name = argv[2]
+    value = find_typed_for_write(db, name, Stream)
+    if value is None and not create:
+        raise ReplyError(KEY_NEEDED)
+    if len(argv) > 8:
+        raise subcommand_error(argv)
+    if argv[4] != b"$":
+        last = stream_id(argv[4])
+    else:
+        last = 0 if value is None else value.last
+    if value is None:
+        value = Stream(db.keyspace.limits)
+        db.put(name, value)
+        db.changed(name, value, 0, b"", 0)
+    if not value.create_group(argv[3], last, read):
+        raise ReplyError(b"BUSYGROUP Consumer Group name already exists")
+    _limit_read(ctx, argv, value)
+    db.adjusted(name, value)
+    db.notify(EVENT_STREAM, b"xgroup-create", name)
+    return OK
+
+
+def _limit_read(ctx: Session, argv: list[bytes], value: Stream) -> None:
+    """Lower a group's ENTRIESREAD to the number of entries ever added, lest its lag be negative."""
+    group = value.groups[argv[3]]
+    if group.read > value.added and not ctx.obeys:
+        group.read = value.added
+        ctx.propagate(*argv)
+        log_position(ctx, argv[2], argv[3], group)  # older servers do not lower it
+
+
+def _find_position(argument: bytes, value: Stream) -> int:
+    """Return the ID that XGROUP SETID sets. Unlike XGROUP CREATE, it also takes "-" and "+"."""
+    if argument == b"$":
+        return value.last
+    if argument == b"-":
+        return 0
+    return GREATEST if argument == b"+" else stream_id(argument)
+
+
+@GROUP.command(
+    "xgroup|setid",
+    -5,
+    "write",
+    keys=[key("RW update", 2)],
+    since="5.0.0",
+    complexity="O(1)",
+    summary="Sets the last entry that a consumer group has received.",
+    syntax="key groupname:string id=<id:string | $> [ENTRIESREAD entries_read:integer]",
+    history=[("7.0.0", "New option `ENTRIESREAD`.")],
+)
+def xgroup_setid(ctx: Session, argv: list[bytes]) -> Reply:
+    _, read = _parse_options(argv, False)
+    value = _find_stream(ctx, argv)
+    group = _find_group(argv, value)
+    if len(argv) not in (5, 7):
+        raise subcommand_error(argv)
+    group.last = _find_position(argv[4], value)
+    group.read = read
+    _limit_read(ctx, argv, value)
+    ctx.db.adjusted(argv[2], value)
+    ctx.db.notify(EVENT_STREAM, b"xgroup-setid", argv[2])
+    return OK
+
+
+@GROUP.command(
+    "xgroup|destroy",
+    4,
+    "write",
+    keys=[key("RW delete", 2)],
+    since="5.0.0",
+    complexity="O(N) for N pending entries.",
+    summary="Deletes a consumer group with its pending entries.",
+    syntax="key groupname:string",
+)
+def xgroup_destroy(ctx: Session, argv: list[bytes]) -> Reply:
+    value = _find_stream(ctx, argv)
+    if not value.delete_group(argv[3]):
+        return 0
+    ctx.db.adjusted(argv[2], value)
+    ctx.db.notify(EVENT_STREAM, b"xgroup-destroy", argv[2])
+    # Clients that are blocked on the group get an error.
+    ctx.db.awaken(argv[2])
+    return 1
+
+
+@GROUP.command(
+    "xgroup|createconsumer",
+    5,
+    "write denyoom",
+    keys=[key("RW insert", 2)],
+    since="6.2.0",
+    complexity="O(1)",
+    summary="Creates a consumer in a group.",
+    syntax="key groupname:string consumername:string",
+)
+def xgroup_createconsumer(ctx: Session, argv: list[bytes]) -> Reply:
+    value = _find_stream(ctx, argv)
+    group = _find_group(argv, value)
+    if argv[4] in group.consumers:
+        return 0
+    meet_consumer(ctx, argv[2], value, group, argv[4])
+    return 1
+
+
+@GROUP.command(
+    "xgroup|delconsumer",
+    5,
+    "write",
+    keys=[key("RW delete", 2)],
+    since="5.0.0",
+    complexity="O(N) for N pending entries of the consumer.",
+    summary="Deletes a consumer, and returns how many entries were pending for it.",
+    syntax="key groupname:string consumername:string",
+)
+def xgroup_delconsumer(ctx: Session, argv: list[bytes]) -> Reply:
+    value = _find_stream(ctx, argv)
+    pending = value.delete_consumer(_find_group(argv, value), argv[4])
+    if pending == UNKNOWN:
+        return 0
+    ctx.db.adjusted(argv[2], value)
+    ctx.db.notify(EVENT_STREAM, b"xgroup-delconsumer", argv[2])
+    return pending
+
+
+@GROUP.command(
+    "xgroup|help",
+    2,
+    "loading stale",
+    since="5.0.0",
+    complexity="O(1)",
+    summary="Lists the subcommands of XGROUP.",
+)
+def xgroup_help(ctx: Session, argv: list[bytes]) -> Reply:
+    return help_reply(
+        "xgroup",
+        (
+            "CREATE <key> <groupname> <id|$> [option]",
+            "    Create a consumer group that gets the entries after <id>. Options are:",
+            "    * MKSTREAM",
+            "      Create the stream if it does not exist.",
+            "    * ENTRIESREAD entries_read",
+            "      The number of entries up to <id>, from which XINFO computes the lag.",
+            "CREATECONSUMER <key> <groupname> <consumer>",
+            "    Create a consumer in the group.",
+            "DELCONSUMER <key> <groupname> <consumer>",
+            "    Delete a consumer with its pending entries.",
+            "DESTROY <key> <groupname>",
+            "    Delete the group.",
+            "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
+            "    Let the group continue after <id>.",
+        ),
+    )
+
+
+# Pending entries.
+
+
+@GROUP.command(
+    "xack",
+    -4,
+    "write fast",
+    keys=[key("RW update")],
+    since="5.0.0",
+    complexity="O(log(N)) for each ID and N pending entries.",
+    summary="Acknowledges entries, and returns how many of them were pending.",
+    syntax="key group:string id:string [id:string ...]",
+)
+def xack(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_typed(ctx.db, argv[1], Stream)
+    group = None if value is None else value.groups.get(argv[2])
+    if value is None or group is None:
+        return 0
+    acknowledged = 0
+    for identifier in [stream_id(argument) for argument in argv[3:]]:
+        if group.acknowledge(identifier):
+            acknowledged += 1
+    if acknowledged:
+        value.settle_pending(-acknowledged)
+        ctx.db.adjusted(argv[1], value, acknowledged)
+    return acknowledged
+
+
+class _Release:
+    """The options of XNACK.
+
+    ids     the entries to give back
+    mode    what happens to the number of deliveries: SILENT, FAIL or FATAL
+    count   the new number of deliveries; -1: it depends on the mode
+    force   also entries that are not pending
+    """
+
+    __slots__ = ("count", "force", "ids", "mode")
+
+    def __init__(self, argv: list[bytes]) -> None:
+        self.mode = argv[3].lower()
+        self.count = -1
+        self.force = False
+        if self.mode not in (b"silent", b"fail", b"fatal"):
+            raise ReplyError(b"ERR mode must be SILENT, FAIL, or FATAL")
+        words: list[bytes] = []
+        argc = len(argv)
+        at = 4
+        while at < argc:
+            option = argv[at].lower()
+            more = argc - at - 1
+            at += 1
+            if option == b"ids" and more:
+                number = integer(argv[at], NUMBER_OF_IDS)
+                if not 0 < number <= MOST_IDS:
+                    raise ReplyError(NUMBER_OF_IDS)
+                words = argv[at + 1 : at + 1 + number]
+                if len(words) < number:
+                    raise ReplyError(b"ERR number of IDs doesn't match numids")
+                at += 1 + number
+            elif option == b"retrycount" and more:
+                self.count = integer(argv[at])
+                if self.count < 0:
+                    raise ReplyError(b"ERR Invalid RETRYCOUNT value, must be >= 0")
+                at += 1
+            elif option == b"force":
+                self.force = True
+            else:
+                raise ReplyError(b"ERR Unrecognized XNACK option '%b'" % cut_word(argv[at - 1]))
+        if not words:
+            raise ReplyError(b"ERR syntax error, expected IDS keyword")
+        self.ids = [stream_id(word) for word in words]
+
+    def count_deliveries(self, before: int) -> int:
+        """Return the new number of deliveries of an entry that had this many."""
+        if self.count >= 0:
+            return self.count
+        if self.mode == b"fatal":
+            return MAX_INTEGER
+        return max(before - 1, 0) if self.mode == b"silent" else before
+
+
+@GROUP.command(
+    "xnack",
+    -7,
+    "write fast",
+    keys=[key("RW update")],
+    since="8.8.0",
+    complexity="O(log(N)) for each ID and N pending entries.",
+    summary=(
+        "Takes pending entries from their consumers, so that others can claim them at once, and "
+        "returns how many there were."
+    ),
+    syntax=(
+        "key group:string mode=<SILENT | FAIL | FATAL>"
+        " IDS ids=<numids:integer id:string [id:string ...]> [RETRYCOUNT count] [FORCE]"
+    ),
+)
+def xnack(ctx: Session, argv: list[bytes]) -> Reply:
+    name = argv[1]
+    value, group = check_group(ctx.db.find_for_write(name), name, argv[2])
+    order = _Release(argv)
+    released = 0
+    for identifier in order.ids:
+        note = group.pending.get(identifier)
+        if note is not None:
+            group.release(identifier, 0).count = order.count_deliveries(note.count)
+        elif order.force and identifier in value:
+            group.release(identifier, order.count_deliveries(0))
+            value.settle_pending(1)
+        else:
+            continue
+        released += 1
+    if released:
+        ctx.db.adjusted(name, value, released)
+        notify_claimers(ctx, name, group)
+    return released
+
+
+@GROUP.command(
+    "xpending",
+    -3,
+    "readonly",
+    keys=[key("RO access")],
+    since="5.0.0",
+    complexity="O(N) for N entries returned, or looked at because of IDLE; O(N) for N consumers.",
+    summary="Returns the pending entries of a group, or a summary of them.",
+    syntax=(
+        "key group:string"
+        " filters=[[IDLE min-idle-time:integer]@6.2.0 start:string end:string count"
+        " [consumer:string]]"
+    ),
+    history=[("6.2.0", "New option `IDLE`; exclusive ranges.")],
+    tips=["nondeterministic_output"],
+)
+def xpending(ctx: Session, argv: list[bytes]) -> Reply:
+    argc = len(argv)
+    if argc == 3:
+        return _sum_up(find_group(ctx, argv[1], argv[2])[1])
+    if not 6 <= argc <= 9:
+        raise ReplyError(SYNTAX_ERROR)
+    idle = 0
+    at = 3
+    if argv[3].lower() == b"idle":
+        idle = integer(argv[4])
+        if argc < 8:
+            raise ReplyError(SYNTAX_ERROR)
+        at = 5
+    count = integer(argv[at + 2])
+    start = range_start(argv[at])
+    end = range_end(argv[at + 1])
+    _, group = find_group(ctx, argv[1], argv[2])
+    pending = group.pending
+    if at + 3 < argc:
+        consumer = group.consumers.get(argv[at + 3])
+        if consumer is None:
+            return []
+        pending = consumer.pending
+    found: list[Reply] = []
+    now = ctx.now
+    note = pending.seek(start)
+    while note is not None and note.id <= end and len(found) < count:
+        if note.owner is None:
+            found.append([format_id(note.id), b"", -1, note.count])
+        elif now - note.time >= idle:
+            found.append([format_id(note.id), note.owner, max(now - note.time, 0), note.count])
+        note = pending.seek(note.id + 1)
+    return found
+
+
+def _sum_up(group: ConsumerGroup) -> Reply:
+    """Return the number of pending entries, the first and the last, and the owners' numbers."""
+    pending = group.pending
+    first = pending.seek(0)
+    if first is None:
+        return [0, None, None, NULL_ARRAY]
+    owners: list[Reply] = [
+        [name, b"%d" % len(consumer.pending)]
+        for name, consumer in sorted(group.consumers.items())
+        if len(consumer.pending)
+    ]
+    return [len(pending), format_id(first.id), format_id(pending.last.id), owners]
+
+
+class _Claim:
+    """The options of XCLAIM.
+
+    ids     the entries to claim
+    time    the new time of delivery in Unix milliseconds
+    count   the new number of deliveries; -1: one more than before, unless only IDs are returned
+    force   also claim entries that are not pending
+    brief   return only IDs
+    last    the ID up to which the group has received entries
+    """
+
+    __slots__ = ("brief", "count", "force", "ids", "last", "time")
+
+    def __init__(self, ctx: Session, argv: list[bytes]) -> None:
+        now = ctx.now
+        self.ids: list[int] = []
+        self.time = now
+        self.count = -1
+        self.force = False
+        self.brief = False
+        self.last = 0
+        argc = len(argv)
+        at = 5
+        while at < argc:
+            identifier = parse_id(argv[at], 0)
+            if identifier is None:
+                break
+            self.ids.append(identifier)
+            at += 1
+        while at < argc:
+            option = argv[at].lower()
+            at += 1
+            if option == b"force":
+                self.force = True
+            elif option == b"justid":
+                self.brief = True
+            elif at < argc and option == b"idle":
+                self.time = now - self._number(argv[at], b"IDLE")
+                at += 1
+            elif at < argc and option == b"time":
+                self.time = self._number(argv[at], b"TIME")
+                at += 1
+            elif at < argc and option == b"retrycount":
+                self.count = self._number(argv[at], b"RETRYCOUNT")
+                at += 1
+            elif at < argc and option == b"lastid":
+                self.last = stream_id(argv[at])
+                at += 1
+            else:
+                raise ReplyError(b"ERR Unrecognized XCLAIM option '%b'" % cut_word(argv[at - 1]))
+        if self.time < 0 or (self.time > now and not ctx.obeys):
+            # A client's clock may differ a little from ours, which is no error.
+            self.time = now
+
+    @staticmethod
+    def _number(argument: bytes, option: bytes) -> int:
+        return integer(argument, b"ERR Invalid %b option argument for XCLAIM" % option)
+
+
+@GROUP.command(
+    "xclaim",
+    -6,
+    "write fast",
+    keys=[key("RW update")],
+    since="5.0.0",
+    complexity="O(log(N)) for each ID and N pending entries.",
+    summary="Makes a consumer the owner of pending entries, and returns them.",
+    syntax=(
+        "key group:string consumer:string min-idle-time:string id:string [id:string ...]"
+        " [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID]"
+        " [LASTID lastid:string]"
+    ),
+    tips=["nondeterministic_output"],
+)
+def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
+    name = argv[1]
+    value, group = find_group(ctx, name, argv[2])
+    idle = integer(argv[4], b"ERR Invalid min-idle-time argument for XCLAIM")
+    now = ctx.now
+    claim = _Claim(ctx, argv)
+    ctx.propagate_nothing()
+    advanced = claim.last > group.last
+    if advanced:
+        group.last = claim.last
+    is_new = argv[3] not in group.consumers
+    consumer = meet_consumer(ctx, name, value, group, argv[3])
+    entries: list[Entry] = []
+    ids: list[Reply] = []
+    changes = 0
+    for at, identifier in enumerate(claim.ids, 5):
+        note = group.pending.get(identifier)
+        if note is None and not claim.force:
+            continue
+        # A replica gets many requests with JUSTID, which need not read the entry.
+        entry = None if claim.brief else value.get(identifier)
+        if entry is None and not (claim.brief and identifier in value):
+            if note is not None:
+                log_claim(ctx, name, argv[2], group, note, argv[at])
+                group.acknowledge(identifier)
+                value.settle_pending(-1)
+                changes += 1
+            continue
+        if note is None:
+            note = group.deliver(identifier, consumer, claim.time, 1)
+            value.settle_pending(1)
+        elif idle > 0 and now - note.time < idle and note.owner is not None:
+            continue
+        group.reassign(note, consumer, claim.time)
+        if claim.count >= 0:
+            note.count = claim.count
+        elif not claim.brief:
+            note.count_delivery()
+        consumer.active = now
+        if entry is None:
+            ids.append(format_id(identifier))
+        else:
+            entries.append(entry)
+        log_claim(ctx, name, argv[2], group, note, argv[at])
+        changes += 1
+    if not ids and not entries:  # otherwise XCLAIM creates the consumer, and sets the last ID
+        if is_new:
+            ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
+        if advanced:
+            log_position(ctx, name, argv[2], group)
+            changes = max(changes, 1)
+    if changes:
+        ctx.db.adjusted(name, value, changes)
+        notify_claimers(ctx, name, group)
+    return ids if claim.brief else encode_entries(entries)
+
+
+@GROUP.command(
+    "xautoclaim",
+    -6,
+    "write fast",
+    keys=[key("RW delete")],
+    since="6.2.0",
+    complexity="O(1) if COUNT is small.",
+    summary="Makes a consumer the owner of entries that have been pending for long.",
+    syntax=(
+        "key group:string consumer:string min-idle-time:string start:string [COUNT count] [JUSTID]"
+    ),
+    history=[("7.0.0", "Also returns the IDs of deleted entries, which are no longer pending.")],
+    tips=["nondeterministic_output"],
+)
+def xautoclaim(ctx: Session, argv: list[bytes]) -> Reply:
+    name = argv[1]
+    content = ctx.db.find(name)
+    idle = integer(argv[4], b"ERR Invalid min-idle-time argument for XAUTOCLAIM")
+    start = range_start(argv[5])
+    count = CLAIMED
+    brief = False
+    at = 6
+    while at < len(argv):
+        option = argv[at].lower()
+        if option == b"count" and at + 1 < len(argv):
+            at += 1
+            error = b"ERR COUNT must be > 0"
+            count = integer(argv[at], error)
+            if not 0 < count <= MOST_CLAIMED:
+                raise ReplyError(error)
+        elif option == b"justid":
+            brief = True
+        else:
+            raise ReplyError(SYNTAX_ERROR)
+        at += 1
+    value, group = check_group(content, name, argv[2])
+    ctx.propagate_nothing()
+    is_new = argv[3] not in group.consumers
+    consumer = meet_consumer(ctx, name, value, group, argv[3])
+    now = ctx.now
+    attempts = count * ATTEMPTS
+    entries: list[Entry] = []
+    ids: list[Reply] = []
+    deleted: list[Reply] = []
+    note = group.pending.seek(start)
+    while note is not None and attempts and count:
+        attempts -= 1
+        identifier = note.id
+        entry = None if brief else value.get(identifier)
+        if entry is None and not (brief and identifier in value):
+            text = format_id(identifier)
+            log_claim(ctx, name, argv[2], group, note, text)
+            group.acknowledge(identifier)
+            value.settle_pending(-1)
+            deleted.append(text)
+            count -= 1
+        elif idle <= 0 or now - note.time >= idle or note.owner is None:
+            group.reassign(note, consumer, now)
+            consumer.active = now
+            text = format_id(identifier)
+            if entry is None:
+                ids.append(text)
+            else:
+                note.count_delivery()
+                entries.append(entry)
+            log_claim(ctx, name, argv[2], group, note, text)
+            count -= 1
+        note = group.pending.seek(identifier + 1) if identifier < GREATEST else None
+    if is_new and not ids and not entries:  # otherwise XCLAIM creates the consumer
+        ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
+    changes = len(ids) + len(entries) + len(deleted)
+    if changes:
+        ctx.db.adjusted(name, value, changes)
+    cursor = b"0-0" if note is None else format_id(note.id)
+    return [cursor, ids if brief else encode_entries(entries), deleted]

@@ -1,0 +1,246 @@
+"""XINFO: the state of a stream and of its consumer groups (Redis's ``t_stream.c``)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.arguments import (
+    NO_SUCH_KEY,
+    cut_word,
+    find_typed,
+    help_reply,
+    integer,
+    subcommand_error,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import Map, Reply, ReplyError
+from sentrio.node.types.stream.commands import encode_entries
+from sentrio.node.types.stream.consumer_group import UNKNOWN, Consumer, ConsumerGroup, Ledger
+from sentrio.node.types.stream.entry_block import Entry
+from sentrio.node.types.stream.entry_id import GREATEST, format_id
+from sentrio.node.types.stream.value import UNLIMITED, Stream
+
+GROUP: Final = Group("stream")
+
+LISTED: Final = 10
+"""How many entries XINFO STREAM FULL lists of each kind, unless COUNT is given."""
+
+GROUP.container("xinfo", since="5.0.0", summary="Contains the commands that describe streams.")
+
+
+def _find_stream(ctx: Session, argv: list[bytes]) -> Stream:
+    value = find_typed(ctx.db, argv[2], Stream)
+    if value is None:
+        raise ReplyError(NO_SUCH_KEY)
+    return value
+
+
+@GROUP.command(
+    "xinfo|stream",
+    -3,
+    "readonly",
+    keys=[key("RO access", 2)],
+    since="5.0.0",
+    complexity="O(1); with FULL O(N) for N entries listed.",
+    summary="Describes a stream.",
+    syntax="key [FULL full=<[COUNT count]>]",
+    history=[
+        ("6.0.0", "New option `FULL`."),
+        ("7.0.0", "The counters of entries, and each group's `entries-read` and `lag`."),
+        ("7.2.0", "With `FULL`, each consumer's `active-time`."),
+        ("8.6.0", "What is remembered of idempotent producers."),
+        ("8.8.0", "With `FULL`, each group's `nacked-count`."),
+    ],
+)
+def xinfo_stream(ctx: Session, argv: list[bytes]) -> Reply:
+    value = _find_stream(ctx, argv)
+    count = 0
+    if len(argv) > 3:
+        words = [word.lower() for word in argv[3:]]
+        if words[0] != b"full" or len(words) not in (1, 3) or words[1:2] not in ([], [b"count"]):
+            raise subcommand_error(argv)
+        count = integer(argv[5]) if len(words) == 3 else LISTED
+        if count < 0:
+            count = LISTED
+        elif count == 0:
+            count = UNLIMITED
+    items: list[Reply] = [
+        *(b"length", value.length),
+        *(b"radix-tree-keys", len(value.blocks)),
+        *(b"radix-tree-nodes", len(value.blocks) + 1),
+        *(b"last-generated-id", format_id(value.last)),
+        *(b"max-deleted-entry-id", format_id(value.deleted)),
+        *(b"entries-added", value.added),
+        *(b"recorded-first-entry-id", format_id(value.first)),
+        *_describe_producers(value, ctx.now),
+    ]
+    if count:
+        items += (b"entries", encode_entries(value.read(0, GREATEST, count)))
+        items += (
+            b"groups",
+            [
+                _describe_whole(name, group, value, count)
+                for name, group in sorted(value.groups.items())
+            ],
+        )
+        return Map(items)
+    items += (b"groups", len(value.groups))
+    items += (b"first-entry", _describe_entry(value.read(0, GREATEST, 1)))
+    items += (b"last-entry", _describe_entry(value.read_back(0, GREATEST, 1)))
+    return Map(items)
+
+
+def _describe_producers(value: Stream, now: int) -> list[Reply]:
+    """Return the limits of idempotent IDs, how many are remembered, and how many there were."""
+    producers = value.get_producers()
+    tracked, entries = producers.count(now)
+    return [
+        *(b"idmp-duration", producers.duration),
+        *(b"idmp-maxsize", producers.most),
+        *(b"pids-tracked", tracked),
+        *(b"iids-tracked", entries),
+        *(b"iids-added", producers.added),
+        *(b"iids-duplicates", producers.duplicates),
+    ]
+
+
+def _describe_entry(found: list[Entry]) -> Reply:
+    return [format_id(found[0].id), found[0].words] if found else None
+
+
+def _describe_progress(group: ConsumerGroup, value: Stream) -> list[Reply]:
+    """Return how many entries the group has read, and how many are left; None is unknown."""
+    read = group.read
+    if not value.added or not value.length:
+        lag: Reply = 0
+    elif max(group.last, value.deleted) < value.first:
+        lag = value.length  # trimming may have deleted entries that the group had not read
+    elif read != UNKNOWN and not value.has_gap(group.last):
+        lag = value.added - read
+    else:
+        passed = value.count_up_to(group.last)
+        lag = None if passed == UNKNOWN else value.added - passed
+    return [b"entries-read", None if read == UNKNOWN else read, b"lag", lag]
+
+
+def _describe_whole(name: bytes, group: ConsumerGroup, value: Stream, count: int) -> Reply:
+    """Describe a group for XINFO STREAM FULL."""
+    return Map(
+        [
+            *(b"name", name),
+            *(b"last-delivered-id", format_id(group.last)),
+            *_describe_progress(group, value),
+            *(b"pel-count", len(group.pending)),
+            *(b"nacked-count", group.free),
+            *(b"pending", _list_pending(group.pending, count, True)),
+            b"consumers",
+            [_describe_consumer(each, count) for _, each in sorted(group.consumers.items())],
+        ]
+    )
+
+
+def _describe_consumer(consumer: Consumer, count: int) -> Reply:
+    return Map(
+        [
+            *(b"name", consumer.name),
+            *(b"seen-time", consumer.seen),
+            *(b"active-time", consumer.active),
+            *(b"pel-count", len(consumer.pending)),
+            *(b"pending", _list_pending(consumer.pending, count, False)),
+        ]
+    )
+
+
+def _list_pending(pending: Ledger, count: int, owned: bool) -> Reply:
+    found: list[Reply] = []
+    for note in pending:
+        if len(found) == count:
+            break
+        about: list[Reply] = [format_id(note.id), note.time, note.count]
+        if owned:
+            about.insert(1, b"" if note.owner is None else note.owner)
+        found.append(about)
+    return found
+
+
+@GROUP.command(
+    "xinfo|groups",
+    3,
+    "readonly",
+    keys=[key("RO access", 2)],
+    since="5.0.0",
+    complexity="O(N) for N groups.",
+    summary="Describes the consumer groups of a stream.",
+    syntax="key",
+    history=[("7.0.0", "The fields `entries-read` and `lag`.")],
+)
+def xinfo_groups(ctx: Session, argv: list[bytes]) -> Reply:
+    value = _find_stream(ctx, argv)
+    return [
+        Map(
+            [
+                *(b"name", name),
+                *(b"consumers", len(group.consumers)),
+                *(b"pending", len(group.pending)),
+                *(b"last-delivered-id", format_id(group.last)),
+                *_describe_progress(group, value),
+            ]
+        )
+        for name, group in sorted(value.groups.items())
+    ]
+
+
+@GROUP.command(
+    "xinfo|consumers",
+    4,
+    "readonly",
+    keys=[key("RO access", 2)],
+    since="5.0.0",
+    complexity="O(N) for N consumers.",
+    summary="Describes the consumers of a group.",
+    syntax="key groupname:string",
+    history=[("7.2.0", "The field `inactive`.")],
+    tips=["nondeterministic_output"],
+)
+def xinfo_consumers(ctx: Session, argv: list[bytes]) -> Reply:
+    group = _find_stream(ctx, argv).groups.get(argv[3])
+    if group is None:
+        raise ReplyError(
+            b"NOGROUP No such consumer group '%b' for key name '%b'"
+            % (cut_word(argv[3]), cut_word(argv[2]))
+        )
+    now = ctx.now
+    return [
+        Map(
+            [
+                *(b"name", name),
+                *(b"pending", len(each.pending)),
+                *(b"idle", max(now - each.seen, 0)),
+                *(b"inactive", UNKNOWN if each.active == UNKNOWN else max(now - each.active, 0)),
+            ]
+        )
+        for name, each in sorted(group.consumers.items())
+    ]
+
+
+@GROUP.command(
+    "xinfo|help",
+    2,
+    "loading stale",
+    since="5.0.0",
+    complexity="O(1)",
+    summary="Lists the subcommands of XINFO.",
+)
+def xinfo_help(ctx: Session, argv: list[bytes]) -> Reply:
+    return help_reply(
+        "xinfo",
+        (
+            "CONSUMERS <key> <groupname>",
+            "    Describe the consumers of <groupname>.",
+            "GROUPS <key>",
+            "    Describe the consumer groups of the stream.",
+            "STREAM <key> [FULL [COUNT <count>]]",
+            "    Describe the stream; with FULL, also its entries, groups and consumers.",
+        ),
+    )

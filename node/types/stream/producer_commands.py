@@ -1,0 +1,109 @@
+"""XCFGSET and XIDMPRECORD of Redis 8.6: what a stream remembers of its idempotent producers.
+
+XADD's options IDMP and IDMPAUTO are the reason for it (:mod:`.commands`).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.arguments import (
+    NO_SUCH_KEY,
+    SYNTAX_ERROR,
+    find_typed_for_write,
+    integer,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import OK, Reply, ReplyError
+from sentrio.node.types.stream.commands import log_producer_limits, stream_id
+from sentrio.node.types.stream.producers import LONGEST_DURATION, MOST_REMEMBERED
+from sentrio.node.types.stream.value import Stream
+
+GROUP: Final = Group("stream")
+
+
+def _find_stream(ctx: Session, name: bytes) -> Stream:
+    value = find_typed_for_write(ctx.db, name, Stream)
+    if value is None:
+        raise ReplyError(NO_SUCH_KEY)
+    return value
+
+
+@GROUP.command(
+    "xcfgset",
+    -2,
+    "write fast",
+    keys=[key("RW update")],
+    since="8.6.0",
+    complexity="O(1)",
+    summary="Sets for how long, and of how many entries, a stream remembers idempotent IDs.",
+    syntax=("key [IDMP-DURATION idmp-duration:integer] [IDMP-MAXSIZE idmp-maxsize:integer]"),
+)
+def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
+    """Set the limits. The stream forgets all idempotent IDs if they change."""
+    value = _find_stream(ctx, argv[1])
+    duration = most = 0
+    for at in range(2, len(argv), 2):
+        option = argv[at].lower()
+        if at + 1 == len(argv):
+            raise ReplyError(SYNTAX_ERROR)
+        if option == b"idmp-duration":
+            if duration:
+                raise ReplyError(b"ERR IDMP-DURATION specified multiple times")
+            duration = integer(argv[at + 1])
+            if not 0 < duration <= LONGEST_DURATION:
+                raise ReplyError(
+                    b"ERR IDMP-DURATION must be between 1 and %d seconds" % LONGEST_DURATION
+                )
+        elif option == b"idmp-maxsize":
+            if most:
+                raise ReplyError(b"ERR IDMP-MAXSIZE specified multiple times")
+            most = integer(argv[at + 1])
+            if not 0 < most <= MOST_REMEMBERED:
+                raise ReplyError(
+                    b"ERR IDMP-MAXSIZE must be between 1 and %d entries" % MOST_REMEMBERED
+                )
+        else:
+            raise ReplyError(SYNTAX_ERROR)
+    if not duration and not most:
+        raise ReplyError(b"ERR At least one parameter must be specified")
+    limits = value.get_producers()
+    if value.limit_producers(duration or limits.duration, most or limits.most):
+        ctx.db.note_produced(argv[1])
+        ctx.db.adjusted(argv[1], value)
+        log_producer_limits(ctx, argv[1], value)
+    return OK
+
+
+@GROUP.command(
+    "xidmprecord",
+    5,
+    "write denyoom fast",
+    keys=[key("RW update")],
+    since="8.6.2",
+    complexity="O(1)",
+    summary="Remembers the idempotent ID of an entry. The append-only file uses it.",
+    syntax="key pid:string iid:string stream-id:string",
+)
+def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
+    name, producer, mark = argv[1:4]
+    identifier = stream_id(argv[4])
+    if not producer:
+        raise ReplyError(b"ERR producer ID must be non-empty")
+    if not mark:
+        raise ReplyError(b"ERR idempotent ID must be non-empty")
+    value = _find_stream(ctx, name)
+    if identifier not in value:
+        raise ReplyError(b"ERR No such message in stream")
+    known = value.get_producers().find(producer, mark, 0)
+    if known is None or (known != identifier and ctx.obeys):  # the master had forgotten it
+        if value.producers is None and not ctx.obeys:
+            log_producer_limits(ctx, name, value)
+            ctx.propagate(*argv)
+        value.remember(producer, mark, identifier, 0)
+        ctx.db.note_produced(name)
+        ctx.db.adjusted(name, value)
+    elif known != identifier:
+        raise ReplyError(b"ERR IID already exists for this producer with a different stream ID")
+    return OK

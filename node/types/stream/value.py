@@ -1,0 +1,497 @@
+"""The stream: a log of entries with ascending IDs, and its consumer groups (`t_stream.c`).
+
+The entries are in blocks that correspond to the nodes of Redis's streams. So both servers trim the
+same entries when they may leave some more, and a block is written to an RDB file as it is.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from mypy_extensions import i64, mypyc_attr
+
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.types.stream.consumer_group import (
+    CONSUMER_BYTES,
+    PENDING_BYTES,
+    RANK_BYTES,
+    UNKNOWN,
+    Consumer,
+    ConsumerGroup,
+    measure_name,
+)
+from sentrio.node.types.stream.entry_block import Block, Entry, begin_block
+from sentrio.node.types.stream.entry_id import GREATEST, HALF
+from sentrio.node.types.stream.producers import Producers
+from sentrio.node.types.stream.references import References
+
+BASE_BYTES: Final = 112 + 2 * 56 + 64 + 3 * 48
+"""The memory of an empty stream: the object, two lists, a dict and three IDs."""
+
+LARGEST_BLOCK: Final = 1 << 30
+"""The limit of a block's size if none is configured (STREAM_LISTPACK_MAX_SIZE), and of an entry."""
+
+UNLIMITED: Final = 1 << 62
+
+EVERY_ID: Final = GREATEST + 1
+"""All IDs are lower than this."""
+
+
+@mypyc_attr(acyclic=True)
+class Stream(Collection):
+    """Entries in ascending order of their IDs, and consumer groups.
+
+    length     the number of entries
+    first      the ID of the first entry, 0 if there is none
+    last       the greatest ID that was ever used
+    deleted    the greatest ID that was deleted by itself, not by trimming; 0 if there is none
+    added      the number of entries that were ever added
+    groups     the consumer groups by name
+    blocks     the entries; may be read directly
+    producers  what idempotent producers have added, and the limits for that; None until they are
+               needed. Until then, the directives are the limits
+    """
+
+    __slots__ = (
+        *("_fields", "added", "blocks", "deleted", "first", "groups", "last", "length"),
+        "producers",
+    )
+
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+        self.accounted = 0
+        self.memory = BASE_BYTES
+        self.length = 0
+        self.first = 0
+        self.last = 0
+        self.deleted = 0
+        self.added = 0
+        self.groups: dict[bytes, ConsumerGroup] = {}
+        self.blocks: list[Block] = []
+        self.producers: Producers | None = None
+        # The fields of the last block. Empty: not known.
+        self._fields: list[bytes] = []
+
+    def __len__(self) -> int:
+        """Return the number of parts that must be freed. An empty stream is a value, too."""
+        size = 1 + self.length
+        for group in self.groups.values():
+            size += len(group.pending)
+        if self.producers is not None:
+            size += self.producers.count()[1]
+        return size
+
+    def encoding(self) -> str:
+        return "stream"
+
+    # Entries.
+
+    def add(self, identifier: int, words: list[bytes]) -> bool:
+        """Add an entry with these fields and values, in turn. Its ID must exceed `last`.
+
+        Returns False if it is too large.
+        """
+        time = identifier >> 64
+        sequence = identifier & HALF
+        limits = self.limits
+        fits = False
+        blocks = self.blocks
+        size: i64 = 0
+        for word in words:
+            size += len(word)
+        if size > LARGEST_BLOCK:
+            return False
+        if blocks:
+            block = blocks[-1]
+            most: i64 = limits.stream_node_max_bytes
+            if most == 0 or most > LARGEST_BLOCK:
+                most = LARGEST_BLOCK
+            entries: i64 = limits.stream_node_max_entries
+            fits = block.size + size < most and (entries == 0 or block.live + block.dead < entries)
+            if fits:
+                if not self._fields:
+                    self._fields = block.fields()
+                same = self._has_fields(words)
+                before = block.memory
+                block.append(time, sequence, words, same)
+                self.memory += block.memory - before
+        if not fits:
+            self._fields = words[::2]
+            fresh = begin_block(time, sequence, words, self._fields)
+            blocks.append(fresh)
+            self.memory += fresh.memory
+        self.last = identifier
+        self.added += 1
+        self.length += 1
+        if self.length == 1:
+            self.first = identifier
+        return True
+
+    def attach(self, block: Block) -> None:
+        """Add a block that was read from a file. Raises ValueError if it is out of order.
+
+        The caller sets `last`, `deleted` and `added` afterwards.
+        """
+        if self.blocks and block.first <= self.blocks[-1].last:
+            raise ValueError("Stream nodes are not in ascending order")
+        self.blocks.append(block)
+        self.memory += block.memory
+        self.length += block.live
+        if self.length == block.live:
+            self._find_first()
+
+    def _has_fields(self, words: list[bytes]) -> bool:
+        """Return whether these are the fields of the last block's first entry."""
+        fields = self._fields
+        count: i64 = len(fields)
+        if count * 2 != len(words):
+            return False
+        at: i64 = 0
+        while at < count:
+            if fields[at] != words[at * 2]:
+                return False
+            at += 1
+        return True
+
+    def _locate(self, identifier: int) -> int:
+        """Return the index of the last block that begins at or before an ID, or -1."""
+        blocks = self.blocks
+        time = identifier >> 64
+        sequence = identifier & HALF
+        high = len(blocks) - 1
+        if high >= 0 and not blocks[high].begins_after(time, sequence):
+            return high
+        low = -1
+        while low < high:
+            middle = (low + high + 1) >> 1
+            if blocks[middle].begins_after(time, sequence):
+                high = middle - 1
+            else:
+                low = middle
+        return low
+
+    def read(self, low: int, high: int, limit: int = UNLIMITED) -> list[Entry]:
+        """Return up to `limit` entries with IDs from `low` to `high`."""
+        found: list[Entry] = []
+        blocks = self.blocks
+        at = max(self._locate(low), 0)
+        while at < len(blocks) and len(found) < limit and blocks[at].first <= high:
+            blocks[at].read(low, high, limit, found)
+            at += 1
+        return found
+
+    def read_back(self, low: int, high: int, limit: int = UNLIMITED) -> list[Entry]:
+        """Return up to `limit` entries with IDs from `high` down to `low`."""
+        found: list[Entry] = []
+        blocks = self.blocks
+        at = self._locate(high)
+        while at >= 0 and len(found) < limit and blocks[at].last >= low:
+            blocks[at].read_back(low, high, limit, found)
+            at -= 1
+        return found
+
+    def get(self, identifier: int) -> Entry | None:
+        """Return the entry with an ID, or None."""
+        found = self.read(identifier, identifier, 1)
+        return found[0] if found else None
+
+    def __contains__(self, identifier: int) -> bool:
+        at = self._locate(identifier)
+        return at >= 0 and self.blocks[at].find(identifier) >= 0
+
+    def delete(self, identifier: int) -> bool:
+        """Delete an entry and return whether it existed."""
+        at = self._locate(identifier)
+        if at < 0:
+            return False
+        block = self.blocks[at]
+        place = block.find(identifier)
+        if place < 0:
+            return False
+        if block.live == 1:
+            self._drop(at, at + 1)
+        else:
+            block.delete(place)
+            self.length -= 1
+        self.deleted = max(self.deleted, identifier)
+        if identifier == self.first:
+            self._find_first()
+        return True
+
+    def _drop(self, start: int, stop: int) -> None:
+        """Remove whole blocks."""
+        blocks = self.blocks
+        for at in range(start, stop):
+            self.memory -= blocks[at].memory
+            self.length -= blocks[at].live
+        if stop == len(blocks):
+            self._fields = []
+        del blocks[start:stop]
+
+    def _find_first(self) -> None:
+        found = self.read(0, GREATEST, 1)
+        self.first = found[0].id if found else 0
+
+    def trim(self, most: int, before: int, exact: bool, limit: int) -> int:
+        """Delete the oldest entries, and return their number (``streamTrim``).
+
+        Either keep `most` entries, or delete all with IDs lower than `before`; the other argument
+        is 0 or EVERY_ID. Unless `exact`, only whole blocks are deleted. Blocks are skipped once
+        they would bring the number of deleted entries above `limit`, if that is not 0.
+        """
+        blocks = self.blocks
+        deleted = 0
+        left = self.length
+        count = 0
+        while count < len(blocks) and left > most:
+            block = blocks[count]
+            if limit and deleted + block.live > limit:
+                break
+            if left - block.live < most or block.last >= before:
+                if exact:
+                    size = block.delete_first(left - most, before)
+                    deleted += size
+                    self.length -= size
+                break
+            deleted += block.live
+            left -= block.live
+            count += 1
+        if count:
+            self._drop(0, count)
+        if deleted:
+            self._find_first()
+        return deleted
+
+    def trim_released(self, most: int, before: int, limit: int, references: References) -> int:
+        """Delete the oldest entries that may be deleted, as `trim` does, and return their number.
+
+        Whole blocks are not preferred. They only decide where `limit` takes effect, and that a
+        search for entries ends with the first block that must not be deleted as a whole.
+        """
+        blocks = self.blocks
+        deleted = 0
+        at = 0
+        while at < len(blocks) and self.length > most:
+            block = blocks[at]
+            live = block.live
+            if limit and deleted + live > limit:
+                break
+            whole = self.length - live >= most and block.last < before
+            released: list[int] = []
+            for identifier in block.identify_live():
+                if self.length - len(released) <= most or identifier >= before:
+                    break
+                if references.release(identifier):
+                    released.append(identifier)
+            deleted += len(released)
+            if whole and len(released) == live:
+                self._drop(at, at + 1)
+                continue
+            if released:
+                block.delete_all(released)
+                self.length -= len(released)
+            if not whole:
+                break
+            at += 1
+        for acknowledged in references.acknowledged.values():
+            self.settle_pending(-len(acknowledged))
+        if deleted:
+            self._find_first()
+        return deleted
+
+    def set_last(self, identifier: int) -> None:
+        """Set the greatest ID that was ever used. It must not be lower than that of any entry."""
+        blocks = self.blocks
+        # The IDs of deleted entries may be used again, so the entries would not be in order.
+        while blocks and blocks[-1].last > identifier:
+            block = blocks[-1]
+            if block.live:
+                before = block.memory
+                block.cut_after(identifier)
+                self.memory += block.memory - before
+            else:
+                self._drop(len(blocks) - 1, len(blocks))
+        self.last = identifier
+
+    # Idempotent producers.
+
+    def get_producers(self) -> Producers:
+        """Return what is remembered of the producers, or an object that is not kept."""
+        if self.producers is not None:
+            return self.producers
+        return Producers(self.limits.stream_idmp_duration, self.limits.stream_idmp_maxsize)
+
+    def open_producers(self) -> Producers:
+        """Return what is remembered of the producers, for a change."""
+        if self.producers is None:
+            self.producers = self.get_producers()
+            self.memory += self.producers.memory
+        return self.producers
+
+    def remember(self, producer: bytes, mark: bytes, identifier: int, now: int) -> None:
+        """Remember an entry that a producer has added with an idempotent ID."""
+        producers = self.open_producers()
+        before = producers.memory
+        producers.remember(producer, mark, identifier, now)
+        self.memory += producers.memory - before
+
+    def forget_old(self, now: int) -> None:
+        """Forget some of what producers have added too long ago."""
+        producers = self.producers
+        if producers is not None and producers.marks:
+            before = producers.memory
+            producers.forget_old(now)
+            self.memory += producers.memory - before
+
+    def limit_producers(self, duration: int, most: int) -> bool:
+        """Set the limits. If they differ, forget all entries, and return True."""
+        producers = self.get_producers()
+        if duration == producers.duration and most == producers.most:
+            return False
+        producers = self.open_producers()
+        producers.duration = duration
+        producers.most = most
+        self._drain_producers(producers, UNLIMITED)
+        return True
+
+    def _drain_producers(self, producers: Producers, budget: int) -> None:
+        before = producers.memory
+        producers.drain(budget)
+        self.memory += producers.memory - before
+
+    # Consumer groups.
+
+    def create_group(self, name: bytes, last: int, read: int) -> bool:
+        """Create a group. Return False if there is one with this name."""
+        if name in self.groups:
+            return False
+        group = ConsumerGroup(last, read)
+        self.groups[name] = group
+        self.memory += group.memory + measure_name(name)
+        return True
+
+    def delete_group(self, name: bytes) -> bool:
+        """Delete a group and return whether it existed."""
+        group = self.groups.pop(name, None)
+        if group is None:
+            return False
+        self.memory -= group.memory + measure_name(name)
+        return True
+
+    def create_consumer(self, group: ConsumerGroup, name: bytes, now: int) -> Consumer:
+        """Create a consumer, which must not exist."""
+        consumer = Consumer(name, now)
+        group.consumers[name] = consumer
+        self.memory += CONSUMER_BYTES + measure_name(name)
+        return consumer
+
+    def delete_consumer(self, group: ConsumerGroup, name: bytes) -> int:
+        """Delete a consumer with its pending entries, and return their number.
+
+        Return UNKNOWN if it does not exist.
+        """
+        consumer = group.consumers.pop(name, None)
+        if consumer is None:
+            return UNKNOWN
+        for note in consumer.pending:
+            group.pending.remove(note.id)
+        count = len(consumer.pending)
+        self.memory -= CONSUMER_BYTES + measure_name(name) + count * PENDING_BYTES
+        return count
+
+    def settle_pending(self, change: int) -> None:
+        """Account for this many more pending entries."""
+        self.memory += change * PENDING_BYTES
+
+    def settle_queue(self, group: ConsumerGroup) -> None:
+        """Account for the memory of a group's claim queue."""
+        queue = group.queue
+        if queue is not None:
+            size = len(queue) * RANK_BYTES
+            self.memory += size - queue.accounted
+            queue.accounted = size
+
+    def has_gap(self, low: int) -> bool:
+        """Return whether an entry from the ID `low` on was deleted (``streamRangeHasTombstones``).
+
+        Trimming does not count, because it leaves no gap.
+        """
+        return self.length != 0 and self.deleted != 0 and low <= self.deleted
+
+    def count_up_to(self, identifier: int) -> int:
+        """Return how many entries were ever added up to this ID, or UNKNOWN.
+
+        See ``streamEstimateDistanceFromFirstEverEntry``. Only the numbers at both ends are known,
+        and deleted entries may hide the first one.
+        """
+        if not self.added:
+            return 0
+        if not self.length and identifier <= self.last:
+            return self.added
+        if identifier and identifier < self.deleted:
+            return UNKNOWN
+        if identifier >= self.last:
+            return self.added if identifier == self.last else UNKNOWN
+        if self.deleted == 0 or self.deleted < self.first:
+            if identifier < self.first:
+                return self.added - self.length
+            if identifier == self.first:
+                return self.added - self.length + 1
+        return UNKNOWN
+
+    # The whole.
+
+    def copy(self) -> Stream:
+        other = Stream(self.limits)
+        other.length = self.length
+        other.first = self.first
+        other.last = self.last
+        other.deleted = self.deleted
+        other.added = self.added
+        other.blocks = [block.copy() for block in self.blocks]
+        other.groups = {name: group.copy() for name, group in self.groups.items()}
+        if self.producers is not None:
+            other.producers = self.producers.copy()
+        other.memory = self.memory
+        for group in self.groups.values():
+            if group.queue is not None:
+                other.memory -= group.queue.accounted
+        return other
+
+    def drain(self, budget: int) -> bool:
+        while self.blocks and budget > 0:
+            budget -= self.blocks[-1].live
+            self._drop(len(self.blocks) - 1, len(self.blocks))
+        while self.groups and budget > 0:
+            name = next(iter(self.groups))
+            budget -= self._drain_group(self.groups[name], budget)
+            if budget > 0:
+                self.delete_group(name)
+        producers = self.producers
+        if producers is not None and budget > 0:
+            self._drain_producers(producers, budget)
+        rest = producers is not None and len(producers.marks) > 0
+        return not self.blocks and not self.groups and not rest
+
+    def _drain_group(self, group: ConsumerGroup, budget: int) -> int:
+        """Delete consumers and pending entries, and return about how many, at least 1."""
+        removed = 1
+        if group.queue is not None:
+            removed += group.queue.drain(budget)
+            self.settle_queue(group)
+        consumers = group.consumers
+        while consumers and removed < budget:
+            name, consumer = consumers.popitem()
+            removed += 1 + consumer.pending.drain(budget)
+            if len(consumer.pending):
+                consumers[name] = consumer
+            else:
+                self.memory -= CONSUMER_BYTES + measure_name(name)
+        if removed < budget:
+            # Only now, the objects are freed.
+            count = group.pending.drain(budget)
+            self.settle_pending(-count)
+            removed += count
+            if len(group.pending):
+                return budget
+        return removed

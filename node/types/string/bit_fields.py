@@ -1,0 +1,299 @@
+"""BITOP, which combines whole strings, and BITFIELD, which treats them as arrays of integers.
+
+Semantics follow ``bitops.c`` of Redis 7.2, and of Redis 8.2 for the newer operations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.node.engine.arguments import (
+    SYNTAX_ERROR,
+    find_string,
+    find_string_for_write,
+    integer,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.types.string.bitmaps import BAD_OFFSET
+from sentrio.node.types.string.bitwise import (
+    AND,
+    ANDOR,
+    DIFF,
+    DIFF1,
+    NOT,
+    ONE,
+    OR,
+    XOR,
+    combine_bits,
+)
+from sentrio.node.types.string.commands import edit
+
+GROUP: Final = Group("bitmap")
+
+OPERATIONS: Final = {
+    b"AND": AND,
+    b"OR": OR,
+    b"XOR": XOR,
+    b"NOT": NOT,
+    b"DIFF": DIFF,
+    b"DIFF1": DIFF1,
+    b"ANDOR": ANDOR,
+    b"ONE": ONE,
+}
+
+BAD_TYPE: Final = (
+    b"ERR Invalid bitfield type. Use something like i16 u8. "
+    b"Note that u64 is not supported but i64 is."
+)
+
+# What happens to a result that does not fit.
+WRAP: Final = 0
+SATURATE: Final = 1
+FAIL: Final = 2
+OVERFLOWS: Final = {b"WRAP": WRAP, b"SAT": SATURATE, b"FAIL": FAIL}
+
+
+@GROUP.command(
+    "bitop",
+    -4,
+    "write denyoom",
+    keys=[key("OW update", 2), key("RO access", 3, last=-1)],
+    since="2.6.0",
+    complexity="O(N)",
+    summary="Performs bitwise operations on multiple strings, and stores the result.",
+    syntax="operation=<AND | OR | XOR | NOT | DIFF@8.2.0 | DIFF1@8.2.0 | ANDOR@8.2.0 | ONE@8.2.0> "
+    "destkey key [key ...]",
+)
+def combine(ctx: Session, argv: list[bytes]) -> Reply:
+    operation = OPERATIONS.get(argv[1].upper())
+    if operation is None:
+        raise ReplyError(SYNTAX_ERROR)
+    if operation == NOT and len(argv) != 4:
+        raise ReplyError(b"ERR BITOP NOT must be called with a single source key.")
+    if operation in (DIFF, DIFF1, ANDOR) and len(argv) < 5:
+        raise ReplyError(
+            b"ERR BITOP %b must be called with at least two source keys." % argv[1].upper()
+        )
+    db = ctx.db
+    sources = [find_string(db, name) or b"" for name in argv[3:]]
+    length = max(map(len, sources))
+    name = argv[2]
+    if length:
+        db.put(name, combine_bits(operation, sources, length))
+        db.changed(name, None, EVENT_STRING, b"set")
+    elif db.delete(name):
+        db.changed(name, None, EVENT_GENERIC, b"del")
+    return length
+
+
+class Field:
+    """One operation of BITFIELD. ``value`` is None for GET."""
+
+    __slots__ = ("signed", "bits", "offset", "value", "increments", "overflow")
+
+    def __init__(
+        self,
+        signed: bool,
+        bits: int,
+        offset: int,
+        value: int | None,
+        increments: bool,
+        overflow: int,
+    ) -> None:
+        self.signed = signed
+        self.bits = bits
+        self.offset = offset
+        self.value = value
+        self.increments = increments
+        self.overflow = overflow
+
+    def read(self, source: bytes | bytearray) -> int:
+        """Return the field's integer. What is beyond the string's end counts as zeros."""
+        first = self.offset >> 3
+        last = self.offset + self.bits - 1 >> 3
+        portion = source[first : last + 1]
+        word = int.from_bytes(portion, "big") << 8 * (last + 1 - first - len(portion))
+        word = word >> 7 - (self.offset + self.bits - 1 & 7) & (1 << self.bits) - 1
+        if self.signed and word >> self.bits - 1:
+            word -= 1 << self.bits
+        return word
+
+    def write(self, target: bytearray, number: int) -> None:
+        """Write the field's integer."""
+        first = self.offset >> 3
+        last = self.offset + self.bits - 1 >> 3
+        shift = 7 - (self.offset + self.bits - 1 & 7)
+        mask = (1 << self.bits) - 1
+        word = int.from_bytes(target[first : last + 1], "big")
+        word = word & ~(mask << shift) | (number & mask) << shift
+        target[first : last + 1] = word.to_bytes(last + 1 - first, "big")
+
+    def combine(self, old: int, value: int) -> int:
+        """Return the result of SET or INCRBY, which may not fit."""
+        if self.increments:
+            return old + value
+        # Redis takes a negative number for an unsigned field as a very large one.
+        return value if self.signed else value & 0xFFFFFFFFFFFFFFFF
+
+    def fit(self, number: int) -> int | None:
+        """Return the number as the field can hold it, or None if it overflows and must not."""
+        least = -(1 << self.bits - 1) if self.signed else 0
+        most = (1 << self.bits - 1) - 1 if self.signed else (1 << self.bits) - 1
+        if least <= number <= most:
+            return number
+        if self.overflow == FAIL:
+            return None
+        if self.overflow == SATURATE:
+            return least if number < least else most
+        return (number - least) % (1 << self.bits) + least
+
+
+def _read_type(word: bytes) -> tuple[bool, int]:
+    """Return whether a type is signed, and its number of bits."""
+    bits = parse_integer(word[1:])
+    signed = word[:1] == b"i"
+    if word[:1] not in (b"i", b"u") or bits is None or not 1 <= bits <= (64 if signed else 63):
+        raise ReplyError(BAD_TYPE)
+    return signed, bits
+
+
+def _read_offset(ctx: Session, word: bytes, bits: int) -> int:
+    """Return the offset in bits. ``#N`` counts in fields."""
+    in_fields = word.startswith(b"#")
+    offset = parse_integer(word[1:] if in_fields else word)
+    if offset is None:
+        raise ReplyError(BAD_OFFSET)
+    if in_fields:
+        offset *= bits
+    limit = ctx.engine.config.integer("proto-max-bulk-len")
+    if offset < 0 or (not ctx.obeys and offset + bits - 1 >> 3 >= limit):
+        raise ReplyError(BAD_OFFSET)
+    return offset
+
+
+def _read_fields(ctx: Session, argv: list[bytes], read_only: bool) -> list[Field]:
+    fields: list[Field] = []
+    overflow = WRAP
+    at = 2
+    while at < len(argv):
+        word = argv[at].upper()
+        left = len(argv) - at - 1
+        if word == b"OVERFLOW" and left >= 1:
+            chosen = OVERFLOWS.get(argv[at + 1].upper())
+            if chosen is None:
+                raise ReplyError(b"ERR Invalid OVERFLOW type specified")
+            overflow = chosen
+            at += 2
+            continue
+        if not (word == b"GET" and left >= 2) and not (word in (b"SET", b"INCRBY") and left >= 3):
+            raise ReplyError(SYNTAX_ERROR)
+        signed, bits = _read_type(argv[at + 1])
+        offset = _read_offset(ctx, argv[at + 2], bits)
+        value = None
+        if word != b"GET":
+            value = integer(argv[at + 3])
+        fields.append(Field(signed, bits, offset, value, word == b"INCRBY", overflow))
+        at += 3 if value is None else 4
+    if read_only and any(field.value is not None for field in fields):
+        raise ReplyError(b"ERR BITFIELD_RO only supports the GET subcommand")
+    return fields
+
+
+def _operate(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
+    fields = _read_fields(ctx, argv, read_only)
+    name = argv[1]
+    db = ctx.db
+    written = [field for field in fields if field.value is not None]
+    if not written:
+        source = find_string(db, name) or b""
+        return [field.read(source) for field in fields]
+    length = max([field.offset + field.bits - 1 >> 3 for field in written]) + 1
+    value = find_string_for_write(db, name)
+    if value is None:
+        target = bytearray(length)
+        db.put(name, target)
+        grown = True
+    else:
+        grown = len(value) < length
+        target = edit(ctx, name, value, length)
+    changes = 0
+    replies: list[Reply] = []
+    for field in fields:
+        old = field.read(target)
+        if field.value is None:
+            replies.append(old)
+            continue
+        number = field.fit(field.combine(old, field.value))
+        if number is None:
+            replies.append(None)
+            continue
+        replies.append(number if field.increments else old)
+        if number != old:
+            field.write(target, number)
+        changes += grown or number != old
+    if grown and not changes:
+        changes = 1  # all operations have overflowed, but the string was extended for them
+    if changes:
+        db.changed(name, None, EVENT_STRING, b"setbit", changes)
+    return replies
+
+
+# A part of the syntax that can be repeated.
+_OPERATION: Final = (
+    "<get-block=<GET encoding offset> | write=<overflow-block=[OVERFLOW <WRAP | SAT | FAIL>] "
+    "write-operation=<set-block=<SET encoding offset value:integer> | "
+    "incrby-block=<INCRBY encoding offset increment:integer>>>>"
+)
+
+
+def _find_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
+    """Return the key's flags: BITFIELD only reads if it has nothing but complete GETs.
+
+    See ``bitfieldGetKeys``.
+    """
+    at = 2
+    while at < len(argv):
+        operation = argv[at].upper()
+        at += 3 if operation == b"GET" else 2
+        if operation not in (b"GET", b"OVERFLOW") or at > len(argv):
+            return ("RW", "access", "update")
+    return ("RO", "access")
+
+
+@GROUP.command(
+    "bitfield",
+    -2,
+    "write denyoom",
+    keys=[
+        key(
+            "RW access update variable_flags",
+            notes="This command allows both access and modification of the key",
+        )
+    ],
+    key_finder=lambda argv: [(1, _find_flags(argv))],
+    since="3.2.0",
+    complexity="O(1) for each subcommand specified",
+    summary="Performs arbitrary bitfield integer operations on strings.",
+    syntax=f"key operation=[{_OPERATION} [{_OPERATION} ...]]",
+)
+def bit_field(ctx: Session, argv: list[bytes]) -> Reply:
+    return _operate(ctx, argv, read_only=False)
+
+
+@GROUP.command(
+    "bitfield_ro",
+    -2,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="6.0.0",
+    complexity="O(1) for each subcommand specified",
+    summary="Performs arbitrary read-only bitfield integer operations on strings.",
+    syntax="key get-block=[GET encoding offset [GET encoding offset ...]]",
+)
+def read_bit_field(ctx: Session, argv: list[bytes]) -> Reply:
+    return _operate(ctx, argv, read_only=True)

@@ -1,0 +1,239 @@
+"""INCREX of Redis 8.8: a counter with bounds and an expiry, for example for a rate limit.
+
+The command log gets a SET of the result, which older servers also know.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.arguments import (
+    NOT_A_FLOAT,
+    NOT_AN_INTEGER,
+    SYNTAX_ERROR,
+    find_string_for_write,
+    integer,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
+from sentrio.node.protocol.long_double import (
+    INFINITE,
+    LARGEST,
+    MAX_TEXT,
+    LongDouble,
+    add,
+    compare,
+    format_long_double,
+    parse_long_double,
+)
+from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
+from sentrio.node.protocol.resp import Constant, Reply, ReplyError
+from sentrio.node.types.string.commands import EX, EXAT, PX, PXAT, read_deadline
+
+GROUP: Final = Group("string")
+
+NO_INTEGER: Final = b"ERR Increment is not an integer or out of range"
+NO_FLOAT: Final = b"ERR Increment is not a valid float"
+
+# Options that exclude each other share a group.
+_EXPIRY: Final = b"expiry"
+_INCREMENT: Final = b"increment"
+_GROUPS: Final[dict[bytes, bytes]] = {
+    b"BYINT": _INCREMENT,
+    b"BYFLOAT": _INCREMENT,
+    b"EX": _EXPIRY,
+    b"PX": _EXPIRY,
+    b"EXAT": _EXPIRY,
+    b"PXAT": _EXPIRY,
+    b"PERSIST": _EXPIRY,
+    b"LBOUND": b"LBOUND",
+    b"UBOUND": b"UBOUND",
+    b"SATURATE": b"SATURATE",
+    b"ENX": b"ENX",
+}
+_WITHOUT_ARGUMENT: Final = frozenset((b"PERSIST", b"SATURATE", b"ENX"))
+_EXPIRY_FLAGS: Final[dict[bytes, int]] = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
+
+
+class _Result:
+    """The outcome of an increment. ``text`` is the new value, or None if it is out of bounds."""
+
+    __slots__ = ("text", "reply")
+
+    def __init__(self, text: bytes | None, reply: Reply) -> None:
+        self.text = text
+        self.reply = reply
+
+
+def _parse(argv: list[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
+    """Return the option that was given of each group, and its argument."""
+    found: dict[bytes, tuple[bytes, bytes]] = {}
+    at = 2
+    while at < len(argv):
+        option = argv[at].upper()
+        group = _GROUPS.get(option)
+        if group is None or group in found:
+            raise ReplyError(SYNTAX_ERROR)
+        argument = b""
+        if option not in _WITHOUT_ARGUMENT:
+            at += 1
+            if at == len(argv):
+                raise ReplyError(SYNTAX_ERROR)
+            argument = argv[at]
+            # Like Redis, complain about an increment before any later option.
+            if option == b"BYINT":
+                integer(argument, NO_INTEGER)
+            elif option == b"BYFLOAT":
+                _read_increment(argument)
+        found[group] = option, argument
+        at += 1
+    if b"ENX" in found:
+        if _EXPIRY not in found:
+            raise ReplyError(b"ERR ENX flag requires an expiration")
+        if found[_EXPIRY][0] == b"PERSIST":
+            raise ReplyError(SYNTAX_ERROR)
+    return found
+
+
+def _read_integers(increment: bytes, low: bytes | None, high: bytes | None) -> tuple[int, int, int]:
+    """Return the increment and the bounds."""
+    change = integer(increment, NO_INTEGER)
+    least = MIN_INTEGER
+    most = MAX_INTEGER
+    if low is not None:
+        least = integer(low, b"ERR LBOUND is not an integer or out of range")
+    if high is not None:
+        most = integer(high, b"ERR UBOUND is not an integer or out of range")
+    if least > most:
+        raise ReplyError(b"ERR LBOUND can't be greater than UBOUND")
+    return change, least, most
+
+
+def _increment_integer(
+    old: bytes | None, change: int, least: int, most: int, saturate: bool
+) -> _Result:
+    before = 0 if old is None else integer(old, NOT_AN_INTEGER)
+    after = before + change
+    if not least <= after <= most:
+        if not saturate:
+            return _Result(None, [before, 0])
+        after = max(least, min(after, most))
+        if not MIN_INTEGER <= after - before <= MAX_INTEGER:
+            raise ReplyError(b"ERR applied increment would overflow")
+    return _Result(b"%d" % after, [after, after - before])
+
+
+def _long_double(argument: bytes, error: bytes) -> LongDouble:
+    number = parse_long_double(argument)
+    if number is None:
+        raise ReplyError(error)
+    return number
+
+
+def _read_increment(argument: bytes) -> LongDouble:
+    number = _long_double(argument, NO_FLOAT)
+    if number[1] == INFINITE:
+        raise ReplyError(b"ERR BYFLOAT increment cannot be Infinity")
+    return number
+
+
+def _double(number: LongDouble) -> Constant:
+    """Return the reply for a number, which may have more digits than a Python float."""
+    text = format_long_double(number)
+    return Constant(b"$%d\r\n%b\r\n" % (len(text), text), b",%b\r\n" % text)
+
+
+def _read_floats(
+    increment: bytes, low: bytes | None, high: bytes | None
+) -> tuple[LongDouble, LongDouble, LongDouble]:
+    """Return the increment and the bounds."""
+    change = _read_increment(increment)
+    least = -LARGEST[0], LARGEST[1]
+    most = LARGEST
+    if low is not None:
+        least = _long_double(low, b"ERR LBOUND is not a valid float")
+    if high is not None:
+        most = _long_double(high, b"ERR UBOUND is not a valid float")
+    if low is not None and high is not None and compare(least, most) > 0:
+        raise ReplyError(b"ERR LBOUND can't be greater than UBOUND")
+    return change, least, most
+
+
+def _increment_float(
+    old: bytes | None, change: LongDouble, least: LongDouble, most: LongDouble, saturate: bool
+) -> _Result:
+    before = (0, 0) if old is None else _long_double(old, NOT_A_FLOAT)
+    if before[1] == INFINITE:
+        raise ReplyError(b"ERR value cannot be Infinity")
+    try:
+        after = add(before, change)
+    except OverflowError:
+        after = (1 if change[0] > 0 else -1), INFINITE
+    if after[1] == INFINITE or compare(after, least) < 0 or compare(after, most) > 0:
+        if not saturate:
+            return _Result(None, [_double(before), _double((0, 0))])
+        after = least if compare(after, least) <= 0 else most
+    try:
+        applied = add(after, (-before[0], before[1]))
+    except OverflowError:
+        raise ReplyError(b"ERR applied increment would be Infinity") from None
+    return _Result(format_long_double(after), [_double(after), _double(applied)])
+
+
+@GROUP.command(
+    "increx",
+    -2,
+    "write denyoom fast",
+    keys=[key("RW access update")],
+    since="8.8.0",
+    complexity="O(1)",
+    summary="Adds to the number at a key within bounds, and sets or removes the key's expiry. "
+    "Returns the new number and what was added.",
+    syntax="key increment=[BYFLOAT float:double | BYINT integer:integer] [SATURATE] "
+    "[LBOUND lowerbound] [UBOUND upperbound] expiration=[EX seconds | PX milliseconds | "
+    "EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
+)
+def increment_within_bounds(ctx: Session, argv: list[bytes]) -> Reply:
+    options = _parse(argv)
+    expiry, time = options.get(_EXPIRY, (b"", b""))
+    deadline = None
+    if expiry and expiry != b"PERSIST":
+        deadline = read_deadline(ctx, _EXPIRY_FLAGS[expiry], time)
+    mode, increment = options.get(_INCREMENT, (b"BYINT", b"1"))
+    low = options[b"LBOUND"][1] if b"LBOUND" in options else None
+    high = options[b"UBOUND"][1] if b"UBOUND" in options else None
+    saturate = b"SATURATE" in options
+    name = argv[1]
+    db = ctx.db
+    # Redis checks the numbers before it looks at the key.
+    if mode == b"BYFLOAT":
+        floats = _read_floats(increment, low, high)
+        value = find_string_for_write(db, name)
+        old = None if value is None else bytes(value[: MAX_TEXT + 1])
+        result = _increment_float(old, *floats, saturate)
+    else:
+        integers = _read_integers(increment, low, high)
+        value = find_string_for_write(db, name)
+        old = None if value is None else bytes(value[: MAX_TEXT + 1])
+        result = _increment_integer(old, *integers, saturate)
+    text = result.text
+    if text is None:
+        return result.reply
+    if value is None:
+        db.put(name, text)
+    else:
+        db.replace(name, text)
+    event = b"incrbyfloat" if mode == b"BYFLOAT" else b"incrby"
+    db.changed(name, None, EVENT_STRING, event)
+    if deadline is not None and (b"ENX" not in options or db.deadline(name) is None):
+        db.set_deadline(name, deadline)
+        db.notify(EVENT_GENERIC, b"expire", name)
+        ctx.propagate(b"SET", name, text, b"PXAT", b"%d" % deadline)
+    elif expiry == b"PERSIST":
+        if db.persist(name):
+            db.notify(EVENT_GENERIC, b"persist", name)
+        ctx.propagate(b"SET", name, text)
+    else:
+        ctx.propagate(b"SET", name, text, b"KEEPTTL")
+    return result.reply

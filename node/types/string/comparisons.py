@@ -1,0 +1,135 @@
+"""Comparisons of strings: DIGEST and DELEX of Redis 8.4, and DELIFEQ of Valkey 9.
+
+SET has the same comparisons as options. The command log gets only what has happened: DEL, or a SET
+without a condition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from typing import Final
+
+from sentrio.node.engine.arguments import find_string, find_string_for_write
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_GENERIC
+from sentrio.node.protocol.resp import Reply, ReplyError
+
+GROUP: Final = Group("string")
+
+# Bits beside the other options of SET.
+IFEQ: Final = 1 << 9
+IFNE: Final = 1 << 10
+IFDEQ: Final = 1 << 11
+IFDNE: Final = 1 << 12
+COMPARISON: Final = IFEQ | IFNE | IFDEQ | IFDNE
+
+COMPARISONS: Final[dict[bytes, int]] = {
+    b"IFEQ": IFEQ,
+    b"IFNE": IFNE,
+    b"IFDEQ": IFDEQ,
+    b"IFDNE": IFDNE,
+}
+
+DIGEST_LENGTH: Final = 16
+
+
+def digest(value: bytes | bytearray) -> bytes:
+    """Return the 64-bit XXH3 hash of ``value`` in hexadecimal digits."""
+    # Few servers need the library, so it is not loaded before.
+    hash_value: Callable[[bytes | bytearray], str] = import_module("xxhash").xxh3_64_hexdigest
+    return hash_value(value).encode()
+
+
+def satisfies(value: bytes | bytearray | None, flags: int, operand: bytes) -> bool:
+    """Return whether ``value`` satisfies the comparison in ``flags`` with ``operand``.
+
+    A key without a value differs from every string.
+    """
+    if value is None:
+        return flags & (IFNE | IFDNE) != 0
+    if flags & (IFEQ | IFNE):
+        equal = value == operand
+    elif len(operand) != DIGEST_LENGTH:
+        raise ReplyError(b"ERR must be exactly 16 hexadecimal characters")
+    else:
+        equal = digest(value) == operand.lower()
+    return equal == (flags & (IFEQ | IFDEQ) != 0)
+
+
+@GROUP.command(
+    "digest",
+    2,
+    "readonly fast",
+    keys=[key("RO access")],
+    since="8.4.0",
+    complexity="O(N), N being the length of the string",
+    summary="Returns a hash of the string at a key, for comparisons by SET and DELEX.",
+    syntax="key",
+)
+def get_digest(ctx: Session, argv: list[bytes]) -> Reply:
+    value = find_string(ctx.db, argv[1])
+    return None if value is None else digest(value)
+
+
+def _delete(ctx: Session, name: bytes) -> Reply:
+    db = ctx.db
+    db.delete(name)
+    db.changed(name, None, EVENT_GENERIC, b"del")
+    ctx.propagate(b"DEL", name)
+    return 1
+
+
+def _delex_key_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
+    """Return the key's flags: DELEX reads its key only to compare it."""
+    return ("RW" if len(argv) > 2 else "RM", "delete")
+
+
+@GROUP.command(
+    "delex",
+    -2,
+    "write fast",
+    keys=[key("RW delete variable_flags")],
+    key_finder=lambda argv: [(1, _delex_key_flags(argv))],
+    since="8.4.0",
+    complexity="O(1) for IFEQ and IFNE; O(N) for IFDEQ and IFDNE, N being the length of the string",
+    summary="Deletes a key, optionally only if its string, or the string's hash, is or is not "
+    "the given one.",
+    syntax="key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest]",
+)
+def delete_conditionally(ctx: Session, argv: list[bytes]) -> Reply:
+    if len(argv) != 2 and len(argv) != 4:
+        raise ReplyError(b"ERR wrong number of arguments for 'delex' command")
+    name = argv[1]
+    value = ctx.db.find_for_write(name)
+    if value is None:
+        return 0
+    if len(argv) == 4:
+        if type(value) is not bytes and type(value) is not bytearray:
+            raise ReplyError(b"ERR Key should be of string type if conditions are specified")
+        comparison = COMPARISONS.get(argv[2].upper())
+        if comparison is None:
+            raise ReplyError(b"ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
+        if not satisfies(value, comparison, argv[3]):
+            return 0
+    return _delete(ctx, name)
+
+
+@GROUP.command(
+    "delifeq",
+    3,
+    "write fast",
+    keys=[key("RM delete")],
+    since="9.0.0",
+    complexity="O(1)",
+    summary="Deletes a key if its string is the given one. Only Valkey has this command; Redis "
+    "has DELEX.",
+    syntax="key value",
+)
+def delete_if_equal(ctx: Session, argv: list[bytes]) -> Reply:
+    name = argv[1]
+    value = find_string_for_write(ctx.db, name)
+    if value is None or value != argv[2]:
+        return 0
+    return _delete(ctx, name)

@@ -1,0 +1,281 @@
+"""HyperLogLogs: strings from which the number of different elements can be estimated.
+
+The bytes are those of Redis's ``hyperloglog.c``, so that values can move between servers. A string
+has a head of 16 bytes and 16,384 registers: either *dense*, with six bits each, or *sparse*, as
+runs of equal registers:
+
+======================= ====================================================
+``00nnnnnn``            n + 1 registers that are 0
+``01nnnnnn nnnnnnnn``   n + 1 registers that are 0
+``1vvvvvnn``            n + 1 registers that are v + 1
+======================= ====================================================
+
+The head holds the last estimate, whose highest bit is set if the registers have changed since.
+
+The estimate is that of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches"
+(2017), algorithm 6.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from sentrio.node.types.string.bitwise import find_run, locate_element
+
+MAGIC: Final = b"HYLL"
+DENSE: Final = 0
+SPARSE: Final = 1
+HEAD: Final = 16
+REGISTERS: Final = 16384
+REGISTER_BITS: Final = 50  # the other bits of a hash, which determine a register's value
+DENSE_SIZE: Final = HEAD + REGISTERS * 6 // 8
+
+ALPHA: Final = 0.721347520444481703680  # 1 / (2 ln 2)
+
+LONGEST_VALUES: Final = 4  # registers in a run of values
+LONGEST_SHORT: Final = 64  # zeros in a run of one byte
+PLACE: Final = (1 << 20) - 1  # a place in the result of find_run
+HIGHEST_VALUE: Final = 32  # in the sparse form
+
+# An empty one.
+EMPTY: Final = MAGIC + bytes((SPARSE,)) + bytes(HEAD - 5) + b"\x7f\xff"
+
+
+class CorruptError(Exception):
+    """The registers are not well formed."""
+
+
+def is_dense(value: bytes | bytearray) -> bool:
+    """Return whether a string is a HyperLogLog in the dense form."""
+    return len(value) == DENSE_SIZE and value.startswith(MAGIC) and value[4] == DENSE
+
+
+def read_registers(value: bytes | bytearray) -> bytearray:
+    """Return one byte for each register. Raises CorruptError."""
+    if value[4] == DENSE:
+        registers = bytearray(REGISTERS)
+        # Three bytes hold four registers.
+        first = value[HEAD::3]
+        second = value[HEAD + 1 :: 3]
+        third = value[HEAD + 2 :: 3]
+        for at in range(REGISTERS // 4):
+            word = first[at] | second[at] << 8 | third[at] << 16
+            place = at * 4
+            registers[place] = word & 63
+            registers[place + 1] = word >> 6 & 63
+            registers[place + 2] = word >> 12 & 63
+            registers[place + 3] = word >> 18
+        return registers
+    registers = bytearray()
+    at = HEAD
+    while at < len(value):
+        code = value[at]
+        if code & 0x80:
+            registers += bytes((_value_of(code),)) * ((code & 3) + 1)
+        elif code & 0x40:
+            if at + 1 == len(value):
+                raise CorruptError
+            at += 1
+            registers += bytes(((code & 0x3F) << 8 | value[at]) + 1)
+        else:
+            registers += bytes(code + 1)
+        at += 1
+        if len(registers) > REGISTERS:
+            raise CorruptError
+    if len(registers) != REGISTERS:
+        raise CorruptError
+    return registers
+
+
+def estimate(registers: bytearray) -> int:
+    """Return the estimated number of different elements."""
+    total = float(REGISTERS)
+    sum_ = total * _tau((total - registers.count(REGISTER_BITS + 1)) / total)
+    for value in range(REGISTER_BITS, 0, -1):
+        sum_ = (sum_ + registers.count(value)) * 0.5
+    sum_ += total * _sigma(registers.count(0) / total)
+    return int(ALPHA * total * total / sum_ + 0.5)
+
+
+def _sigma(x: float) -> float:
+    if x == 1.0:
+        return math.inf
+    weight = 1.0
+    found = x
+    before = -1.0
+    while found != before:
+        x *= x
+        before = found
+        found += x * weight
+        weight += weight
+    return found
+
+
+def _tau(x: float) -> float:
+    if x in (0.0, 1.0):
+        return 0.0
+    weight = 1.0
+    found = 1.0 - x
+    before = -1.0
+    while found != before:
+        x = math.sqrt(x)
+        before = found
+        weight *= 0.5
+        found -= (1.0 - x) ** 2 * weight
+    return found / 3.0
+
+
+def locate(element: bytes) -> tuple[int, int]:
+    """Return an element's register, and the value that the register has at least."""
+    found = locate_element(element)
+    return found >> 6, found & 63
+
+
+class Editor:
+    """A HyperLogLog that is being changed. ``value`` has the new bytes."""
+
+    __slots__ = ("value", "_limit")
+
+    def __init__(self, value: bytes | bytearray, sparse_limit: int) -> None:
+        """Copy the string, unless it is dense and can be changed in place.
+
+        ``sparse_limit`` is the largest size of the sparse form, in bytes.
+        """
+        in_place = type(value) is bytearray and value[4] == DENSE
+        self.value: bytearray = value if in_place else bytearray(value)  # type: ignore[assignment]
+        self._limit = sparse_limit
+
+    def raise_register(self, index: int, count: int) -> bool:
+        """Let a register be at least ``count``. Return whether it changes. Raises CorruptError."""
+        if self.value[4] == DENSE:
+            return self._raise_dense(index, count)
+        return self._raise_sparse(index, count)
+
+    def forget_estimate(self) -> None:
+        """Mark the estimate in the head as outdated."""
+        self.value[15] |= 0x80
+
+    def make_dense(self) -> None:
+        """Change to the dense form. Raises CorruptError."""
+        if self.value[4] == DENSE:
+            return
+        registers = read_registers(self.value)
+        dense = bytearray(DENSE_SIZE)
+        dense[:HEAD] = self.value[:HEAD]
+        dense[4] = DENSE
+        at = HEAD
+        for place in range(0, REGISTERS, 4):
+            if registers.startswith(b"\0\0\0\0", place):
+                at += 3
+                continue
+            word = (
+                registers[place]
+                | registers[place + 1] << 6
+                | registers[place + 2] << 12
+                | registers[place + 3] << 18
+            )
+            dense[at] = word & 255
+            dense[at + 1] = word >> 8 & 255
+            dense[at + 2] = word >> 16
+            at += 3
+        self.value = dense
+
+    def _raise_dense(self, index: int, count: int) -> bool:
+        value = self.value
+        at = HEAD + index * 6 // 8
+        shift = index * 6 & 7
+        # The last register ends with the string.
+        word = value[at] | (value[at + 1] << 8 if shift > 2 else 0)
+        if word >> shift & 63 >= count:
+            return False
+        word = word & ~(63 << shift) | count << shift
+        value[at] = word & 255
+        if shift > 2:
+            value[at + 1] = word >> 8
+        return True
+
+    def _raise_sparse(self, index: int, count: int) -> bool:
+        if count > HIGHEST_VALUE:
+            self.make_dense()
+            return self._raise_dense(index, count)
+        value = self.value
+        size = len(value)
+        found = find_run(value, index)
+        if found < 0:
+            raise CorruptError
+        at = found & PLACE
+        before = found >> 20 & PLACE
+        first = found >> 40
+        width, span = _measure_run(value, at)
+        code = value[at]
+        old = _value_of(code) if code & 0x80 else 0
+        if old >= count:
+            return False
+        if span == 1:
+            value[at] = _run(count, 1)
+        else:
+            fresh = bytearray()
+            _append(fresh, old, index - first)
+            fresh.append(_run(count, 1))
+            _append(fresh, old, first + span - 1 - index)
+            grown = len(fresh) - width
+            if grown > 0 and size + grown > self._limit:
+                self.make_dense()
+                return self._raise_dense(index, count)
+            value[at : at + width] = fresh
+        self._merge(before)
+        return True
+
+    def _merge(self, at: int) -> None:
+        """Merge neighbouring runs of equal values, in the first few runs from ``at`` on."""
+        value = self.value
+        for _ in range(5):
+            if at >= len(value):
+                return
+            code = value[at]
+            if not code & 0x80:
+                at += 2 if code & 0x40 else 1
+                continue
+            if at + 1 < len(value):
+                following = value[at + 1]
+                length = (code & 3) + (following & 3) + 2
+                # The same value, in a run of values.
+                if following & 0xFC == code & 0xFC and length <= LONGEST_VALUES:
+                    value[at + 1] = _run(_value_of(code), length)
+                    del value[at]
+                    continue
+            at += 1
+
+
+def _value_of(code: int) -> int:
+    """Return the value of the registers in a run of values."""
+    return (code >> 2 & 31) + 1
+
+
+def _measure_run(value: bytearray, at: int) -> tuple[int, int]:
+    """Return the bytes of a run and the number of its registers."""
+    code = value[at]
+    if code & 0x80:
+        return 1, (code & 3) + 1
+    if code & 0x40:
+        return 2, ((code & 0x3F) << 8 | value[at + 1]) + 1
+    return 1, code + 1
+
+
+def _run(value: int, length: int) -> int:
+    """Return the code of a run of values."""
+    return 0x80 | value - 1 << 2 | length - 1
+
+
+def _append(target: bytearray, value: int, length: int) -> None:
+    """Append a run of registers, if there are any."""
+    if not length:
+        return
+    if value:
+        target.append(_run(value, length))
+    elif length > LONGEST_SHORT:
+        target.append(0x40 | length - 1 >> 8)
+        target.append(length - 1 & 255)
+    else:
+        target.append(length - 1)

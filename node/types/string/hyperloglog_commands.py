@@ -1,0 +1,272 @@
+"""PFADD, PFCOUNT, PFMERGE, and PFDEBUG. Semantics follow Redis's ``hyperloglog.c``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.arguments import find_string, find_string_for_write
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_STRING, STILL_REPLICA, Database
+from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
+from sentrio.node.types.string.bitwise import raise_dense, read_estimate
+from sentrio.node.types.string.hyperloglog import (
+    DENSE,
+    EMPTY,
+    HEAD,
+    REGISTERS,
+    CorruptError,
+    Editor,
+    estimate,
+    is_dense,
+    locate,
+    read_registers,
+)
+
+GROUP: Final = Group("hyperloglog")
+
+NOT_VALID: Final = b"WRONGTYPE Key is not a valid HyperLogLog string value."
+CORRUPT: Final = b"INVALIDOBJ Corrupted HLL object detected"
+
+INVALID: Final = -2  # from read_estimate
+
+
+def _check(value: bytes | bytearray | None) -> bytes | bytearray | None:
+    if value is not None and read_estimate(value) == INVALID:
+        raise ReplyError(NOT_VALID)
+    return value
+
+
+def _registers(value: bytes | bytearray) -> bytearray:
+    try:
+        return read_registers(value)
+    except CorruptError:
+        raise ReplyError(CORRUPT) from None
+
+
+def _edit(ctx: Session, value: bytes | bytearray | None) -> Editor:
+    limit = ctx.engine.config.integer("hll-sparse-max-bytes")
+    return Editor(EMPTY if value is None else value, limit)
+
+
+def _store(db: Database, name: bytes, old: bytes | bytearray | None, editor: Editor) -> None:
+    if old is None:
+        db.put(name, editor.value)
+    elif editor.value is not old:
+        db.replace(name, editor.value)
+
+
+@GROUP.command(
+    "pfadd",
+    -2,
+    "write denyoom fast",
+    keys=[key("RW insert")],
+    since="2.8.9",
+    complexity="O(1) to add every element.",
+    summary="Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.",
+    syntax="key [element [element ...]]",
+)
+def add(ctx: Session, argv: list[bytes]) -> Reply:
+    name = argv[1]
+    db = ctx.db
+    value = find_string_for_write(db, name)
+    if value is not None and is_dense(value):
+        return _add_to_dense(db, argv, value)
+    editor = _edit(ctx, _check(value))
+    changes = 1 if value is None else 0
+    try:
+        for element in argv[2:]:
+            index, count = locate(element)
+            changes += editor.raise_register(index, count)
+    except CorruptError:
+        raise ReplyError(CORRUPT) from None
+    if not changes:
+        return 0
+    editor.forget_estimate()
+    _store(db, name, value, editor)
+    db.changed(name, None, EVENT_STRING, b"pfadd", changes)
+    return 1
+
+
+def _add_to_dense(db: Database, argv: list[bytes], value: bytes | bytearray) -> int:
+    if type(value) is bytearray:
+        target = value
+    else:
+        target = bytearray(value)  # from now on, it is changed in place
+        db.replace(argv[1], target)
+    changes = 0
+    for at in range(2, len(argv)):
+        if raise_dense(target, argv[at]):
+            changes += 1
+    if not changes:
+        return 0
+    target[15] |= 0x80  # the estimate is outdated
+    db.changed(argv[1], None, EVENT_STRING, b"pfadd", changes)
+    return 1
+
+
+@GROUP.command(
+    "pfcount",
+    -2,
+    "readonly may_replicate",
+    keys=[
+        key(
+            "RW access",
+            last=-1,
+            notes="RW because it may change the internal representation of the key, and propagate "
+            "to replicas",
+        )
+    ],
+    since="2.8.9",
+    complexity="O(1) with a very small average constant time when called with a single key. "
+    "O(N) with N being the number of keys, and much bigger constant times, when called with "
+    "multiple keys.",
+    summary="Returns the approximated cardinality of the set(s) observed by the HyperLogLog "
+    "key(s).",
+    syntax="key [key ...]",
+)
+def count(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    if len(argv) > 2:
+        registers = bytearray(REGISTERS)
+        for name in argv[1:]:
+            value = _check(find_string(db, name))
+            if value is not None:
+                registers = _unite(registers, _registers(value))
+        return estimate(registers)
+    name = argv[1]
+    value = find_string(db, name)
+    if value is None:
+        return 0
+    found = read_estimate(value)
+    if found == INVALID:
+        raise ReplyError(NOT_VALID)
+    if found < 0:
+        found = estimate(_registers(value))
+        if ctx.engine.keyspace.still & STILL_REPLICA and not ctx.obeys:
+            return found  # the bytes must stay those of the master
+        target = bytearray(value)
+        target[8:HEAD] = found.to_bytes(8, "little")
+        db.replace(name, target)
+        # Replicas store the estimate, too.
+        db.changed(name, None, 0, b"")
+    return found
+
+
+def _unite(one: bytearray, other: bytearray) -> bytearray:
+    """Return the higher value of each register."""
+    return bytearray(map(max, one, other))
+
+
+@GROUP.command(
+    "pfmerge",
+    -2,
+    "write denyoom",
+    keys=[key("RW access insert"), key("RO access", 2, last=-1)],
+    since="2.8.9",
+    complexity="O(N) to merge N HyperLogLogs, but with high constant times.",
+    summary="Merges one or more HyperLogLog values into a single key.",
+    syntax="destkey [sourcekey [sourcekey ...]]",
+)
+def merge(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    registers = bytearray(REGISTERS)
+    is_dense = False
+    for name in argv[1:]:
+        value = _check(find_string(db, name))
+        if value is not None:
+            is_dense = is_dense or value[4] == DENSE
+            registers = _unite(registers, _registers(value))
+    name = argv[1]
+    old = _check(find_string_for_write(db, name))
+    editor = _edit(ctx, old)
+    if is_dense:
+        editor.make_dense()
+    # mypyc cannot iterate over a bytearray.
+    for index in range(len(registers)):
+        if registers[index]:
+            editor.raise_register(index, registers[index])
+    editor.forget_estimate()
+    _store(db, name, old, editor)
+    db.changed(name, None, EVENT_STRING, b"pfadd")
+    return OK
+
+
+@GROUP.command(
+    "pfdebug",
+    3,
+    "write denyoom admin",
+    keys=[key("RW access", 2)],
+    since="2.8.9",
+    complexity="N/A",
+    summary="Internal commands for debugging HyperLogLog values.",
+    syntax="subcommand key",
+    doc_flags=["syscmd"],
+)
+def debug(ctx: Session, argv: list[bytes]) -> Reply:
+    db = ctx.db
+    value = find_string_for_write(db, argv[2])
+    if value is None:
+        raise ReplyError(b"ERR The specified key does not exist")
+    _check(value)
+    name = argv[1].lower()
+    if name == b"encoding":
+        return Status(b"dense" if value[4] == DENSE else b"sparse")
+    if name == b"decode":
+        if value[4] == DENSE:
+            raise ReplyError(b"ERR HLL encoding is not sparse")
+        return _describe_runs(value)
+    if name not in (b"getreg", b"todense"):
+        raise ReplyError(b"ERR Unknown PFDEBUG subcommand '%b'" % argv[1].partition(b"\0")[0])
+    was_dense = value[4] == DENSE
+    editor = _edit(ctx, value)
+    try:
+        editor.make_dense()
+    except CorruptError:
+        raise ReplyError(CORRUPT) from None
+    if not was_dense:
+        db.replace(argv[2], editor.value)
+        # Replicas change the form, too. The content is the same, so clients that watch the key do
+        # not care.
+        db.keyspace.dirty += 1
+        db.keyspace.pending = True
+    return int(not was_dense) if name == b"todense" else list(read_registers(editor.value))
+
+
+def _describe_runs(value: bytes | bytearray) -> bytes:
+    """Return the runs of a sparse HyperLogLog as text."""
+    words = []
+    at = HEAD
+    while at < len(value):
+        code = value[at]
+        if code & 0x80:
+            words.append(b"v:%d,%d" % ((code >> 2 & 31) + 1, (code & 3) + 1))
+        elif code & 0x40 and at + 1 < len(value):
+            at += 1
+            words.append(b"Z:%d" % (((code & 0x3F) << 8 | value[at]) + 1))
+        else:
+            words.append(b"z:%d" % (code + 1))
+        at += 1
+    return b" ".join(words)
+
+
+@GROUP.command(
+    "pfselftest",
+    1,
+    "admin",
+    since="2.8.9",
+    complexity="N/A",
+    summary="An internal command for testing HyperLogLog values.",
+    doc_flags=["syscmd"],
+)
+def examine(ctx: Session, argv: list[bytes]) -> Reply:
+    """Check that estimates stay within the expected error, in both forms."""
+    editor = Editor(EMPTY, 3000)
+    expected_error = 1.04 / REGISTERS**0.5
+    for number in range(1, 10_001):
+        editor.raise_register(*locate(b"%d" % number))
+        if number in (10, 100, 1000, 10_000):
+            found = estimate(read_registers(editor.value))
+            if abs(found - number) > max(1, number * expected_error * 6):
+                raise ReplyError(b"ERR TESTFAILED Too big error. card:%d" % number)
+    return OK

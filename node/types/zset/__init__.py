@@ -1,0 +1,1 @@
+"""Sorted sets, and the geospatial indexes that are stored in them."""

@@ -1,0 +1,527 @@
+"""Places: sorted sets whose scores are geohashes. Semantics follow Redis's ``geo.c``."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final
+
+from sentrio.node.engine.arguments import (
+    SYNTAX_ERROR,
+    find_typed,
+    floating,
+    integer,
+)
+from sentrio.node.engine.command import Group, KeySpec, key
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.resp import NULL_ARRAY, Encoded, Reply, ReplyError
+from sentrio.node.types.zset.commands import store_scores, zadd
+from sentrio.node.types.zset.geohash import (
+    Shape,
+    decode,
+    encode,
+    is_on_map,
+    measure,
+    name_place,
+)
+from sentrio.node.types.zset.value import SortedSet
+
+GROUP: Final = Group("geo")
+
+UNITS: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
+NO_MEMBER: Final = b"ERR could not decode requested zset member"
+
+# What a search accepts.
+FOR_STORE: Final = 1  # GEOSEARCHSTORE
+BY_RADIUS: Final = 2  # GEORADIUS and GEORADIUSBYMEMBER
+READ_ONLY: Final = 4  # their variants that only read
+
+Found = tuple[bytes, float, float]  # member, score, distance in metres
+
+
+def _unit(word: bytes) -> float:
+    """Return the metres in a unit."""
+    size = UNITS.get(word.lower())
+    if size is None:
+        raise ReplyError(b"ERR unsupported unit provided. please use M, KM, FT, MI")
+    return size
+
+
+def _place(longitude_: bytes, latitude_: bytes) -> tuple[float, float]:
+    longitude = floating(longitude_)
+    latitude = floating(latitude_)
+    if not is_on_map(longitude, latitude):
+        raise ReplyError(b"ERR invalid longitude,latitude pair %f,%f" % (longitude, latitude))
+    return longitude, latitude
+
+
+def _distance(metres: float) -> bytes:
+    return b"%.4f" % metres
+
+
+def _coordinates(ctx: Session, score: float) -> Reply:
+    """Return longitude and latitude with the 17 decimal places that Redis prints."""
+    texts = [(b"%.17f" % angle).rstrip(b"0").rstrip(b".") for angle in decode(score)]
+    if ctx.protocol == 3:
+        return [Encoded(b",%b\r\n" % text) for text in texts]
+    return texts
+
+
+@GROUP.command(
+    "geoadd",
+    -5,
+    "write denyoom",
+    keys=[key("RW update")],
+    since="3.2.0",
+    complexity="O(log(N)) for each item added, where N is the number of members.",
+    summary="Adds one or more members to a geospatial index. The key is created if it doesn't "
+    "exist.",
+    syntax="key [NX | XX]@6.2.0 [CH]@6.2.0 longitude latitude member "
+    "[longitude latitude member ...]",
+    history=[("6.2.0", "Added the `CH`, `NX` and `XX` options.")],
+)
+def add(ctx: Session, argv: list[bytes]) -> Reply:
+    """Add members by ZADD, which is also what is logged."""
+    first = 2
+    while first < len(argv) and argv[first].upper() in (b"NX", b"XX", b"CH"):
+        first += 1
+    words = {word.upper() for word in argv[2:first]}
+    if (len(argv) - first) % 3 or first == len(argv) or {b"NX", b"XX"} <= words:
+        raise ReplyError(SYNTAX_ERROR)
+    request = [b"zadd", *argv[1:first]]
+    for at in range(first, len(argv), 3):
+        request += (b"%d" % encode(*_place(argv[at], argv[at + 1])), argv[at + 2])
+    keyspace = ctx.engine.keyspace
+    before = keyspace.dirty
+    reply = zadd(ctx, request)
+    if keyspace.dirty != before:
+        ctx.propagate(*request)
+    return reply
+
+
+@GROUP.command(
+    "geopos",
+    -2,
+    "readonly",
+    keys=[key("RO access")],
+    since="3.2.0",
+    complexity="O(1) for each member requested.",
+    summary="Returns the longitude and latitude of members from a geospatial index.",
+    syntax="key [member [member ...]]",
+)
+def find_places(ctx: Session, argv: list[bytes]) -> Reply:
+    places = find_typed(ctx.db, argv[1], SortedSet)
+    replies: list[Reply] = []
+    for member in argv[2:]:
+        score = None if places is None else places.score(member)
+        replies.append(NULL_ARRAY if score is None else _coordinates(ctx, score))
+    return replies
+
+
+@GROUP.command(
+    "geohash",
+    -2,
+    "readonly",
+    keys=[key("RO access")],
+    since="3.2.0",
+    complexity="O(1) for each member requested.",
+    summary="Returns members from a geospatial index as geohash strings.",
+    syntax="key [member [member ...]]",
+)
+def name_places(ctx: Session, argv: list[bytes]) -> Reply:
+    places = find_typed(ctx.db, argv[1], SortedSet)
+    replies: list[Reply] = []
+    for member in argv[2:]:
+        score = None if places is None else places.score(member)
+        replies.append(None if score is None else name_place(*decode(score)))
+    return replies
+
+
+@GROUP.command(
+    "geodist",
+    -4,
+    "readonly",
+    keys=[key("RO access")],
+    since="3.2.0",
+    complexity="O(1)",
+    summary="Returns the distance between two members of a geospatial index.",
+    syntax="key member1 member2 [M | KM | FT | MI]",
+)
+def measure_distance(ctx: Session, argv: list[bytes]) -> Reply:
+    size = 1.0
+    if len(argv) == 5:
+        size = _unit(argv[4])
+    elif len(argv) > 5:
+        raise ReplyError(SYNTAX_ERROR)
+    places = find_typed(ctx.db, argv[1], SortedSet)
+    if places is None:
+        return None
+    one = places.score(argv[2])
+    other = places.score(argv[3])
+    if one is None or other is None:
+        return None
+    return _distance(measure(*decode(one), *decode(other)) / size)
+
+
+class Search:
+    """The arguments of a search."""
+
+    __slots__ = (
+        "places",
+        "shape",
+        "unit",
+        "order",
+        "count",
+        "any",
+        "with_distance",
+        "with_hash",
+        "with_place",
+        "target",
+        "stores_distance",
+    )
+
+    def __init__(self, ctx: Session, argv: list[bytes], first: int, kind: int) -> None:
+        """Read the arguments from ``argv[first]`` on.
+
+        If the key does not exist, ``shape`` remains None when it depends on a member.
+        """
+        self.shape: Shape | None = None
+        self.unit = 1.0
+        self.order = 0  # 1: nearest first, -1: farthest first
+        self.count = 0
+        self.any = False
+        self.with_distance = self.with_hash = self.with_place = False
+        self.target: bytes | None = None  # the key to store the result in
+        self.stores_distance = False
+        places = self.places = find_typed(ctx.db, argv[first - 1], SortedSet)
+        centre: tuple[float, float] | None = None
+        size: tuple[float, float, float] | None = None  # radius, width, height
+        polygon: list[tuple[float, float]] | None = None
+        has_centre = False
+        at = first
+        if kind & BY_RADIUS:
+            has_centre = True
+            if argv[0].lower().startswith(b"georadiusbymember"):
+                centre = _find_member(places, argv[at])
+                at += 1
+            else:
+                centre = _place(argv[at], argv[at + 1])
+                at += 2
+            if centre is None:
+                size = 0.0, 0.0, 0.0  # Redis does not read the radius if there is no key
+            else:
+                size = self._read_radius(argv[at], argv[at + 1])
+            at += 2
+        while at < len(argv):
+            word = argv[at].lower()
+            left = len(argv) - at - 1
+            at += 1
+            if word == b"withdist":
+                self.with_distance = True
+            elif word == b"withhash":
+                self.with_hash = True
+            elif word == b"withcoord":
+                self.with_place = True
+            elif word == b"any":
+                self.any = True
+            elif word in (b"asc", b"desc"):
+                self.order = 1 if word == b"asc" else -1
+            elif word == b"count" and left >= 1:
+                self.count = integer(argv[at])
+                if self.count <= 0:
+                    raise ReplyError(b"ERR COUNT must be > 0")
+                at += 1
+            elif word in (b"store", b"storedist") and left >= 1 and kind == BY_RADIUS:
+                self.target = argv[at]
+                self.stores_distance = word == b"storedist"
+                at += 1
+            elif word == b"storedist" and kind == FOR_STORE:
+                self.stores_distance = True
+            elif kind & BY_RADIUS:
+                raise ReplyError(SYNTAX_ERROR)
+            elif word == b"frommember" and left >= 1 and not has_centre:
+                has_centre = True
+                centre = _find_member(places, argv[at])
+                at += 1
+            elif word == b"fromlonlat" and left >= 2 and not has_centre:
+                has_centre = True
+                centre = _place(argv[at], argv[at + 1])
+                at += 2
+            elif word == b"byradius" and left >= 2 and size is None and polygon is None:
+                size = self._read_radius(argv[at], argv[at + 1])
+                at += 2
+            elif word == b"bybox" and left >= 3 and size is None and polygon is None:
+                size = self._read_box(argv[at], argv[at + 1], argv[at + 2])
+                at += 3
+            elif word == b"bypolygon" and left >= 1 and size is None and not has_centre:
+                polygon = _read_polygon(argv, at)
+                has_centre = True
+                at += 1 + 2 * len(polygon)
+            else:
+                raise ReplyError(SYNTAX_ERROR)
+        name = argv[0]  # Redis repeats it as the client has written it
+        shown = self.with_distance or self.with_hash or self.with_place
+        if shown and (kind == FOR_STORE or self.target is not None):
+            what = b"GEOSEARCHSTORE" if kind == FOR_STORE else b"STORE option in GEORADIUS"
+            raise ReplyError(
+                b"ERR %b is not compatible with WITHDIST, WITHHASH and WITHCOORD options" % what
+            )
+        if not has_centre:
+            raise ReplyError(
+                b"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for %b" % name
+            )
+        if size is None and polygon is None:
+            raise ReplyError(
+                b"ERR exactly one of BYRADIUS and BYBOX can be specified for %b" % name
+            )
+        if self.any and not self.count:
+            raise ReplyError(b"ERR the ANY argument requires COUNT argument")
+        if polygon is not None:
+            self.shape = _frame_polygon(polygon)
+        elif centre is not None and size is not None:
+            self.shape = Shape(*centre, *size)
+
+    def _read_radius(self, radius_: bytes, unit: bytes) -> tuple[float, float, float]:
+        radius = floating(radius_, b"ERR need numeric radius")
+        if radius < 0:
+            raise ReplyError(b"ERR radius cannot be negative")
+        self.unit = _unit(unit)
+        return radius * self.unit, 0.0, 0.0
+
+    def _read_box(self, width_: bytes, height_: bytes, unit: bytes) -> tuple[float, float, float]:
+        width = floating(width_, b"ERR need numeric width")
+        height = floating(height_, b"ERR need numeric height")
+        if width < 0 or height < 0:
+            raise ReplyError(b"ERR height or width cannot be negative")
+        self.unit = _unit(unit)
+        return -1.0, width * self.unit, height * self.unit
+
+    def find(self) -> list[Found]:
+        """Return the members in the area."""
+        found: list[Found] = self._collect(False)
+        # Without ANY, COUNT selects the nearest ones.
+        order = self.order or (1 if self.count and not self.any else 0)
+        if order:
+            found.sort(key=_get_distance, reverse=order < 0)
+        return found[: self.count] if self.count else found
+
+    def _collect(self, plain: bool) -> list[Any]:
+        found: list[Any] = []
+        places = self.places
+        shape = self.shape
+        if places is None or shape is None:
+            return found
+        limit = self.count if self.any else 0
+        for box in shape.find_boxes():
+            keys, members = places.find_between(*box.scores())
+            shape.collect(keys, members, found, plain)
+            if limit and len(found) >= limit:
+                del found[limit:]
+                break
+        return found
+
+    def describe(self, ctx: Session) -> Reply:
+        """Search, and return the reply."""
+        if not (self.with_distance or self.with_hash or self.with_place):
+            if not self.order and (self.any or not self.count):
+                return self._collect(True)
+            return [member for member, _, _ in self.find()]
+        replies: list[Reply] = []
+        for member, score, distance in self.find():
+            reply: list[Reply] = [member]
+            if self.with_distance:
+                reply.append(_distance(distance / self.unit))
+            if self.with_hash:
+                reply.append(int(score))
+            if self.with_place:
+                reply.append(_coordinates(ctx, score))
+            replies.append(reply)
+        return replies
+
+
+def _get_distance(found: Found) -> float:
+    return found[2]
+
+
+def _find_member(places: SortedSet | None, member: bytes) -> tuple[float, float] | None:
+    """Return a member's place, or None if there is no sorted set at all."""
+    if places is None:
+        return None
+    score = places.score(member)
+    if score is None:
+        raise ReplyError(NO_MEMBER)
+    return decode(score)
+
+
+def _read_polygon(argv: list[bytes], at: int) -> list[tuple[float, float]]:
+    """Return the corners after BYPOLYGON, as Valkey 9 reads them."""
+    count = parse_integer(argv[at])
+    if count is None:
+        raise ReplyError(b"ERR invalid number of vertices")
+    if count < 3 or len(argv) - at - 1 < 2 * count:
+        raise ReplyError(b"ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
+    return [_place(argv[at + 1 + 2 * n], argv[at + 2 + 2 * n]) for n in range(count)]
+
+
+def _frame_polygon(polygon: list[tuple[float, float]]) -> Shape:
+    """Return the area of a polygon. Its centre is the mean of the corners, as points in space."""
+    x = y = z = 0.0
+    for longitude, latitude in polygon:
+        east, north = math.radians(longitude), math.radians(latitude)
+        x += math.cos(north) * math.cos(east)
+        y += math.cos(north) * math.sin(east)
+        z += math.sin(north)
+    centre = math.degrees(math.atan2(y, x)), math.degrees(math.atan2(z, math.hypot(x, y)))
+    size = 2 * max([measure(*centre, *corner) for corner in polygon])
+    return Shape(*centre, -1.0, size, size, polygon)
+
+
+def _search(ctx: Session, argv: list[bytes], first: int, kind: int) -> Reply:
+    search = Search(ctx, argv, first, kind)
+    target = argv[1] if kind == FOR_STORE else search.target
+    if target is None:
+        return search.describe(ctx)
+    scores = {
+        member: distance / search.unit if search.stores_distance else score
+        for member, score, distance in search.find()
+    }
+    event = b"geosearchstore" if kind == FOR_STORE else b"georadiusstore"
+    return store_scores(ctx, target, scores, event)
+
+
+_COST: Final = (
+    "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around "
+    "the shape provided as the filter and M is the number of items inside the shape"
+)
+_RADIUS_COST: Final = (
+    "O(N+log(M)) where N is the number of elements inside the bounding box of the circular area "
+    "delimited by center and radius and M is the number of items inside the index."
+)
+_FROM: Final = "from=[FROMMEMBER member | fromlonlat=<FROMLONLAT longitude latitude>] "
+_BY: Final = (
+    "by=<circle=<<BYRADIUS radius> <M | KM | FT | MI>> | "
+    "box=<<BYBOX width> height <M | KM | FT | MI>> | "
+    "polygon=<<BYPOLYGON num-vertices:integer> longitude latitude "
+    "[longitude latitude ...]>@9.0.0> "
+)
+_COUNT: Final = "count-block=[COUNT count [ANY]]"
+
+
+@GROUP.command(
+    "geosearch",
+    -7,
+    "readonly",
+    keys=[key("RO access")],
+    since="6.2.0",
+    complexity=_COST,
+    summary="Queries a geospatial index for members inside a box, a circle or a polygon.",
+    syntax="key " + _FROM + _BY + "[ASC | DESC] " + _COUNT + " [WITHCOORD] [WITHDIST] [WITHHASH]",
+    history=[("7.0.0", "Added support for uppercase unit names.")],
+)
+def search_area(ctx: Session, argv: list[bytes]) -> Reply:
+    return _search(ctx, argv, 2, 0)
+
+
+@GROUP.command(
+    "geosearchstore",
+    -8,
+    "write denyoom",
+    keys=[key("OW update"), key("RO access", 2)],
+    since="6.2.0",
+    complexity=_COST,
+    summary="Queries a geospatial index for members inside a box, a circle or a polygon, "
+    "optionally stores the result.",
+    syntax="destination source " + _FROM + _BY + "[ASC | DESC] " + _COUNT + " [STOREDIST]",
+    history=[("7.0.0", "Added support for uppercase unit names.")],
+)
+def store_area(ctx: Session, argv: list[bytes]) -> Reply:
+    return _search(ctx, argv, 3, FOR_STORE)
+
+
+_HISTORY: Final = [
+    ("6.2.0", "Added the `ANY` option for `COUNT`."),
+    ("7.0.0", "Added support for uppercase unit names."),
+]
+_UNIT: Final = "radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] "
+_OPTIONS: Final = "count-block=[COUNT count [ANY]@6.2.0] [ASC | DESC]"
+_STORE: Final = " store=[STORE key | STOREDIST key]"
+
+
+def _stored_keys(start: int) -> list[KeySpec]:
+    """Specify the searched key, and those after STORE and STOREDIST."""
+    words = (b"STORE", b"STOREDIST")
+    return [key("RO access"), *[KeySpec("OW update", keyword=w, start=start) for w in words]]
+
+
+@GROUP.command(
+    "georadius",
+    -6,
+    "write denyoom",
+    keys=_stored_keys(6),
+    since="3.2.0",
+    complexity=_RADIUS_COST,
+    summary="Queries a geospatial index for members within a distance from a coordinate, "
+    "optionally stores the result.",
+    syntax="key longitude latitude " + _UNIT + _OPTIONS + _STORE,
+    history=_HISTORY,
+    deprecated_since="6.2.0",
+    replaced_by="`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument",
+    doc_flags=["deprecated"],
+)
+def search_radius(ctx: Session, argv: list[bytes]) -> Reply:
+    return _search(ctx, argv, 2, BY_RADIUS)
+
+
+@GROUP.command(
+    "georadius_ro",
+    -6,
+    "readonly",
+    keys=[key("RO access")],
+    since="3.2.10",
+    complexity=_RADIUS_COST,
+    summary="Returns members from a geospatial index that are within a distance from a coordinate.",
+    syntax="key longitude latitude " + _UNIT + _OPTIONS,
+    history=_HISTORY,
+    deprecated_since="6.2.0",
+    replaced_by="`GEOSEARCH` with the `BYRADIUS` argument",
+    doc_flags=["deprecated"],
+)
+def read_radius(ctx: Session, argv: list[bytes]) -> Reply:
+    return _search(ctx, argv, 2, BY_RADIUS | READ_ONLY)
+
+
+@GROUP.command(
+    "georadiusbymember",
+    -5,
+    "write denyoom",
+    keys=_stored_keys(5),
+    since="3.2.0",
+    complexity=_RADIUS_COST,
+    summary="Queries a geospatial index for members within a distance from a member, optionally "
+    "stores the result.",
+    syntax="key member " + _UNIT + _OPTIONS + _STORE,
+    history=_HISTORY,
+    deprecated_since="6.2.0",
+    replaced_by="`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
+    doc_flags=["deprecated"],
+)
+def search_radius_by_member(ctx: Session, argv: list[bytes]) -> Reply:
+    return _search(ctx, argv, 2, BY_RADIUS)
+
+
+@GROUP.command(
+    "georadiusbymember_ro",
+    -5,
+    "readonly",
+    keys=[key("RO access")],
+    since="3.2.10",
+    complexity=_RADIUS_COST,
+    summary="Returns members from a geospatial index that are within a distance from a member.",
+    syntax="key member " + _UNIT + _OPTIONS,
+    history=_HISTORY,
+    deprecated_since="6.2.0",
+    replaced_by="`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments",
+    doc_flags=["deprecated"],
+)
+def read_radius_by_member(ctx: Session, argv: list[bytes]) -> Reply:
+    return _search(ctx, argv, 2, BY_RADIUS | READ_ONLY)

@@ -1,0 +1,117 @@
+"""The members of a large sorted set with their scores: a map and a ranking that share the members.
+
+:mod:`.short_scores` has the same methods, and those of a ranking without a map.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.types.zset import ranking, score_map
+from sentrio.node.types.zset.ranking import MOVED, Entry, make_ranking, walk
+from sentrio.node.types.zset.score_map import make_score_map
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Ranking, ScoreMap
+
+BASE_BYTES: Final = 32 + ranking.EMPTY_BYTES + score_map.EMPTY_BYTES
+"""The memory of an object without members: its own, and that of its ranking and its map."""
+
+# The methods that ZADD calls. Looking one up by its name would take half as long as its work.
+_get: Final = type(make_score_map()).get
+_put: Final = type(make_ranking()).put
+
+
+class LongScores:
+    """Members with scores. ``map`` has the scores by member."""
+
+    __slots__ = ("map", "ranking")
+
+    def __init__(self, scores: dict[bytes, float]) -> None:
+        """Take the members of a dict. This is fastest if they are already in order."""
+        self.ranking: Ranking = make_ranking()
+        self.ranking.fill(scores)
+        self.map: ScoreMap = make_score_map()
+        self.map.fill(scores)
+
+    @property
+    def room(self) -> int:
+        """The memory of this object, in bytes."""
+        return BASE_BYTES + self.map.room + self.ranking.overhead
+
+    def copy(self) -> LongScores:
+        other = LongScores({})
+        other.ranking = self.ranking.copy()
+        other.map = self.map.copy()
+        return other
+
+    # The map.
+
+    def __len__(self) -> int:
+        return len(self.map)
+
+    def __contains__(self, member: bytes) -> bool:
+        return member in self.map
+
+    def __getitem__(self, member: bytes) -> float:
+        score = self.map.get(member)
+        if score is None:
+            raise KeyError(member)
+        return score
+
+    def get(self, member: bytes) -> float | None:
+        return _get(self.map, member)
+
+    def items(self) -> Iterator[tuple[bytes, float]]:
+        return ((member, score) for score, member in walk(self.ranking))
+
+    def as_dict(self) -> dict[bytes, float]:
+        return dict(self.items())
+
+    # Changes.
+
+    def put(self, score: float, member: bytes) -> int:
+        """Set a member's score. Return SAME, MOVED, or, for a new member, `room`."""
+        room = _put(self.ranking, self.map, score, member)
+        return room if room <= MOVED else BASE_BYTES + room
+
+    def take(self, score: float, member: bytes) -> None:
+        self.ranking.take(score, member)
+        self.map.delete(member)
+
+    def cut(self, start: int, stop: int) -> list[Entry]:
+        entries = self.ranking.cut(start, stop)
+        for _, member in entries:
+            self.map.delete(member)
+        return entries
+
+    def drop_last(self, count: int) -> None:
+        """Free about `count` members. Only this method may be called afterwards."""
+        self.ranking.drop_last(self.map.drain(count))
+
+    # The ranking.
+
+    def rank(self, score: float, member: bytes) -> int:
+        return self.ranking.rank(score, member)
+
+    def count_below(self, score: float) -> int:
+        return self.ranking.count_below(score)
+
+    def count_through(self, score: float) -> int:
+        return self.ranking.count_through(score)
+
+    def first_score(self) -> float:
+        return self.ranking.first_score()
+
+    def last_score(self) -> float:
+        return self.ranking.last_score()
+
+    def members(self, start: int, stop: int) -> list[bytes]:
+        return self.ranking.members(start, stop)
+
+    def entries(self, start: int, stop: int) -> list[Entry]:
+        return self.ranking.entries(start, stop)
+
+    def keys(self, start: int, stop: int) -> bytes:
+        return self.ranking.keys(start, stop)

@@ -1,0 +1,179 @@
+"""The ranking of a large sorted set: its members ordered by score, then by member.
+
+With a compiler it is in C (``ranked_parts.h``), and a change takes a fraction of a microsecond.
+Without one, this module wraps a SortedList. Ranks count from 0. A ranking keeps the objects of its
+members, so that a map can share them. Methods that take an existing member with its score raise
+KeyError if there is no such entry.
+"""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final, cast
+
+from sortedcontainers import SortedList
+
+from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
+from sentrio.node.system.compilation import USE_C
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Ranking, ScoreMap, Scores
+
+Entry = tuple[float, bytes]
+
+ENTRY_BYTES: Final = 64 + 32 + 9
+"""The overhead of a member in Python's objects: a pair, the score, and an item of a list."""
+
+NO_ROOM: Final = -1
+SAME: Final = 0
+MOVED: Final = 1
+"""What ``put`` returns if there is no room for another member, if a member has this score already,
+or if its score has changed. For a new member it returns ``room``, which is larger."""
+
+PORTION: Final = 512
+"""So many entries are read at once."""
+
+
+def _measure(entries: list[Entry]) -> int:
+    return sum([((len(member) + OBJECT_BYTES) & ALIGNED) + ENTRY_BYTES for _, member in entries])
+
+
+class PlainRanking:
+    """A ranking of Python's own objects, which no compiler is needed for."""
+
+    __slots__ = ("_entries", "room")
+
+    def __init__(self) -> None:
+        self._entries: SortedList[Entry] = SortedList()
+        self.room = 0  # bytes, with the members
+
+    @property
+    def overhead(self) -> int:
+        """Bytes without the members, which a map may share."""
+        return len(self._entries) * ENTRY_BYTES
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def fill(self, source: dict[bytes, float], /) -> None:
+        """Add the members of a dict to none. This is fastest if they are in order."""
+        self._entries.update([(score, member) for member, score in source.items()])
+        self.room = _measure(list(self._entries))
+
+    def copy(self) -> PlainRanking:
+        """Return an independent ranking with the same members."""
+        other = PlainRanking()
+        other._entries = self._entries.copy()
+        other.room = self.room
+        return other
+
+    def insert(self, score: float, member: bytes, /) -> bool:
+        """Add a member, which must be new. Return True: there is room for it."""
+        self._entries.add((score, member))
+        self.room += _measure([(score, member)])
+        return True
+
+    def take(self, score: float, member: bytes, /) -> None:
+        """Remove a member."""
+        at = self._require(score, member)
+        self.cut(at, at + 1)
+
+    def move(self, old: float, score: float, member: bytes, /) -> None:
+        """Change a member's score from ``old`` to ``score``."""
+        _, held = self._entries.pop(self._require(old, member))
+        self._entries.add((score, held))
+
+    def put(self, scores: ScoreMap, score: float, member: bytes, /) -> int:
+        """Set a member's score here and in a map, which shares the members.
+
+        Return SAME, MOVED, or, for a new member, the bytes of both.
+        """
+        old = scores.get(member)
+        if old == score:
+            return SAME
+        if old is not None:
+            self.move(old, score, member)
+            scores.put(score, member)
+            return MOVED
+        scores.put(score, member)
+        try:
+            self.insert(score, member)
+        except MemoryError:
+            scores.delete(member)
+            raise
+        return scores.room + self.overhead
+
+    def cut(self, start: int, stop: int, /) -> list[Entry]:
+        """Remove and return the entries with the ranks from ``start`` to before ``stop``."""
+        entries = self.entries(start, stop)
+        del self._entries[start:stop]
+        self.room -= _measure(entries)
+        return entries
+
+    def drop_last(self, count: int, /) -> None:
+        """Remove the last ``count`` members, or all if there are fewer."""
+        self.cut(max(len(self._entries) - count, 0), len(self._entries))
+
+    def _require(self, score: float, member: bytes) -> int:
+        at = self._entries.bisect_left((score, member))
+        if at == len(self._entries) or self._entries[at] != (score, member):
+            raise KeyError(member)
+        return at
+
+    def rank(self, score: float, member: bytes, /) -> int:
+        """Return how many entries precede (score, member), which need not be in the ranking."""
+        return self._entries.bisect_left((score, member))
+
+    def count_below(self, score: float, /) -> int:
+        """Return the number of members with a lower score."""
+        return self._entries.bisect_left((score, b""))
+
+    def count_through(self, score: float, /) -> int:
+        """Return the number of members with this score or a lower one."""
+        low, high = 0, len(self._entries)
+        while low < high:
+            middle = (low + high) >> 1
+            if self._entries[middle][0] <= score:
+                low = middle + 1
+            else:
+                high = middle
+        return low
+
+    def first_score(self) -> float:
+        """Return the lowest score. Raises IndexError if the ranking is empty."""
+        return self._entries[0][0]
+
+    def last_score(self) -> float:
+        """Return the highest score. Raises IndexError if the ranking is empty."""
+        return self._entries[-1][0]
+
+    def entries(self, start: int, stop: int, /) -> list[Entry]:
+        """Return the entries with the ranks from ``start`` to before ``stop``."""
+        return list(self._entries.islice(start, stop))
+
+    def members(self, start: int, stop: int, /) -> list[bytes]:
+        """Return the members of the same entries."""
+        return [member for _, member in self.entries(start, stop)]
+
+    def keys(self, start: int, stop: int, /) -> bytes:
+        """Return the scores of the same entries: the bytes of an array of doubles."""
+        return array("d", [score for score, _ in self.entries(start, stop)]).tobytes()
+
+
+make_ranking: Callable[[], Ranking] = cast("Callable[[], Ranking]", PlainRanking)
+
+if USE_C:
+    from sentrio.node.native import packed
+
+    make_ranking = packed.Ranking
+
+EMPTY_BYTES: Final = (sys.getsizeof(make_ranking()) + 15) & ALIGNED
+"""The memory of a ranking without members."""
+
+
+def walk(ranking: Ranking | Scores) -> Iterator[Entry]:
+    """Iterate over the entries of a ranking, which must not change meanwhile, in order."""
+    for start in range(0, len(ranking), PORTION):
+        yield from ranking.entries(start, start + PORTION)

@@ -1,0 +1,213 @@
+"""The members of a small sorted set with their scores: a map and a ranking in one.
+
+With a compiler they are in one block of memory (``score_block.h``), and take a fifth of what
+Python's objects take. Without one, this module has them in a dict and a list.
+
+Ranks count from 0. Methods that take an existing member with its score raise KeyError if there is
+no such entry.
+"""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final, cast
+
+from sentrio.node.structures.collection import (
+    ALIGNED,
+    DICT_BYTES,
+    OBJECT_BYTES,
+    SMALL,
+    measure_dict,
+)
+from sentrio.node.structures.elements import resized
+from sentrio.node.system.compilation import USE_C
+from sentrio.node.types.zset.ranking import MOVED, NO_ROOM, SAME, Entry
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Scores
+
+MOST_TEXT: Final = 65_535
+"""The most bytes of all members together."""
+
+ENTRY_BYTES: Final = 64 + 32 + 9
+"""The overhead of a member in Python's objects: a pair, the score, and an item of the list."""
+
+get_score: Final = itemgetter(0)
+
+
+class PlainScores:
+    """Members with scores in Python's own objects, which no compiler is needed for."""
+
+    __slots__ = ("_entries", "_scores", "_text")
+
+    def __init__(self) -> None:
+        self._scores: dict[bytes, float] = {}
+        self._entries: list[Entry] = []  # in order
+        self._text = 0  # bytes of all members
+
+    @property
+    def room(self) -> int:
+        """Bytes beyond an empty object of this kind."""
+        objects = sum([(len(member) + OBJECT_BYTES) & ALIGNED for member in self._scores])
+        table = measure_dict(self._scores.__sizeof__()) - DICT_BYTES[0]
+        return objects + table + len(self._scores) * ENTRY_BYTES
+
+    # The map.
+
+    def __len__(self) -> int:
+        return len(self._scores)
+
+    def __contains__(self, member: bytes) -> bool:
+        return member in self._scores
+
+    def __getitem__(self, member: bytes) -> float:
+        return self._scores[member]
+
+    def get(self, member: bytes, /) -> float | None:
+        """Return a member's score, or None."""
+        return self._scores.get(member)
+
+    def items(self) -> list[tuple[bytes, float]]:
+        """Return pairs (member, score), in order."""
+        return [(member, score) for score, member in self._entries]
+
+    def as_dict(self) -> dict[bytes, float]:
+        """Return a new dict of scores by member."""
+        return self._scores.copy()
+
+    # Changes.
+
+    def fill(self, source: dict[bytes, float], /) -> bool:
+        """Add the members of a dict to none, or return False if there is no room for them."""
+        text = sum(map(len, source))
+        if len(source) > SMALL or text > MOST_TEXT:
+            return False
+        self._scores = {**source}
+        self._entries = sorted([(score, member) for member, score in source.items()])
+        self._text = text
+        return True
+
+    def insert(self, score: float, member: bytes, /) -> bool:
+        """Add a member, which must be new, or return False if there is no room for it."""
+        if len(self._scores) == SMALL or self._text + len(member) > MOST_TEXT:
+            return False
+        self._entries.insert(self.rank(score, member), (score, member))
+        self._scores[member] = score
+        self._scores = resized(self._scores)
+        self._text += len(member)
+        return True
+
+    def take(self, score: float, member: bytes, /) -> None:
+        """Remove a member."""
+        at = self._require(score, member)
+        self.cut(at, at + 1)
+
+    def move(self, old: float, score: float, member: bytes, /) -> None:
+        """Change a member's score from ``old`` to ``score``."""
+        del self._entries[self._require(old, member)]
+        self._entries.insert(self.rank(score, member), (score, member))
+        self._scores[member] = score
+
+    def put(self, score: float, member: bytes, /) -> int:
+        """Set a member's score. Return SAME, MOVED, NO_ROOM, or, for a new member, `room`."""
+        old = self._scores.get(member)
+        if old == score:
+            return SAME
+        if old is not None:
+            self.move(old, score, member)
+            return MOVED
+        return self.room if self.insert(score, member) else NO_ROOM
+
+    def cut(self, start: int, stop: int, /) -> list[Entry]:
+        """Remove and return the entries with the ranks from ``start`` to before ``stop``."""
+        entries = self._entries[start:stop]
+        del self._entries[start:stop]
+        for _, member in entries:
+            del self._scores[member]
+            self._text -= len(member)
+        if not self._scores:
+            self._scores = {}
+        return entries
+
+    def drop_last(self, count: int, /) -> None:
+        """Remove the last ``count`` members, or all if there are fewer."""
+        self.cut(max(len(self._scores) - count, 0), len(self._scores))
+
+    def _require(self, score: float, member: bytes) -> int:
+        if self._scores.get(member) != score:
+            raise KeyError(member)
+        return self.rank(score, member)
+
+    # The ranking.
+
+    def rank(self, score: float, member: bytes, /) -> int:
+        """Return how many entries precede (score, member), which need not be there."""
+        return bisect_left(self._entries, (score, member))
+
+    def count_below(self, score: float, /) -> int:
+        """Return the number of members with a lower score."""
+        return bisect_left(self._entries, score, key=get_score)
+
+    def count_through(self, score: float, /) -> int:
+        """Return the number of members with this score or a lower one."""
+        return bisect_right(self._entries, score, key=get_score)
+
+    def first_score(self) -> float:
+        """Return the lowest score. Raises IndexError if there are no members."""
+        return self._entries[0][0]
+
+    def last_score(self) -> float:
+        """Return the highest score. Raises IndexError if there are no members."""
+        return self._entries[-1][0]
+
+    def members(self, start: int, stop: int, /) -> list[bytes]:
+        """Return the members with the ranks from ``start`` to before ``stop``."""
+        return [member for _, member in self._entries[start:stop]]
+
+    def keys(self, start: int, stop: int, /) -> bytes:
+        """Return the scores of the same members: the bytes of an array of doubles."""
+        return array("d", [score for score, _ in self._entries[start:stop]]).tobytes()
+
+    def entries(self, start: int, stop: int, /) -> list[Entry]:
+        """Return the same members as pairs (score, member)."""
+        return self._entries[start:stop]
+
+    def encode(self, start: int, stop: int, reverse: bool, /) -> bytes:
+        """Return the same members as an array of RESP, the last one first if ``reverse``."""
+        members = self.members(start, stop)
+        if reverse:
+            members.reverse()
+        words = [b"$%d\r\n%b\r\n" % (len(member), member) for member in members]
+        return b"*%d\r\n%b" % (len(words), b"".join(words))
+
+    def unpack(self, packed: bytes, /) -> None:
+        """Add the members that the key table has packed to none."""
+        raise NotImplementedError  # Without a compiler, it packs nothing.
+
+    def copy(self) -> PlainScores:
+        """Return an independent object with the same members."""
+        other = PlainScores()
+        other._scores = self._scores.copy()
+        other._entries = self._entries.copy()
+        other._text = self._text
+        return other
+
+
+make_scores: Callable[[], Scores] = cast("Callable[[], Scores]", PlainScores)
+
+if USE_C:
+    from sentrio.node.native import packed
+
+    make_scores = packed.Scores
+
+PLAIN_BYTES: Final = 128
+"""The memory of the dict and the list of a `PlainScores` without members."""
+
+EMPTY_BYTES: Final = ((sys.getsizeof(make_scores()) + 15) & ALIGNED) + (
+    PLAIN_BYTES if isinstance(make_scores(), PlainScores) else 0
+)
+"""The memory of an object without members."""

@@ -1,0 +1,370 @@
+"""The sorted set (Redis's `t_zset.c`): members with scores, ordered by score, then by member.
+
+Ranges of scores and of members are first converted to ranges of ranks; everything else is slicing.
+There are two structures, for few members and for many, with the same interface.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from mypy_extensions import i64, mypyc_attr
+
+from sentrio.node.structures.collection import Limits, Packable
+from sentrio.node.structures.draws import random_name, random_names, sample_names
+from sentrio.node.structures.table import scan_buckets, scan_keys
+from sentrio.node.types.zset.long_scores import LongScores
+from sentrio.node.types.zset.member_range import Bound, MemberRange
+from sentrio.node.types.zset.ranking import MOVED, NO_ROOM, Entry, walk
+from sentrio.node.types.zset.short_scores import EMPTY_BYTES, make_scores
+
+if TYPE_CHECKING:
+    from sentrio.node.native.packed import Scores
+
+BASE_BYTES: Final = 80 + EMPTY_BYTES
+"""The memory of an empty sorted set: this object and that of its scores."""
+
+ADDED: Final = 2
+"""What `SortedSet.add` returns for a new member."""
+
+# Looking up a method by its name would take as long as its work.
+_put: Final = type(make_scores()).put
+
+
+def _hold(scores: dict[bytes, float]) -> Scores | LongScores:
+    """Return the structure for these members, which takes over the dict."""
+    few = make_scores()
+    return few if few.fill(scores) else LongScores(scores)
+
+
+@mypyc_attr(acyclic=True)
+class SortedSet(Packable):
+    """Distinct members, each with a score, which is a double other than NaN.
+
+    `scores` may be read directly: both kinds have the methods of :mod:`.short_scores`. Ranks count
+    from 0, in ascending order or, with `reverse`, in descending order.
+    """
+
+    __slots__ = ("compact", "scores")
+
+    def __init__(self, limits: Limits, first: bytes = b"", expected: int = 0) -> None:
+        """Make an empty sorted set for a command that is about to add `expected` members.
+
+        Redis chooses the encoding by this number, which includes duplicates, and by the first
+        member.
+        """
+        self.limits = limits
+        self.accounted = 0
+        self.memory = BASE_BYTES
+        self.compact = (
+            expected <= limits.zset_max_listpack_entries
+            and len(first) <= limits.zset_max_listpack_value
+        )
+        self.scores: Scores | LongScores = make_scores()
+
+    def __len__(self) -> int:
+        return len(self.scores)
+
+    def __contains__(self, member: bytes) -> bool:
+        return member in self.scores
+
+    def encoding(self) -> str:
+        return "listpack" if self.compact else "skiplist"
+
+    def expect(self, count: int) -> None:
+        """Choose the encoding for a command that is about to add `count` members, new or not."""
+        if count > self.limits.zset_max_listpack_entries:
+            self.compact = False
+
+    @property
+    def plain(self) -> Scores | None:
+        """The members in one block if they are all that there is to this value, or None."""
+        scores = self.scores
+        return None if not self.compact or isinstance(scores, LongScores) else scores
+
+    def measure(self) -> None:
+        self.memory = BASE_BYTES + self.scores.room
+
+    def score(self, member: bytes) -> float | None:
+        return self.scores.get(member)
+
+    # Changes.
+
+    def add(self, member: bytes, score: float) -> int:
+        """Set a member's score. Return ADDED, MOVED, or SAME if it already has this score."""
+        assert score == score, "NaN is no score"
+        scores = self.scores
+        if self.compact:
+            limits = self.limits
+            if (
+                len(scores) >= limits.zset_max_listpack_entries
+                or len(member) > limits.zset_max_listpack_value
+            ) and member not in scores:
+                self.compact = False
+            elif score == 0.0:
+                # A listpack stores whole numbers as integers, so -0 loses its sign there.
+                score = 0.0
+        if isinstance(scores, LongScores):
+            room = scores.put(score, member)
+        else:
+            room = _put(scores, score, member)
+            if room == NO_ROOM:
+                scores = self.scores = LongScores(scores.as_dict())
+                room = scores.put(score, member)
+        if room <= MOVED:
+            return room
+        self.memory = BASE_BYTES + room
+        return ADDED
+
+    def remove(self, member: bytes) -> bool:
+        """Remove a member and return whether it existed."""
+        scores = self.scores
+        score = scores.get(member)
+        if score is None:
+            return False
+        scores.take(score, member)
+        self.memory = BASE_BYTES + scores.room
+        return True
+
+    def pop_min(self, count: int = 1) -> list[Entry]:
+        """Remove up to `count` entries with the lowest scores and return them, lowest first."""
+        return self.pop(0, min(count, len(self.scores)))
+
+    def pop_max(self, count: int = 1) -> list[Entry]:
+        """Remove up to `count` entries with the highest scores and return them, highest first."""
+        total = len(self.scores)
+        entries = self.pop(total - min(count, total), total)
+        entries.reverse()
+        return entries
+
+    def pop(self, start: int, stop: int) -> list[Entry]:
+        """Remove and return the entries with the ranks from `start` to before `stop`."""
+        scores = self.scores
+        stop = min(stop, len(scores))
+        if start >= stop:
+            return []
+        if self._leaves_few(stop - start):
+            entries = scores.entries(start, stop)
+            self.delete(start, stop)
+            return entries
+        entries = scores.cut(start, stop)
+        self.memory = BASE_BYTES + scores.room
+        return entries
+
+    def delete(self, start: int, stop: int) -> int:
+        """Remove the same entries, and return how many there were."""
+        scores = self.scores
+        total = len(scores)
+        stop = min(stop, total)
+        if start >= stop:
+            return 0
+        if self._leaves_few(stop - start):
+            left = [*scores.entries(0, start), *scores.entries(stop, total)]
+            self.scores = _hold({member: score for score, member in left})
+        else:
+            scores.cut(start, stop)
+        self.measure()
+        return stop - start
+
+    def _leaves_few(self, count: int) -> bool:
+        """Return whether it is faster to move the other members than to remove `count` of them."""
+        return isinstance(self.scores, LongScores) and count * 3 > len(self.scores) * 2
+
+    # Ranks and ranges.
+
+    def rank(self, member: bytes, reverse: bool = False) -> int | None:
+        """Return the number of members that precede this one, or None if it does not exist."""
+        scores = self.scores
+        score = scores.get(member)
+        if score is None:
+            return None
+        rank = scores.rank(score, member)
+        return len(scores) - 1 - rank if reverse else rank
+
+    def span_scores(
+        self, low: float, high: float, low_open: bool = False, high_open: bool = False
+    ) -> tuple[int, int]:
+        """Return the ranks (start, stop) of the scores from `low` to `high`; `stop` is exclusive.
+
+        An open end is excluded from the range. `start` equals `stop` if the range is empty.
+        """
+        scores = self.scores
+        start = scores.count_through(low) if low_open else scores.count_below(low)
+        stop = scores.count_below(high) if high_open else scores.count_through(high)
+        return start, max(start, stop)
+
+    def span_members(self, low: Bound, high: Bound) -> tuple[int, int]:
+        """Return the ranks (start, stop) of the members from `low` to `high`; `stop` is exclusive.
+
+        Assumes that all members have the same score, namely that of the first one.
+        """
+        scores = self.scores
+        if not len(scores):
+            return 0, 0
+        score = scores.first_score()
+        start = 0
+        if low is not None:
+            member, is_open = low
+            start = scores.rank(score, member)
+            if is_open and scores.get(member) == score:
+                start += 1
+        stop = len(scores)
+        if high is not None:
+            member, is_open = high
+            stop = scores.rank(score, member)
+            if not is_open and scores.get(member) == score:
+                stop += 1
+        return start, max(start, stop)
+
+    def unordered_range(self, low: Bound, high: Bound) -> MemberRange | None:
+        """Return a range of members if the scores differ. Otherwise use `span_members`."""
+        scores = self.scores
+        if not len(scores) or scores.first_score() == scores.last_score():
+            return None
+        return MemberRange(scores, self.compact, low, high)
+
+    def range(self, start: int, stop: int, reverse: bool = False) -> list[Entry]:
+        """Return the entries with the ranks from `start` up to, but not including, `stop`.
+
+        Both are ascending ranks; `reverse` only reverses the result.
+        """
+        if start < 0:
+            start = 0
+        stop = min(stop, len(self.scores))
+        if start >= stop:
+            return []
+        entries = self.scores.entries(start, stop)
+        if reverse:
+            entries.reverse()
+        return entries
+
+    def range_members(self, start: int, stop: int, reverse: bool = False) -> list[bytes]:
+        """Return the members of the entries that `range` returns."""
+        if start < 0:
+            start = 0
+        stop = min(stop, len(self.scores))
+        if start >= stop:
+            return []
+        members = self.scores.members(start, stop)
+        if reverse:
+            members.reverse()
+        return members
+
+    def encode_members(self, start: int, stop: int, reverse: bool = False) -> bytes | None:
+        """Return the same members as an array of RESP, or None if that is no faster."""
+        scores = self.scores
+        if isinstance(scores, LongScores):
+            return None
+        stop = min(stop, len(scores))
+        return scores.encode(min(max(start, 0), stop), stop, reverse)
+
+    def find_between(self, low: float, beyond: float) -> tuple[bytes, list[bytes]]:
+        """Return the scores from `low` to below `beyond`, in ascending order, and their members.
+
+        The scores are the bytes of an array of doubles.
+        """
+        scores = self.scores
+        start, stop = scores.count_below(low), scores.count_below(beyond)
+        return scores.keys(start, stop), scores.members(start, stop)
+
+    def items(self) -> Iterable[tuple[bytes, float]]:
+        """Return all pairs (member, score) in no particular order."""
+        return self.scores.items()
+
+    def __iter__(self) -> Iterator[Entry]:
+        """Iterate over the entries in ascending order."""
+        scores = self.scores
+        return walk(scores.ranking if isinstance(scores, LongScores) else scores)
+
+    # Random members and scans.
+
+    def random_member(self, rng: Random) -> bytes:
+        """Return a random member, all being equally likely.
+
+        Raises IndexError if the sorted set is empty.
+        """
+        scores = self.scores
+        if isinstance(scores, LongScores):
+            return random_name(scores.map, rng)
+        rank = int(rng.random() * len(scores))
+        return scores.members(rank, rank + 1)[0]
+
+    def random_members(self, rng: Random, n: int) -> list[bytes]:
+        """Return n members drawn independently, so members may repeat."""
+        scores = self.scores
+        if isinstance(scores, LongScores):
+            return random_names(scores.map, rng, n)
+        members = scores.members(0, len(scores))
+        return [members[int(rng.random() * len(members))] for _ in range(n)]
+
+    def sample_members(self, rng: Random, n: int) -> list[bytes]:
+        """Return n distinct members, or all if there are fewer; every subset is equally likely."""
+        scores = self.scores
+        if isinstance(scores, LongScores):
+            return sample_names(scores.map, rng, n)
+        members = scores.members(0, len(scores))
+        return members if n >= len(members) else rng.sample(members, n)
+
+    def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
+        """Return the next cursor (0 at the end) and about `count` members, or all if compact."""
+        scores = self.scores
+        if self.compact:
+            return 0, scores.members(0, len(scores))
+        if isinstance(scores, LongScores):
+            found = scores.map
+            return scan_buckets(found.names, found.mask, found.size, cursor, count)
+        return scan_keys(scores.members(0, len(scores)), cursor, count)
+
+    # The whole.
+
+    @staticmethod
+    def from_items(limits: Limits, items: Iterable[tuple[bytes, float]]) -> SortedSet:
+        """Make a sorted set from distinct members, faster than by adding them one by one.
+
+        Its encoding is the one that Redis gives to the result of a set operation.
+        """
+        return SortedSet.from_scores(limits, dict(items))
+
+    @staticmethod
+    def from_scores(limits: Limits, scores: dict[bytes, float]) -> SortedSet:
+        """Make a sorted set from a dict of scores by member, like `from_items`.
+
+        Takes ownership of the dict. Fastest if the members are already in order.
+        """
+        result = SortedSet(limits, expected=len(scores))
+        if result.compact:
+            longest: i64 = limits.zset_max_listpack_value
+            for member in scores:
+                if len(member) > longest:
+                    result.compact = False
+                    break
+        if result.compact and 0.0 in scores.values():
+            # A listpack has no negative zero.
+            scores = {member: score or 0.0 for member, score in scores.items()}
+        result.scores = _hold(scores)
+        result.measure()
+        return result
+
+    def unpack(self, packed: bytes) -> None:
+        scores = make_scores()
+        scores.unpack(packed)
+        self.scores = scores
+        self.measure()
+
+    def copy(self) -> SortedSet:
+        other = SortedSet(self.limits)
+        other.compact = self.compact
+        other.scores = self.scores.copy()
+        other.measure()
+        return other
+
+    def drain(self, budget: int) -> bool:
+        self.scores.drop_last(budget)
+        if len(self.scores):
+            self.measure()
+            return False
+        self.scores = make_scores()
+        self.memory = BASE_BYTES
+        return True

@@ -1,1 +1,0 @@
-"""The data types as plain data structures: no client, no server, no clock, no I/O."""
