@@ -33,9 +33,9 @@ from sentrio.node.engine.component import Component, find_component
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
-from sentrio.node.services.pause import BY_FAILOVER, PAUSE_WRITE, Pause
+from sentrio.node.services.clients.pause import BY_FAILOVER, PAUSE_WRITE, Pause
 from sentrio.node.services.pubsub import PubSub
-from sentrio.node.services.tracking import Tracking
+from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:

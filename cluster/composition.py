@@ -19,7 +19,7 @@ from sentrio.cluster.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.commands.slots import SlotCommands
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component, find_component
-from sentrio.node.services.debugging import Debugging
+from sentrio.node.services.diagnostics.debugging import Debugging
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -24,11 +24,11 @@ from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.engine import STAGE_ROUTE
 from sentrio.node.migration.migration import Migration
 from sentrio.node.scripting.scripts import Scripts
-from sentrio.node.services.connection import Connections
-from sentrio.node.services.debugging import Debugging
-from sentrio.node.services.hotkeys import HotKeys
-from sentrio.node.services.info import Information
-from sentrio.node.services.memory import Memory
+from sentrio.node.services.clients.connection import Connections
+from sentrio.node.services.diagnostics.debugging import Debugging
+from sentrio.node.services.diagnostics.hotkeys import HotKeys
+from sentrio.node.services.diagnostics.info import Information
+from sentrio.node.services.memory.commands import Memory
 from sentrio.node.telemetry.telemetry import Telemetry
 
 if TYPE_CHECKING:

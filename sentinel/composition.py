@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.server.server import Server
-from sentrio.node.services.acl import AccessControl
-from sentrio.node.services.client_limits import ClientLimits
-from sentrio.node.services.clients import Clients
-from sentrio.node.services.connection import Connections
-from sentrio.node.services.info import Information
-from sentrio.node.services.introspection import Introspection
-from sentrio.node.services.pause import Pause
+from sentrio.node.services.access.commands import AccessControl
+from sentrio.node.services.admin.introspection import Introspection
+from sentrio.node.services.admin.server_commands import ServerCommands
+from sentrio.node.services.clients.commands import Clients
+from sentrio.node.services.clients.connection import Connections
+from sentrio.node.services.clients.limits import ClientLimits
+from sentrio.node.services.clients.pause import Pause
+from sentrio.node.services.diagnostics.info import Information
 from sentrio.node.services.pubsub import PubSub
-from sentrio.node.services.server_commands import ServerCommands
-from sentrio.node.services.tracking import Tracking
+from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.telemetry.telemetry import Telemetry
 from sentrio.sentinel.cluster_commands import ClusterCommands

@@ -13,7 +13,7 @@ from sentrio.node.protocol.resp import OK, Reply, ReplyError
 if TYPE_CHECKING:
     from sentrio.cluster.cluster import Cluster
     from sentrio.node.engine.session import Session
-    from sentrio.node.services.debugging import Debugging
+    from sentrio.node.services.diagnostics.debugging import Debugging
 
 LINK_HELP: Final = (
     "CLUSTERLINK KILL <TO|FROM|ALL> <node-id>",

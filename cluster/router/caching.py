@@ -19,8 +19,8 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply
-from sentrio.node.services.invalidations import MESSAGE
-from sentrio.node.services.tracking import NO_CLIENT
+from sentrio.node.services.tracking.commands import NO_CLIENT
+from sentrio.node.services.tracking.invalidations import MESSAGE
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait

@@ -18,26 +18,20 @@ from sentrio.node.persistence import aof, snapshots
 from sentrio.node.replication import acknowledgements, failover, master_side, replication
 from sentrio.node.scripting import functions, scripts
 from sentrio.node.server.server import Server
-from sentrio.node.services import (
-    acl,
-    configuration,
-    debugging,
-    hotkeys,
-    latency,
-    memory,
-    modules,
-    pubsub,
-    slowlog,
-)
-from sentrio.node.services.client_limits import ClientLimits
-from sentrio.node.services.clients import Clients
-from sentrio.node.services.connection import Connections
-from sentrio.node.services.info import Information
-from sentrio.node.services.introspection import Introspection
-from sentrio.node.services.monitor import Monitor
-from sentrio.node.services.pause import Pause
-from sentrio.node.services.server_commands import ServerCommands
-from sentrio.node.services.tracking import Tracking
+from sentrio.node.services import pubsub
+from sentrio.node.services.access import commands as acl
+from sentrio.node.services.admin import configuration, modules
+from sentrio.node.services.admin.introspection import Introspection
+from sentrio.node.services.admin.server_commands import ServerCommands
+from sentrio.node.services.clients.commands import Clients
+from sentrio.node.services.clients.connection import Connections
+from sentrio.node.services.clients.limits import ClientLimits
+from sentrio.node.services.clients.pause import Pause
+from sentrio.node.services.diagnostics import debugging, hotkeys, latency, slowlog
+from sentrio.node.services.diagnostics.info import Information
+from sentrio.node.services.diagnostics.monitor import Monitor
+from sentrio.node.services.memory import commands as memory
+from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.services.transactions import Transactions
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.telemetry.telemetry import Telemetry

@@ -14,7 +14,7 @@ from sentrio.node.acl.users import DEFAULT
 if TYPE_CHECKING:
     from sentrio.cluster.router.dispatcher import Dispatcher
     from sentrio.node.engine.session import Session
-    from sentrio.node.services.connection import Connections
+    from sentrio.node.services.clients.connection import Connections
 
 
 class Door:

@@ -17,7 +17,7 @@ from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode, encode_error
-from sentrio.node.services.connection import WRONG_PASSWORD
+from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.door import Door

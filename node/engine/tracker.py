@@ -1,7 +1,7 @@
 """A client's part in client-side caching: what it has chosen with CLIENT TRACKING.
 
 The services find the keys that clients may have in their caches, and tell them when these change
-(:mod:`sentrio.node.services.invalidations`).
+(:mod:`sentrio.node.services.tracking.invalidations`).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Deleted data that is freed in portions, so that no deletion stops the server.
 
-A task of the server (:mod:`sentrio.node.services.reclamation`) calls :meth:`Trash.drain`.
+A task of the server (:mod:`sentrio.node.services.memory.lazy_free`) calls :meth:`Trash.drain`.
 """
 
 from __future__ import annotations

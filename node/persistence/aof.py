@@ -45,7 +45,7 @@ from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.refusal import refuse_changes
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.server.server import LoadFailed, ShutdownRequest, ShutdownTooEarly
-from sentrio.node.services.debugging import leading_integer
+from sentrio.node.services.diagnostics.debugging import leading_integer
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:

@@ -30,7 +30,7 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 from sentrio.node.replication.master_side import DIVERGED
-from sentrio.node.services.pause import BY_FAILOVER, FOREVER, PAUSE_WRITE, Pause
+from sentrio.node.services.clients.pause import BY_FAILOVER, FOREVER, PAUSE_WRITE, Pause
 
 if TYPE_CHECKING:
     from collections.abc import Callable

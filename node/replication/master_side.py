@@ -44,8 +44,8 @@ from sentrio.node.replication.replica import (
     Replica,
 )
 from sentrio.node.replication.synchronizer import Synchronizer
-from sentrio.node.services.client_line import describe
-from sentrio.node.services.pause import BY_FAILOVER, BY_SHUTDOWN
+from sentrio.node.services.clients.description import describe
+from sentrio.node.services.clients.pause import BY_FAILOVER, BY_SHUTDOWN
 from sentrio.node.system.network import resume_soon
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.restart import Restart
     from sentrio.node.replication.role import Role
     from sentrio.node.server.server import Server
-    from sentrio.node.services.pause import Pause
+    from sentrio.node.services.clients.pause import Pause
 
 GROUP: Final = Group("server")
 

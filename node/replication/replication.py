@@ -31,7 +31,7 @@ from sentrio.node.replication.role import Role
 from sentrio.node.replication.safeguard import Safeguard
 from sentrio.node.replication.shutdown import Shutdown
 from sentrio.node.replication.supervision import Supervision
-from sentrio.node.services.client_line import describe
+from sentrio.node.services.clients.description import describe
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.loading import Loading
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.server.server import Server
-    from sentrio.node.services.pause import Pause
+    from sentrio.node.services.clients.pause import Pause
     from sentrio.node.services.pubsub import PubSub
 
 GROUP: Final = Group("server")

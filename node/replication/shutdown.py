@@ -26,7 +26,13 @@ from sentrio.node.server.server import (
     ShutdownRequest,
     ShutdownTooEarly,
 )
-from sentrio.node.services.pause import BY_FAILOVER, BY_SHUTDOWN, FOREVER, PAUSE_WRITE, Pause
+from sentrio.node.services.clients.pause import (
+    BY_FAILOVER,
+    BY_SHUTDOWN,
+    FOREVER,
+    PAUSE_WRITE,
+    Pause,
+)
 
 if TYPE_CHECKING:
     from sentrio.node.replication.history import History

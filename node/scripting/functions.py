@@ -28,7 +28,7 @@ from sentrio.node.scripting.api import LEVELS, TARGETS, VERSION, Api, as_text
 from sentrio.node.scripting.flags import FLAGS, NO_WRITES, cut, name_flags, read_script_line
 from sentrio.node.scripting.runner import Script
 from sentrio.node.scripting.scripts import CHANGED_KEYS, READ_KEYS, READING, WRITING, Scripts
-from sentrio.node.services.figures import ScriptUsage
+from sentrio.node.services.diagnostics.figures import ScriptUsage
 
 if TYPE_CHECKING:
     from sentrio.node.lua.interpreter import Interpreter

@@ -31,7 +31,7 @@ from sentrio.node.keyspace.database import (
 )
 from sentrio.node.protocol import pattern as glob
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Status, encode
-from sentrio.node.services.clients import wrong_arguments
+from sentrio.node.services.clients.commands import wrong_arguments
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -16,8 +16,8 @@ import trio
 from sentrio.node.config import ConfigError
 from sentrio.node.engine.component import Component
 from sentrio.node.server.server import CannotListen
-from sentrio.node.services.latency import Latency
-from sentrio.node.services.slowlog import SlowLog
+from sentrio.node.services.diagnostics.latency import Latency
+from sentrio.node.services.diagnostics.slowlog import SlowLog
 from sentrio.node.telemetry.readiness import find_obstacle
 from sentrio.node.telemetry.samples import Sample, read_databases, read_fields, read_identity
 

@@ -21,7 +21,7 @@ from sentrio.node.replication.failover import WAITING, Failover
 from sentrio.node.replication.history import History
 from sentrio.node.replication.report import Report
 from sentrio.node.replication.safeguard import Safeguard
-from sentrio.node.services.pause import Pause
+from sentrio.node.services.clients.pause import Pause
 from sentrio.sentinel.machine import selection
 from sentrio.sentinel.machine.election import Election
 from sentrio.sentinel.machine.state import Master, MonitoredCluster, Replica

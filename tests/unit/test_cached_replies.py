@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.resp import CachedReply
-from sentrio.node.services.configuration import MOST_REPLIES, Configuration
+from sentrio.node.services.admin.configuration import MOST_REPLIES, Configuration
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import OK, QUEUED, Error, Map, Reply
 

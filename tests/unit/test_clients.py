@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.node.server.connection import Connection
-from sentrio.node.services.clients import HELP
-from sentrio.node.services.monitor import quote
-from sentrio.node.services.pause import Pause
+from sentrio.node.services.clients.commands import HELP
+from sentrio.node.services.clients.pause import Pause
+from sentrio.node.services.diagnostics.monitor import quote
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import (
     NULL_ARRAY,

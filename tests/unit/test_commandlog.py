@@ -13,7 +13,7 @@ import trio
 
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.services.slowlog import SlowLog
+from sentrio.node.services.diagnostics.slowlog import SlowLog
 from tests.inprocess import LocalClient, LocalServer
 from tests.pace import patience
 from tests.served import receive, serving

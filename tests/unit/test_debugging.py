@@ -8,7 +8,7 @@ from pathlib import Path
 import hiredis
 import pytest
 
-from sentrio.node.services.debugging import describe_table
+from sentrio.node.services.diagnostics.debugging import describe_table
 from tests.inprocess import LocalServer, read_log
 from tests.wire import OK, Error, Map, Simple, Verbatim
 

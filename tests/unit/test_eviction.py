@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from sentrio.node.keyspace.database import Database
-from sentrio.node.services.eviction import ENOUGH, IN_VAIN, UNFINISHED, Eviction
+from sentrio.node.services.memory.eviction import ENOUGH, IN_VAIN, UNFINISHED, Eviction
 from tests.inprocess import LocalClient, LocalServer
 from tests.unit.test_expiration import TickingClock
 from tests.wire import NULL, OK, QUEUED, Error, Reply

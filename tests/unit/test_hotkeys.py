@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, find_component
-from sentrio.node.services.hotkeys import HotKeys
-from sentrio.node.services.key_costs import LEAST_CAPACITY, NAMES_LIMIT, KeyCosts, Tally
+from sentrio.node.services.diagnostics.hotkeys import HotKeys
+from sentrio.node.services.diagnostics.key_costs import LEAST_CAPACITY, NAMES_LIMIT, KeyCosts, Tally
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import NULL_BULK, OK, Error, Map, Reply
 

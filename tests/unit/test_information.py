@@ -10,9 +10,9 @@ import pytest
 from sentrio.node.engine.component import find_component
 from sentrio.node.persistence.aof import AppendOnlyFile
 from sentrio.node.persistence.snapshots import Snapshots
-from sentrio.node.services.client_limits import ClientLimits
-from sentrio.node.services.eviction import Eviction
-from sentrio.node.services.info import Information
+from sentrio.node.services.clients.limits import ClientLimits
+from sentrio.node.services.diagnostics.info import Information
+from sentrio.node.services.memory.eviction import Eviction
 from tests.inprocess import LocalServer
 
 # Figures from the operating system and of INFO's own calls, which may be a moment old.

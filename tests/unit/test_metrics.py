@@ -7,8 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sentrio.node.protocol.numerals import human_size
-from sentrio.node.services.sparkline import draw
-from sentrio.node.services.statistics import PERIOD_NS, SAMPLES, Rate, distribution, percentile
+from sentrio.node.services.diagnostics.sparkline import draw
+from sentrio.node.services.diagnostics.statistics import (
+    PERIOD_NS,
+    SAMPLES,
+    Rate,
+    distribution,
+    percentile,
+)
 
 
 def histogram(*nanoseconds: int) -> list[int]:

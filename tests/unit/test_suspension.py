@@ -12,8 +12,8 @@ import trio.testing
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.replication.replication import UNBLOCKED, Replication
+from sentrio.node.services.clients.pause import PAUSE_WRITE, Pause
 from sentrio.node.services.keys.expiration import Expiration
-from sentrio.node.services.pause import PAUSE_WRITE, Pause
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.unit.cluster.test_routing import ClusterNode
 from tests.wire import NULL_BULK, OK, PONG, Argument, Error

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from sentrio.node.engine.tracker import Tracker
-from sentrio.node.services.tracked_keys import FEW, TrackedKeys
-from sentrio.node.services.tracked_prefixes import TrackedPrefixes
+from sentrio.node.services.tracking.tracked_keys import FEW, TrackedKeys
+from sentrio.node.services.tracking.tracked_prefixes import TrackedPrefixes
 from tests.inprocess import LocalServer
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.node.services.tracking import Tracking
+from sentrio.node.services.tracking.commands import Tracking
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Error, Map, Push, Reply, Set, Simple
 

@@ -27,7 +27,7 @@ from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import Node, slot_bits
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.cluster_nodes import SLOTS
-from sentrio.node.services.eviction import IN_VAIN, MAX_MISSES, Eviction
+from sentrio.node.services.memory.eviction import IN_VAIN, MAX_MISSES, Eviction
 from tests.inprocess import LocalClient
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage, full_name
 from tests.unit.cluster.test_routing import MINE, MINE_TOO, OTHER, ClusterNode, moved

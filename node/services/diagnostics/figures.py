@@ -20,7 +20,7 @@ from sentrio.node.engine.information import Fields
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.server.hub import Hub
-from sentrio.node.services.statistics import PERIOD_NS, Rate, percentile
+from sentrio.node.services.diagnostics.statistics import PERIOD_NS, Rate, percentile
 from sentrio.node.system.compilation import CORE, EXTENSIONS
 from sentrio.node.system.usage import (
     ResidentMemory,

@@ -15,7 +15,7 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_PUBSUB, CLASS_REPLICA, Session
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import ReplyError
-from sentrio.node.services.client_line import describe_state, kind_of
+from sentrio.node.services.clients.description import describe_state, kind_of
 
 Filter = Callable[[Session], bool]
 

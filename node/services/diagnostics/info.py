@@ -16,7 +16,7 @@ from sentrio.node.engine.information import MOMENT_NS, Book, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, Verbatim
 from sentrio.node.server.limits import Statistics
-from sentrio.node.services.figures import CoreFigures
+from sentrio.node.services.diagnostics.figures import CoreFigures
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -24,8 +24,8 @@ from sentrio.node.engine.tracker import (
     Tracker,
 )
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError, SetReply
-from sentrio.node.services.clients import FLAGS
-from sentrio.node.services.invalidations import Invalidations
+from sentrio.node.services.clients.commands import FLAGS
+from sentrio.node.services.tracking.invalidations import Invalidations
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

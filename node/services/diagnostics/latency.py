@@ -16,8 +16,8 @@ from sentrio.node.engine.command import FAST, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Map, Reply, ReplyError, Verbatim
-from sentrio.node.services.sparkline import draw
-from sentrio.node.services.statistics import distribution
+from sentrio.node.services.diagnostics.sparkline import draw
+from sentrio.node.services.diagnostics.statistics import distribution
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -18,7 +18,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.key_table import ENTRY_MEMORY, TIMED_MEMORY, entry_memory
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.protocol.resp import OK, CachedReply, Map, Reply, ReplyError, Verbatim, encode
-from sentrio.node.services.figures import MemoryFigures
+from sentrio.node.services.diagnostics.figures import MemoryFigures
 from sentrio.node.structures.collection import Packable
 from sentrio.node.system.usage import (
     allocator_report,

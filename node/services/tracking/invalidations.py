@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.command import Command, plain_range
 from sentrio.node.engine.session import GATE_SUBSCRIBED, Session
 from sentrio.node.engine.tracker import TRACK_NOTHING, TRACK_PREFIXES, Tracker
-from sentrio.node.services.tracked_keys import TrackedKeys
-from sentrio.node.services.tracked_prefixes import Prefix, TrackedPrefixes
+from sentrio.node.services.tracking.tracked_keys import TrackedKeys
+from sentrio.node.services.tracking.tracked_prefixes import Prefix, TrackedPrefixes
 
 if TYPE_CHECKING:
     from collections.abc import Callable

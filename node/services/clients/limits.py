@@ -17,7 +17,7 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, GATE_OUTSIDE, GATE_SUBSCRIBED, Session
 from sentrio.node.server.connection import Connection
-from sentrio.node.services.client_line import describe, kind_of
+from sentrio.node.services.clients.description import describe, kind_of
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

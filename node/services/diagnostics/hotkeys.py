@@ -17,7 +17,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.cluster_nodes import SLOTS, find_ranges
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
-from sentrio.node.services.key_costs import KeyCosts, Tally
+from sentrio.node.services.diagnostics.key_costs import KeyCosts, Tally
 from sentrio.node.system.usage import process_times
 
 if TYPE_CHECKING:

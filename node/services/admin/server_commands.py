@@ -14,7 +14,7 @@ from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Verbatim
 from sentrio.node.server.server import SHUTDOWN_FAILED, ShutdownRefused, ShutdownRequest
-from sentrio.node.services.lolwut import HIGHEST, WIDEST, draw_hills, draw_maze
+from sentrio.node.services.admin.lolwut import HIGHEST, WIDEST, draw_hills, draw_maze
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
 if TYPE_CHECKING:

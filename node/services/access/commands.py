@@ -30,9 +30,9 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.server.process import CannotStart
-from sentrio.node.services.acl_log import AclLog
-from sentrio.node.services.client_line import describe
-from sentrio.node.services.connection import Connections
+from sentrio.node.services.access.log import AclLog
+from sentrio.node.services.clients.connection import Connections
+from sentrio.node.services.clients.description import describe
 from sentrio.node.system.replacement import read_file, replace_file
 
 if TYPE_CHECKING:

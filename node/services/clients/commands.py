@@ -21,7 +21,9 @@ from sentrio.node.engine.session import (
 )
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status, Verbatim
-from sentrio.node.services.client_filters import (
+from sentrio.node.services.clients.connection import BAD_NAME, is_plain, name_client
+from sentrio.node.services.clients.description import describe, describe_all
+from sentrio.node.services.clients.filters import (
     KILL_HISTORY,
     KILL_SYNTAX,
     LIST_HISTORY,
@@ -30,8 +32,6 @@ from sentrio.node.services.client_filters import (
     has_address,
     is_malformed,
 )
-from sentrio.node.services.client_line import describe, describe_all
-from sentrio.node.services.connection import BAD_NAME, is_plain, name_client
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -47,7 +47,7 @@ from sentrio.node.protocol.resp import (
     encode,
 )
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
-from sentrio.node.services.connection import is_local
+from sentrio.node.services.clients.connection import is_local
 from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.digest import SIZE, dataset_digest, key_digest, value_digest
 from sentrio.node.types.hash.value import Hash

@@ -21,7 +21,7 @@ from sentrio.node.engine.session import GATE_OUTSIDE, Session
 from sentrio.node.keyspace.database import STILL_PAUSED
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
-from sentrio.node.services.clients import ADMIN_FLAGS, wrong_arguments
+from sentrio.node.services.clients.commands import ADMIN_FLAGS, wrong_arguments
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -1,0 +1,1 @@
+"""Access control: the ACL commands and the log of denials."""

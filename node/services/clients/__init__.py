@@ -1,0 +1,1 @@
+"""Client connections: CLIENT, HELLO and AUTH, pauses, and the limits of clients."""

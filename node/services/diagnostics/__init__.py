@@ -1,0 +1,1 @@
+"""Diagnostics: INFO, SLOWLOG, LATENCY, HOTKEYS, MONITOR and DEBUG."""

@@ -1,0 +1,1 @@
+"""Memory: the MEMORY command, eviction and lazy freeing."""
