@@ -27,9 +27,9 @@ from setuptools import Distribution, Extension, setup
 from setuptools.command.build_ext import build_ext
 
 CORE = [
-    "sentrio/cluster/commands/topology.py",
-    "sentrio/cluster/contacts.py",
-    "sentrio/cluster/description.py",
+    "sentrio/cluster/mode/commands/topology.py",
+    "sentrio/cluster/mode/contacts.py",
+    "sentrio/cluster/mode/description.py",
     "sentrio/cluster/machine/message.py",
     "sentrio/cluster/machine/slots.py",
     "sentrio/cluster/machine/state.py",
@@ -38,9 +38,9 @@ CORE = [
     "sentrio/cluster/router/precedence.py",
     "sentrio/cluster/router/scripting.py",
     "sentrio/cluster/router/upstream.py",
-    "sentrio/cluster/routing.py",
-    "sentrio/cluster/slot_keys.py",
-    "sentrio/cluster/slot_stats.py",
+    "sentrio/cluster/mode/routing.py",
+    "sentrio/cluster/mode/slot_keys.py",
+    "sentrio/cluster/mode/slot_stats.py",
     "sentrio/node/acl/*.py",
     "sentrio/node/engine/arguments.py",
     "sentrio/node/services/keys/commands.py",

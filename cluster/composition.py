@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.commands.changes import ClusterCommands
-from sentrio.cluster.commands.debugging import BusDebugging
-from sentrio.cluster.commands.inquiries import ClusterInquiries
-from sentrio.cluster.commands.slot_imports import SlotImportCommands
-from sentrio.cluster.commands.slot_moves import SlotMoveCommands
-from sentrio.cluster.commands.slot_stats import SlotStatsCommand
-from sentrio.cluster.commands.slots import SlotCommands
+from sentrio.cluster.mode.commands.changes import ClusterCommands
+from sentrio.cluster.mode.commands.debugging import BusDebugging
+from sentrio.cluster.mode.commands.inquiries import ClusterInquiries
+from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
+from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
+from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
+from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.services.diagnostics.debugging import Debugging
@@ -35,7 +35,7 @@ def install_cluster(server: Server, components: Sequence[Component]) -> list[Com
         )
     if config.boolean("cluster-enabled"):
         # Other nodes do without the memory that these modules take.
-        mode = import_module("sentrio.cluster.mode")
+        mode = import_module("sentrio.cluster.mode.composition")
         installed: list[Component] = mode.install_mode(server, components)
         return installed
     if config.integer("router-port"):

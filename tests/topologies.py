@@ -8,9 +8,9 @@ from __future__ import annotations
 from ipaddress import ip_address, ip_network
 from itertools import groupby
 
-from sentrio.cluster.commands.topology import Topology
-from sentrio.cluster.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP
 from sentrio.cluster.machine.state import Node, State
+from sentrio.cluster.mode.commands.topology import Topology
+from sentrio.cluster.mode.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP
 from sentrio.node.protocol.resp import Map, Reply, encode
 
 

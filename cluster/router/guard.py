@@ -12,10 +12,10 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.mode.routing import CHANNELS, CROSS_SLOT, FIRST, NO_KEYS, find_kind
 from sentrio.cluster.router.dispatcher import Dispatcher
 from sentrio.cluster.router.precedence import claim_keys
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool, Request, Sender, Target
-from sentrio.cluster.routing import CHANNELS, CROSS_SLOT, FIRST, NO_KEYS, find_kind
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, READONLY, Command
 from sentrio.node.engine.engine import SUBSCRIBED_ALLOWED, UNQUEUED
@@ -32,7 +32,7 @@ WINDOW_BYTES: Final = 4 * 1024 * 1024
 FIRST_WINDOW: Final = 64
 MAX_WINDOW: Final = 4096
 
-# How a request is routed, in addition to the kinds of `cluster/routing.py`.
+# How a request is routed, in addition to the kinds of `cluster/mode/routing.py`.
 HERE: Final = 10  # by the engine, as if there were no cluster
 SPECIAL: Final = 11  # by a function of its own
 

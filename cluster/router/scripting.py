@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from sentrio.cluster.mode.routing import CROSS_SLOT
 from sentrio.cluster.router.cursors import SCANS, Step
 from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
 from sentrio.cluster.router.splitting import Merge, Parts, Splitting, take_first
 from sentrio.cluster.router.transactions import is_personal
 from sentrio.cluster.router.upstream import Callback, Identity
 from sentrio.cluster.router.waiting import may_block
-from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
 from sentrio.node.protocol.replies import ERROR

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.mode.routing import CROSS_SLOT
 from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
 from sentrio.cluster.router.encoded import (
     read_items,
@@ -30,7 +31,6 @@ from sentrio.cluster.router.upstream import (
     Identity,
     Target,
 )
-from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import READONLY, Command, KeySpec
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply

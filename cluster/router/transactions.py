@@ -15,6 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.mode.routing import CROSS_SLOT
 from sentrio.cluster.router.cursors import SCANS, Step
 from sentrio.cluster.router.dispatcher import UNCERTAIN
 from sentrio.cluster.router.encoded import read_items, write_items
@@ -22,7 +23,6 @@ from sentrio.cluster.router.guard import NONE, SEVERAL, UNSHAREABLE, Client, Gua
 from sentrio.cluster.router.logins import DENIED
 from sentrio.cluster.router.splitting import Merge, Splitting, take_first
 from sentrio.cluster.router.upstream import DISCARDED, NOT_EXECUTED, Callback, Group, Target
-from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, Encoded, Reply, encode

@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.mode.routing import CROSS_SLOT
 from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
 from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
 from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
 from sentrio.cluster.router.splitting import Splitting, intersect
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
-from sentrio.cluster.routing import CROSS_SLOT
 from sentrio.node.engine.arguments import SYNTAX_ERROR, timeout_ms
 from sentrio.node.engine.command import BLOCKING, Command
 from sentrio.node.protocol.number import parse_integer

@@ -25,8 +25,8 @@ from __future__ import annotations
 import random
 from typing import Final, TextIO
 
-from sentrio.cluster.contacts import ENDPOINT_IP
 from sentrio.cluster.machine.state import MASTER, REPLICA, Node, slot_bits
+from sentrio.cluster.mode.contacts import ENDPOINT_IP
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.cluster_nodes import SLOTS
 from tests.simulation.network import Network, Route, both_ways

@@ -13,7 +13,7 @@ from typing import Final, TextIO
 
 import trio
 
-from sentrio.cluster.cluster import BUS_PORT_OFFSET
+from sentrio.cluster.mode.component import BUS_PORT_OFFSET
 from sentrio.cluster.router import composition as router
 from sentrio.node.config import Config
 from sentrio.node.engine.session import Session

@@ -29,8 +29,8 @@ import random
 from functools import partial
 from typing import Final, TextIO
 
-from sentrio.cluster.description import describe_nodes
 from sentrio.cluster.machine.state import slot_bits
+from sentrio.cluster.mode.description import describe_nodes
 from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.machine.machine import Refused, Request

@@ -10,11 +10,11 @@ import random
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.commands.topology import Topology
-from sentrio.cluster.config_file import format_state, parse_state
 from sentrio.cluster.machine.machine import Machine, Outside, Settings
 from sentrio.cluster.machine.message import FAILOVER_AUTH_ACK, decode
 from sentrio.cluster.machine.state import MASTER, MYSELF, Link, Node, State, draw_name
+from sentrio.cluster.mode.commands.topology import Topology
+from sentrio.cluster.mode.config_file import format_state, parse_state
 from sentrio.node.engine.component import LONGEST_IDLE_TIME
 from sentrio.node.protocol.client_addresses import UNIFORM
 from tests.simulation.hosts import Host, Wire

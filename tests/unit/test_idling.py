@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.bus import BusLink
 from sentrio.cluster.machine.state import FAIL, PFAIL
+from sentrio.cluster.mode.bus import BusLink
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, has_periodic_work
 from sentrio.node.system.timer import TrioTimer
 from tests.inprocess import LocalServer

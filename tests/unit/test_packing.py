@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.slot_keys import SlotIndex
+from sentrio.cluster.mode.slot_keys import SlotIndex
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace

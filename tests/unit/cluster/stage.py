@@ -12,7 +12,6 @@ import re
 from random import Random
 from typing import Final, NamedTuple
 
-from sentrio.cluster.config_file import format_state, parse_state
 from sentrio.cluster.machine.machine import TICKS_PER_SECOND, Machine, Outside, Settings
 from sentrio.cluster.machine.message import (
     FAIL,
@@ -36,6 +35,7 @@ from sentrio.cluster.machine.state import (
     slot_bitmap,
     slot_bits,
 )
+from sentrio.cluster.mode.config_file import format_state, parse_state
 from sentrio.node.protocol.cluster_nodes import SLOTS, iterate_slots
 
 ME: Final = "m"

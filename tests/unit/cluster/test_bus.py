@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.bus import Bus, BusLink
 from sentrio.cluster.machine.state import MASTER, Node
+from sentrio.cluster.mode.bus import Bus, BusLink
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from tests.inprocess import FakeClock

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
 from sentrio.cluster.machine.state import (
     FAIL,
     HANDSHAKE,
@@ -21,6 +20,7 @@ from sentrio.cluster.machine.state import (
     draw_name,
     slot_bits,
 )
+from sentrio.cluster.mode.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
 from sentrio.node.protocol.client_addresses import UNIFORM, parse_addresses
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from tests.faulty import interrupt_write

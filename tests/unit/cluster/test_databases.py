@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.slot_contents import PORTION
+from sentrio.cluster.mode.slot_contents import PORTION
 from tests.inprocess import LocalClient
 from tests.unit.cluster.test_routing import AGAIN, MINE, OTHER, ClusterNode, moved
 from tests.wire import NULL_ARRAY, NULL_BULK, OK, QUEUED, Error

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.cluster.config_file import parse_state
 from sentrio.cluster.machine.message import (
     FAILOVER_AUTH_ACK,
     FAILOVER_AUTH_REQUEST,
@@ -12,6 +11,7 @@ from sentrio.cluster.machine.message import (
     SAYS_FORCED,
 )
 from sentrio.cluster.machine.state import NOFAILOVER, slot_bitmap, slot_bits
+from sentrio.cluster.mode.config_file import parse_state
 from sentrio.node.protocol.cluster_nodes import SLOTS
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage
 

@@ -9,11 +9,11 @@ from typing import Final, TypeVar
 
 import pytest
 
-from sentrio.cluster.bus import BusLink
-from sentrio.cluster.config_file import format_state, parse_state
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.message import Gossip, Malformed, Packet, decode, encode
 from sentrio.cluster.machine.state import MASTER, REPLICA, Link, Node, slot_bitmap
+from sentrio.cluster.mode.bus import BusLink
+from sentrio.cluster.mode.config_file import format_state, parse_state
 from sentrio.node.engine.component import find_component
 from sentrio.node.replication.replication import Replication
 from tests.unit.cluster.test_routing import ClusterNode

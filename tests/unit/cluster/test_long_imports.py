@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.migration.component import SlotMigration
+from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.node.engine.component import find_component
 from tests.unit.cluster.test_routing import OTHER, THEIRS, ClusterNode
 

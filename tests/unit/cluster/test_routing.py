@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.cluster import Cluster
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import FAIL, MASTER, MIGRATE_TO, PFAIL, Node
-from sentrio.cluster.routing import EACH, FIRST, NO_KEYS, PAIRS, SPECIFIED, find_kind
+from sentrio.cluster.mode.component import Cluster
+from sentrio.cluster.mode.routing import EACH, FIRST, NO_KEYS, PAIRS, SPECIFIED, find_kind
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.client_addresses import parse_addresses
 from tests.inprocess import LocalClient, LocalServer

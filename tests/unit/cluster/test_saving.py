@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.bus import BusLink
-from sentrio.cluster.cluster import Cluster
 from sentrio.cluster.machine.state import MASTER, Node
+from sentrio.cluster.mode.bus import BusLink
+from sentrio.cluster.mode.component import Cluster
 from sentrio.node.engine.component import find_component
 from sentrio.node.system.files import Files
 from tests.inprocess import LocalServer

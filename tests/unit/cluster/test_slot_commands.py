@@ -10,9 +10,9 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.commands.slots import SlotCommands
 from sentrio.cluster.machine.slots import key_slot, slot_tag
-from sentrio.cluster.slot_contents import PORTION
+from sentrio.cluster.mode.commands.slots import SlotCommands
+from sentrio.cluster.mode.slot_contents import PORTION
 from sentrio.node.engine.component import find_component
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.unit.cluster.test_routing import MINE, ClusterNode, moved

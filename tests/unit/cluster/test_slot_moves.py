@@ -8,8 +8,6 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.bus import BusLink
-from sentrio.cluster.config_file import parse_state
 from sentrio.cluster.machine.message import MFSTART, PING, SAYS_PAUSED, decode
 from sentrio.cluster.machine.slot_moves import (
     ACK_MS,
@@ -25,6 +23,8 @@ from sentrio.cluster.machine.slot_moves import (
 )
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import Node, slot_bits
+from sentrio.cluster.mode.bus import BusLink
+from sentrio.cluster.mode.config_file import parse_state
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.services.memory.eviction import IN_VAIN, MAX_MISSES, Eviction

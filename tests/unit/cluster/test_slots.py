@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from sentrio.cluster.machine.slots import compute_slot, key_slot, pattern_slot, slot_tag
-from sentrio.cluster.slot_keys import SlotIndex, slot_index
+from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table, share_tables
 from sentrio.node.keyspace.keyspace import Keyspace

@@ -7,8 +7,6 @@ from collections.abc import Callable
 
 import pytest
 
-from sentrio.cluster.commands.topology import MOST_AUDIENCES, Topology
-from sentrio.cluster.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP, ENDPOINT_UNKNOWN
 from sentrio.cluster.machine.state import (
     FAIL,
     HANDSHAKE,
@@ -19,6 +17,8 @@ from sentrio.cluster.machine.state import (
     State,
     draw_name,
 )
+from sentrio.cluster.mode.commands.topology import MOST_AUDIENCES, Topology
+from sentrio.cluster.mode.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP, ENDPOINT_UNKNOWN
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_network, parse_routes
 from sentrio.node.protocol.cluster_nodes import SLOTS
 from tests.topologies import check_topology

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.slot_keys import SlotIndex
+from sentrio.cluster.mode.slot_keys import SlotIndex
 from sentrio.node.keyspace.database import Database
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import Replay

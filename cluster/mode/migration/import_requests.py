@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.machine.state import Node
-from sentrio.cluster.migration.contact import Contact, Rejected
+from sentrio.cluster.mode.migration.contact import Contact, Rejected
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.engine import Engine
 from sentrio.node.protocol.cluster_nodes import find_ranges

@@ -9,18 +9,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.commands.family import ClusterFamily, parse_slot
 from sentrio.cluster.machine import slot_moves
 from sentrio.cluster.machine.slot_moves import SlotMove
 from sentrio.cluster.machine.state import Node
+from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.cluster_nodes import find_ranges, iterate_slots
 from sentrio.node.protocol.resp import NO_REPLY, Map, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
-    from sentrio.cluster.migration.component import SlotMigration
+    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.migration.component import SlotMigration
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")

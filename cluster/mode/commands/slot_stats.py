@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.commands.family import ClusterFamily, parse_slot
-from sentrio.cluster.slot_keys import slot_index
-from sentrio.cluster.slot_stats import SlotStats
+from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
+from sentrio.cluster.mode.slot_keys import slot_index
+from sentrio.cluster.mode.slot_stats import SlotStats
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import find_component
@@ -24,8 +24,8 @@ from sentrio.node.replication.replication import Replication
 from sentrio.node.services.pubsub import PubSub, ignore_message
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
-    from sentrio.cluster.routing import Router
+    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.routing import Router
     from sentrio.node.engine.component import Component
     from sentrio.node.engine.engine import Engine
 

@@ -11,11 +11,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.migration.contact import find_login
+from sentrio.cluster.mode.migration.contact import find_login
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
+    from sentrio.cluster.mode.component import Cluster
     from sentrio.node.engine.session import Session
     from sentrio.node.migration.migration import Migration
     from sentrio.node.server.server import Server

@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
-from sentrio.cluster.description import describe_nodes
 from sentrio.cluster.machine.message import LARGEST_NUMBER, NAME_LENGTH
 from sentrio.cluster.machine.slot_moves import combine_ranges
 from sentrio.cluster.machine.state import (
@@ -36,6 +35,7 @@ from sentrio.cluster.machine.state import (
     State,
     slot_bits,
 )
+from sentrio.cluster.mode.description import describe_nodes
 from sentrio.node.protocol.client_addresses import parse_addresses
 from sentrio.node.protocol.cluster_nodes import (
     LARGEST_PORT,

@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.bus import Bus
-from sentrio.cluster.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
 from sentrio.cluster.machine.machine import TICKS_PER_SECOND, Machine, Outside, Settings
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import (
@@ -25,9 +23,11 @@ from sentrio.cluster.machine.state import (
     draw_name,
     slot_bits,
 )
-from sentrio.cluster.saving import Saver
-from sentrio.cluster.slot_contents import SlotContents
-from sentrio.cluster.slot_keys import ConcealedSlots, SlotIndex
+from sentrio.cluster.mode.bus import Bus
+from sentrio.cluster.mode.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
+from sentrio.cluster.mode.saving import Saver
+from sentrio.cluster.mode.slot_contents import SlotContents
+from sentrio.cluster.mode.slot_keys import ConcealedSlots, SlotIndex
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes

@@ -7,19 +7,19 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.cluster import Cluster
-from sentrio.cluster.commands.changes import ClusterCommands
-from sentrio.cluster.commands.debugging import BusDebugging
-from sentrio.cluster.commands.inquiries import ENDPOINTS, ClusterInquiries
-from sentrio.cluster.commands.slot_imports import SlotImportCommands
-from sentrio.cluster.commands.slot_moves import SlotMoveCommands
-from sentrio.cluster.commands.slot_stats import SlotStatsCommand
-from sentrio.cluster.commands.slots import SlotCommands
-from sentrio.cluster.contacts import find_own_address
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.migration.component import SlotMigration
-from sentrio.cluster.migration.other_databases import OtherDatabases
-from sentrio.cluster.routing import Router
+from sentrio.cluster.mode.commands.changes import ClusterCommands
+from sentrio.cluster.mode.commands.debugging import BusDebugging
+from sentrio.cluster.mode.commands.inquiries import ENDPOINTS, ClusterInquiries
+from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
+from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
+from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
+from sentrio.cluster.mode.commands.slots import SlotCommands
+from sentrio.cluster.mode.component import Cluster
+from sentrio.cluster.mode.contacts import find_own_address
+from sentrio.cluster.mode.migration.component import SlotMigration
+from sentrio.cluster.mode.migration.other_databases import OtherDatabases
+from sentrio.cluster.mode.routing import Router
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.engine import STAGE_ROUTE
 from sentrio.node.migration.migration import Migration

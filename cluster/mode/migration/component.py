@@ -17,11 +17,11 @@ import trio
 from sentrio.cluster.machine.slot_moves import FLUSHED, MovesOutside, SlotMove
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import Node
-from sentrio.cluster.migration.contact import Contact, Rejected
-from sentrio.cluster.migration.import_requests import ImportRequests
-from sentrio.cluster.migration.slot_log import SlotLog
-from sentrio.cluster.migration.slot_pause import SlotPause
-from sentrio.cluster.migration.slot_snapshot import SlotSnapshot
+from sentrio.cluster.mode.migration.contact import Contact, Rejected
+from sentrio.cluster.mode.migration.import_requests import ImportRequests
+from sentrio.cluster.mode.migration.slot_log import SlotLog
+from sentrio.cluster.mode.migration.slot_pause import SlotPause
+from sentrio.cluster.mode.migration.slot_snapshot import SlotSnapshot
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import (
@@ -45,8 +45,8 @@ from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
-    from sentrio.cluster.routing import Router
+    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.routing import Router
     from sentrio.node.server.server import Server
 
 # How often to look whether the child has exited once it has written everything.

@@ -8,25 +8,25 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.commands.family import DISABLED, ClusterFamily
-from sentrio.cluster.commands.topology import Topology
-from sentrio.cluster.contacts import (
+from sentrio.cluster.machine import message
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily
+from sentrio.cluster.mode.commands.topology import Topology
+from sentrio.cluster.mode.contacts import (
     ENDPOINT_HOSTNAME,
     ENDPOINT_IP,
     ENDPOINT_UNKNOWN,
     find_audience,
 )
-from sentrio.cluster.description import describe_node, describe_nodes
-from sentrio.cluster.machine import message
-from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.routing import Router
+from sentrio.cluster.mode.description import describe_node, describe_nodes
+from sentrio.cluster.mode.routing import Router
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.information import MOMENT_NS
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import CachedReply, Map, Reply, ReplyError, Verbatim, encode
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
+    from sentrio.cluster.mode.component import Cluster
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")

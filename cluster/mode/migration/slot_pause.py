@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.routing import Router
+from sentrio.cluster.mode.routing import Router
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command
 from sentrio.node.engine.engine import STAGE_PAUSE, Engine
 from sentrio.node.engine.session import GATE_OUTSIDE, Session

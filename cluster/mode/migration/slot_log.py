@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.machine.state import slot_bitmap
-from sentrio.cluster.routing import Router
+from sentrio.cluster.mode.routing import Router
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.protocol.resp import encode_request, take_requests

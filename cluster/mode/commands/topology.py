@@ -13,14 +13,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from sentrio.cluster.contacts import (
+from sentrio.cluster.machine.slots import SlotRanges
+from sentrio.cluster.machine.state import FAIL, HANDSHAKE, MASTER, REPLICA, Node, State
+from sentrio.cluster.mode.contacts import (
     ENDPOINT_HOSTNAME,
     ENDPOINT_IP,
     choose_endpoint,
     find_contact,
 )
-from sentrio.cluster.machine.slots import SlotRanges
-from sentrio.cluster.machine.state import FAIL, HANDSHAKE, MASTER, REPLICA, Node, State
 from sentrio.node.protocol.client_addresses import Network
 from sentrio.node.protocol.resp import CachedReply, Encoded, Map, Reply, encode
 

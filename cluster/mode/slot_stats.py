@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.routing import Router
+from sentrio.cluster.mode.routing import Router
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.meter import array_head_size, request_size
 from sentrio.node.engine.session import Session

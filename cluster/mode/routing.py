@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.contacts import ENDPOINT_IP, find_audience, find_place
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import Node, State, slot_bits
+from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_audience, find_place
 from sentrio.node.engine.command import MOVABLEKEYS, READONLY, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import note_refusal

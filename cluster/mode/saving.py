@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.config_file import ConfigFile, format_state
+from sentrio.cluster.mode.config_file import ConfigFile, format_state
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
-    from sentrio.cluster.bus import Bus
     from sentrio.cluster.machine.machine import Machine
+    from sentrio.cluster.mode.bus import Bus
     from sentrio.node.system.log import Log
 
 RETRY_SECONDS: Final = 1.0

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.cluster.commands.family import DISABLED, ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.machine.slot_moves import RESTARTED
-from sentrio.cluster.restrictions import restrict_commands
-from sentrio.cluster.slot_contents import PORTION
+from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, expand_ranges, parse_slot
+from sentrio.cluster.mode.restrictions import restrict_commands
+from sentrio.cluster.mode.slot_contents import PORTION
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import Session

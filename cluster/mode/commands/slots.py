@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.commands.family import ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.machine.slots import key_slot, pattern_slot, slot_tag
-from sentrio.cluster.slot_contents import PORTION
-from sentrio.cluster.slot_keys import SlotIndex, slot_index
+from sentrio.cluster.mode.commands.family import ClusterFamily, expand_ranges, parse_slot
+from sentrio.cluster.mode.slot_contents import PORTION
+from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, scan_options, subcommand_error
 from sentrio.node.engine.command import Command, Group, key
 from sentrio.node.engine.engine import STAGE_MIGRATION
@@ -27,8 +27,8 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.services.keys.commands import choose_keys
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
-    from sentrio.cluster.migration.other_databases import OtherDatabases
+    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.migration.other_databases import OtherDatabases
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.engine import Engine
 

@@ -11,7 +11,7 @@ from sentrio.node.engine.arguments import bounded_integer, subcommand_error
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
+    from sentrio.cluster.mode.component import Cluster
     from sentrio.node.engine.session import Session
     from sentrio.node.services.diagnostics.debugging import Debugging
 

@@ -8,9 +8,9 @@ the link, slots. Ranges of slots are ``first-last``. This node's line also has i
 
 from __future__ import annotations
 
-from sentrio.cluster.contacts import ENDPOINT_IP, find_place
 from sentrio.cluster.machine.slots import SlotRanges
 from sentrio.cluster.machine.state import HANDSHAKE, Node, State, slot_bits
+from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_place
 from sentrio.node.protocol.client_addresses import Network
 from sentrio.node.protocol.cluster_nodes import find_ranges
 

@@ -11,7 +11,7 @@ from sentrio.cluster.machine.state import Node
 from sentrio.node.protocol.resp import encode_request
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
+    from sentrio.cluster.mode.component import Cluster
     from sentrio.node.config import Config
     from sentrio.node.server.server import Server
 

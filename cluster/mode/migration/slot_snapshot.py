@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.slot_keys import slot_index
+from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.node.persistence.child import Child
 from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.persistence.progress import Progress

@@ -11,7 +11,7 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
+    from sentrio.cluster.mode.component import Cluster
     from sentrio.node.engine.engine import Engine
 
 DISABLED: Final = b"ERR This instance has cluster support disabled"

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.slot_keys import slot_index
+from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.node.engine.engine import Engine
 from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol.cluster_nodes import iterate_slots

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.commands.family import ClusterFamily
 from sentrio.cluster.machine.slot_moves import (
     SUCCESS,
     NotYet,
@@ -18,6 +17,7 @@ from sentrio.cluster.machine.slot_moves import (
     parse_ranges,
 )
 from sentrio.cluster.machine.state import Node
+from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import GATE_IMPORT, Session
@@ -26,8 +26,8 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Map, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.cluster import Cluster
-    from sentrio.cluster.migration.component import SlotMigration
+    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.migration.component import SlotMigration
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")

@@ -1,0 +1,1 @@
+"""A node's cluster mode: routing, commands, slot migration, the bus and nodes.conf."""
