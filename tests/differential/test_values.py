@@ -1,4 +1,4 @@
-"""Compares numbers, patterns, digests and encodings of `sentrio.node.values` with a real server.
+"""Compares numbers, patterns, digests and encodings of values with a real server.
 
 The commands that use them have their own tests. These tests call the functions directly.
 """

@@ -4,8 +4,9 @@ With a compiler they are packed (``packed.c``): a field of a dozen bytes takes a
 that it takes as two bytes objects in a dict, and a forked child can read it without copying pages.
 Without one, they are in a dict, or a Table, which this module wraps.
 
-A field is in one of ``size`` buckets, which :mod:`sentrio.node.structures.table` addresses in the same way. While a hash
-is small, it has one, whose entries are in the order in which they were added.
+A field is in one of ``size`` buckets, which :mod:`sentrio.node.structures.table` addresses in the
+same way. While a hash is small, it has one, whose entries are in the order in which they were
+added.
 """
 
 from __future__ import annotations

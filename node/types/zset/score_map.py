@@ -1,8 +1,8 @@
 """The scores of a large sorted set by member.
 
-With a compiler they are in C (``score_map.h``), in buckets that :mod:`sentrio.node.structures.table` describes. Without
-one, this module keeps them as the values of fields. The map shares the objects of its members with
-the ranking.
+With a compiler they are in C (``score_map.h``), in buckets that
+:mod:`sentrio.node.structures.table` describes. Without one, this module keeps them as the values of
+fields. The map shares the objects of its members with the ranking.
 """
 
 from __future__ import annotations
