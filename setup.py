@@ -213,11 +213,11 @@ def bundle(sources: list[str], name: str) -> list[str]:
 
 def own_extensions() -> list[Extension]:
     """Return the extensions that are written in C."""
-    scripting = sorted(map(str, Path("sentrio/node/lua").glob("*.c")))
+    scripting = sorted(map(str, Path("sentrio/node/native/lua").glob("*.c")))
     headers = sorted(map(str, Path("sentrio/node").glob("*/*.h")))
     table = Extension(
-        "sentrio.node.native.entries",
-        ["sentrio/node/native/entries.c"],
+        "sentrio.node.native.key_table",
+        ["sentrio/node/native/key_table.c"],
         depends=headers,
     )
     values = [
@@ -228,13 +228,13 @@ def own_extensions() -> list[Extension]:
             extra_compile_args=["-ffp-contract=off"],
             depends=headers,
         )
-        for name in ("bits", "packed")
+        for name in ("bits", "containers")
     ]
     others = [
         Extension(f"sentrio.node.native.{name}", [f"sentrio/node/native/{name}.c"])
         for name in ("scanner", "arenas", "sockets")
     ]
-    return [table, *values, Extension("sentrio.node.lua.native", scripting), *others]
+    return [table, *values, Extension("sentrio.node.native.lua_libraries", scripting), *others]
 
 
 class CoreDistribution(Distribution):

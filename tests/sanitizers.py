@@ -68,7 +68,7 @@ def find_fuzzing_runtime() -> Path:
 def build() -> None:
     """Copy the package, and build its extensions if their sources have changed."""
     package, stamp = FOLDER / "sentrio", FOLDER / "stamp"
-    sources = sorted([ROOT / "setup.py", *ROOT.glob("node/*/*.[ch]")])
+    sources = sorted([ROOT / "setup.py", *ROOT.glob("node/native/**/*.[ch]")])
     wanted = hashlib.sha1(b"".join(map(Path.read_bytes, sources))).hexdigest() + FLAGS + sys.version
     is_built = stamp.exists() and stamp.read_text() == wanted
     if not is_built:

@@ -17,7 +17,7 @@ from sentrio.node.keyspace.key_table import entry_memory
 from sentrio.node.protocol.cluster_nodes import SLOTS, find_ranges, iterate_slots
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import Entry
+    from sentrio.node.native.key_table import Entry
 
 # Bytes in the index for an entry, and for the list of a slot that has keys.
 PLACE_MEMORY: Final = 9

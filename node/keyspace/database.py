@@ -30,7 +30,7 @@ from sentrio.node.types.zset.value import SortedSet
 if TYPE_CHECKING:
     from sentrio.node.keyspace.keyspace import Keyspace
     from sentrio.node.keyspace.watches import Watch
-    from sentrio.node.native.entries import Entry, KeyTable, Row
+    from sentrio.node.native.key_table import Entry, KeyTable, Row
 
 # Classes of keyspace events (notify-keyspace-events), with Redis's bits.
 EVENT_KEYSPACE: Final = 1 << 0  # K

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import Entry
+    from sentrio.node.native.key_table import Entry
 
 
 class KeyIndex:

@@ -1,9 +1,9 @@
 """The hash table of a database's keys.
 
-With a compiler it is in C (``entries.c``): a key of a dozen bytes with such a value takes 90 bytes,
+With a compiler it is in C (``key_table``): a key of a dozen bytes with such a value takes 90 bytes,
 less than half of what it takes as Python's objects, and a forked child can read it without copying
 pages. Small collections that no command has needed for a while are packed like strings. Without a
-compiler, the keys are in a :class:`Table`, which this module wraps. ``entries.pyi`` describes the
+compiler, the keys are in a :class:`Table`, which this module wraps. ``key_table.pyi`` describes the
 methods of both.
 """
 
@@ -20,7 +20,7 @@ from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.string.value import memory as string_memory
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import Entry, KeyTable, Note, Row
+    from sentrio.node.native.key_table import Entry, KeyTable, Note, Row
 
 Value = bytes | Collection | bytearray  # in the order in which compiled code tests the type
 
@@ -294,8 +294,8 @@ share_tables: Callable[[bool], None] = _share
 make_table: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
 
 if USE_C:
-    from sentrio.node.native import entries, packed
+    from sentrio.node.native import containers, key_table
 
-    make_table = entries.KeyTable
-    share_tables = entries.share
-    _copying.extend((entries.copy_texts, packed.copy_texts))
+    make_table = key_table.KeyTable
+    share_tables = key_table.share
+    _copying.extend((key_table.copy_texts, containers.copy_texts))

@@ -14,7 +14,7 @@ from sentrio.node.keyspace.key_table import Value
 from sentrio.node.structures.collection import Collection
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import KeyTable
+    from sentrio.node.native.key_table import KeyTable
 
 # Collections with more elements than this are freed in portions (LAZYFREE_THRESHOLD).
 LAZY_FREE_SIZE: Final = 64

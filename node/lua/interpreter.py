@@ -1,6 +1,6 @@
 """Compiles and runs scripts in a sandbox, where they call functions of Python.
 
-The work is done by ``native.Machine`` (machine.c), or by its slower equal in portable.py.
+The work is done by ``lua_libraries.Machine`` (machine.c), or by its slower equal in portable.py.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from sentrio.node.protocol.resp import Reply
 from sentrio.node.system.compilation import USE_C
 
 if USE_C:
-    from sentrio.node.lua.native import Machine
+    from sentrio.node.native.lua_libraries import Machine
 
 NEVER: Final = (1 << 63) - 1
 USUAL_STACK_BYTES: Final = 8 * 1024 * 1024

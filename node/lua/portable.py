@@ -31,7 +31,7 @@ NO_MEMORY: Final[Failure] = (b"ERR not enough memory", False, None, 0)
 
 
 class PortableMachine:
-    """What ``native.Machine`` is, with the same attributes and methods."""
+    """What ``lua_libraries.Machine`` is, with the same attributes and methods."""
 
     def __init__(
         self,

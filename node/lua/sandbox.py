@@ -18,9 +18,9 @@ from sentrio.node.system.compilation import USE_C
 _FOLDER: Final = Path(__file__).parent
 
 if USE_C:
-    from sentrio.node.lua import native
+    from sentrio.node.native import lua_libraries
 
-    native.connect(lua51.__file__)
+    lua_libraries.connect(lua51.__file__)
 
 
 def _refuse_attribute(owner: object, name: object, is_write: bool) -> NoReturn:
@@ -97,4 +97,4 @@ class Sandbox:
     def _load_compiled(self) -> object:
         """Return the compiled libraries. Raises LuaError if Lua cannot load them."""
         load = b"return assert(package.loadlib(...))()"
-        return self.runtime.execute(load, os.fsencode(native.__file__), b"luaopen_native")
+        return self.runtime.execute(load, os.fsencode(lua_libraries.__file__), b"luaopen_libraries")

@@ -39,7 +39,7 @@ typedef struct {
 } Packing;
 
 #define PACKED_INTSET 0x80 /* a bit in the first byte of a packed set (members.h) */
-#define PACKING "sentrio.node.native.packed.packing"
+#define PACKING "sentrio.node.native.containers.packing"
 
 /* Return the memory of a bytes object. */
 static inline Py_ssize_t

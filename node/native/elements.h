@@ -665,7 +665,7 @@ static PySequenceMethods elements_sequence = {
 
 static PyTypeObject ElementsType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.packed.Elements",
+    .tp_name = "sentrio.node.native.containers.Elements",
     .tp_basicsize = sizeof(Elements),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = elements_new,

@@ -236,7 +236,7 @@ static PyMemberDef entry_members[] = {
 
 static PyTypeObject EntryType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.entries.Entry",
+    .tp_name = "sentrio.node.native.key_table.Entry",
     .tp_basicsize = offsetof(Entry, data),
     .tp_dealloc = (destructor)entry_dealloc,
     .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_DISALLOW_INSTANTIATION,

@@ -492,7 +492,7 @@ static PySequenceMethods members_sequence = {
 
 static PyTypeObject MembersType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.packed.Members",
+    .tp_name = "sentrio.node.native.containers.Members",
     .tp_basicsize = sizeof(Buckets),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = make_buckets,

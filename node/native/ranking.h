@@ -423,7 +423,7 @@ static PySequenceMethods ranking_sequence = {
 
 static PyTypeObject RankingType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.packed.Ranking",
+    .tp_name = "sentrio.node.native.containers.Ranking",
     .tp_basicsize = sizeof(Ranking),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = ranking_new,

@@ -242,7 +242,7 @@ static PySequenceMethods score_map_sequence = {
 
 static PyTypeObject ScoreMapType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.packed.ScoreMap",
+    .tp_name = "sentrio.node.native.containers.ScoreMap",
     .tp_basicsize = sizeof(Buckets),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = make_buckets,

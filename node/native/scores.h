@@ -524,7 +524,7 @@ static PyMappingMethods scores_mapping = {
 
 static PyTypeObject ScoresType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.packed.Scores",
+    .tp_name = "sentrio.node.native.containers.Scores",
     .tp_basicsize = sizeof(Scores),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = scores_new,

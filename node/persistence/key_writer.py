@@ -25,7 +25,7 @@ from sentrio.node.types.stream.value import Stream
 from sentrio.node.types.zset.value import SortedSet
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import Entry
+    from sentrio.node.native.key_table import Entry
 
 ELEMENTS: Final = 64
 """Elements per command (AOF_REWRITE_ITEMS_PER_CMD)."""

@@ -9,7 +9,7 @@ from sentrio.node.structures.collection import SMALL
 from sentrio.node.types.hash.fields import ALL
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Fields, Members, ScoreMap
+    from sentrio.node.native.containers import Fields, Members, ScoreMap
 
 LARGE_PART: Final = 10
 """To draw a tenth of the elements or more, it is faster to make objects of all of them first."""

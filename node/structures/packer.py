@@ -7,7 +7,7 @@ To pack the values of another type:
 
 1. Derive it from :class:`Packable`, and add it to `TYPES`.
 2. Add its kind to those in ``blocks.h``, and the functions that save and load its elements to
-   ``packed.c`` (``packing``).
+   ``containers.c`` (``packing``).
 3. Let ``../keyspace/records.h`` write the packed bytes in the format of RDB files.
 """
 

@@ -24,13 +24,13 @@ from typing import Final
 from sentrio import IS_COMPILED, IS_PURE
 
 C_MODULES: Final = (
-    "sentrio.node.native.entries",
-    "sentrio.node.lua.native",
+    "sentrio.node.native.key_table",
+    "sentrio.node.native.lua_libraries",
     "sentrio.node.native.scanner",
     "sentrio.node.native.arenas",
     "sentrio.node.native.sockets",
     "sentrio.node.native.bits",
-    "sentrio.node.native.packed",
+    "sentrio.node.native.containers",
 )
 # pip hides the warnings of a build, so setup.py leaves the reason for a failure here.
 _REASON: Final = Path(__file__).with_name("uncompiled.txt")

@@ -57,8 +57,8 @@ def show_version(package: Path, *, pure: bool = False) -> subprocess.CompletedPr
 
 def test_every_extension_is_known() -> None:
     """One that is not would be neither checked nor switched off."""
-    sources = [path for path in ROOT.glob("node/*/*.c") if "PyInit_" in path.read_text()]
-    names = [f"sentrio.node.{path.parent.name}.{path.stem}" for path in sources]
+    sources = "".join(path.read_text() for path in ROOT.glob("node/**/*.c"))
+    names = [f"sentrio.node.native.{name}" for name in re.findall(r"PyInit_(\w+)", sources)]
     assert sorted(names) == sorted(compilation.C_MODULES)
 
 
@@ -107,12 +107,12 @@ def test_a_missing_compiler_is_reported_in_one_line(package: Path) -> None:
 @pytest.mark.needs_c
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
 def test_a_broken_extension_is_an_error(package: Path, fault: str) -> None:
-    (path,) = package.glob(f"node/native/packed{EXTENSION_SUFFIXES[0]}")
+    (path,) = package.glob(f"node/native/containers{EXTENSION_SUFFIXES[0]}")
     path.unlink()
     if fault == "damaged":
         path.write_text("not a library")
     done = show_version(package)
     assert done.returncode == 1
-    assert "The C extension sentrio.node.native.packed does not load" in done.stderr
+    assert "The C extension sentrio.node.native.containers does not load" in done.stderr
     assert "SENTRIO_PURE=1" in done.stderr
     assert show_version(package, pure=True).returncode == 0

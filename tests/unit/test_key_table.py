@@ -20,7 +20,7 @@ from sentrio.node.structures.collection import Limits
 from sentrio.node.types.set.value import Set
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import Entry, KeyTable
+    from sentrio.node.native.key_table import Entry, KeyTable
 
 SLOT_MEMORY = 9
 HEAD = 48

@@ -21,7 +21,7 @@ from sentrio.node.types.set.value import Set
 from tests.implementations import Implementation
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import KeyTable
+    from sentrio.node.native.key_table import KeyTable
 
 
 def make_keyspace(seed: int = 0, implementation: Implementation | None = None) -> Keyspace:

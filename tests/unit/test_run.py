@@ -39,7 +39,7 @@ case $step in
         printf '#!/bin/sh\\necho sentrio "$@"\\n' >.venv/bin/sentrio
         chmod +x .venv/bin/sentrio
         rm -f $packages/*
-        [ $step = build ] || { mkdir -p node/native && touch node/native/packed.so; }
+        [ $step = build ] || { mkdir -p node/native && touch node/native/containers.so; }
         [ $step = build ] || touch $packages/__editable__.sentrio-0.pth
         ;;
 esac

@@ -28,7 +28,7 @@ from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import Note
+    from sentrio.node.native.key_table import Note
     from sentrio.node.server.server import Server
 
 POOL_SIZE: Final = 16

@@ -11,7 +11,7 @@ from sentrio.node.types.zset.ranking import make_ranking, walk
 from sentrio.node.types.zset.short_scores import EMPTY_BYTES, make_scores
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Ranking, Scores
+    from sentrio.node.native.containers import Ranking, Scores
 
 BASE_BYTES: Final = 48 + EMPTY_BYTES
 """The memory without fields: this object and that of the ranking."""

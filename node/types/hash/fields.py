@@ -1,6 +1,6 @@
 """The fields of a hash with their values and, if they expire, their times.
 
-With a compiler they are packed (``packed.c``): a field of a dozen bytes takes a fifth of the memory
+With a compiler they are packed (``fields.h``): a field of a dozen bytes takes a fifth of the memory
 that it takes as two bytes objects in a dict, and a forked child can read it without copying pages.
 Without one, they are in a dict, or a Table, which this module wraps.
 
@@ -28,7 +28,7 @@ from sentrio.node.structures.table import Table, nth_key
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Fields
+    from sentrio.node.native.containers import Fields
 
 ALL: Final = -1
 """Stands for all buckets."""
@@ -186,9 +186,9 @@ def _measure(text: bytes) -> int:
 make_fields: Callable[[], Fields] = cast("Callable[[], Fields]", PlainFields)
 
 if USE_C:
-    from sentrio.node.native import packed
+    from sentrio.node.native import containers
 
-    make_fields = packed.Fields
+    make_fields = containers.Fields
 
 
 def measure_empty(elements: object) -> int:

@@ -16,7 +16,7 @@ from sentrio.node.types.hash.field_deadlines import NO_DEADLINE, FieldDeadlines
 from sentrio.node.types.hash.fields import ALL, EMPTY_BYTES, make_fields
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Fields
+    from sentrio.node.native.containers import Fields
 
 BASE_BYTES: Final = 80 + EMPTY_BYTES
 """The memory of an empty hash: this object and that of its fields."""

@@ -20,7 +20,7 @@ from sentrio.node.structures.listpack import HEADER, SAFE_SIZE, SIZE_LIMITS, mea
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Elements
+    from sentrio.node.native.containers import Elements
 
 
 class PlainElements:
@@ -269,9 +269,9 @@ def _find_limit(fill: int) -> int:
 make_elements: Callable[[], Elements] = cast("Callable[[], Elements]", PlainElements)
 
 if USE_C:
-    from sentrio.node.native import packed
+    from sentrio.node.native import containers
 
-    make_elements = packed.Elements
+    make_elements = containers.Elements
 
 PLAIN_BYTES: Final = 56
 """The memory of the list of a `PlainElements` without elements."""

@@ -12,7 +12,7 @@ from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.types.list.elements import EMPTY_BYTES, make_elements
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Elements
+    from sentrio.node.native.containers import Elements
 
 BASE_BYTES: Final = 64 + EMPTY_BYTES
 """The memory of an empty list: this object and that of its elements."""

@@ -31,7 +31,7 @@ from sentrio.node.types.set.value import Set, choose_form
 from sentrio.node.types.string.hyperloglog import REGISTERS, estimate, locate
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Members
+    from sentrio.node.native.containers import Members
 
 GROUP: Final = Group("set")
 

@@ -1,6 +1,6 @@
 """The members of a set, and unions, intersections and differences of several.
 
-With a compiler they are packed (``packed.c``): a member takes a byte more than its characters, and
+With a compiler they are packed (``members.h``): a member takes a byte more than its characters, and
 a few more in a large set. Without one, they are in a dict, or a Table, like the fields of a hash
 (:mod:`sentrio.node.types.hash.fields`), which describes the buckets.
 """
@@ -16,7 +16,7 @@ from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.hash.fields import ALL, PlainFields, measure_empty
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Members
+    from sentrio.node.native.containers import Members
 
 # The encodings of a set, `form`.
 INTSET: Final = 0
@@ -106,9 +106,9 @@ class PlainMembers(PlainFields):
 make_members: Callable[[], Members] = cast("Callable[[], Members]", PlainMembers)
 
 if USE_C:
-    from sentrio.node.native import packed
+    from sentrio.node.native import containers
 
-    make_members = packed.Members
+    make_members = containers.Members
 
 EMPTY_BYTES: Final = measure_empty(make_members())
 """The memory of an object without members."""

@@ -17,7 +17,7 @@ from sentrio.node.types.hash.fields import ALL
 from sentrio.node.types.set.members import EMPTY_BYTES, HASHTABLE, INTSET, LISTPACK, make_members
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Members
+    from sentrio.node.native.containers import Members
 
 BASE_BYTES: Final = 64 + EMPTY_BYTES
 """The memory of an empty set: this object and that of its members."""

@@ -13,7 +13,7 @@ from sentrio.node.types.zset.ranking import MOVED, Entry, make_ranking, walk
 from sentrio.node.types.zset.score_map import make_score_map
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Ranking, ScoreMap
+    from sentrio.node.native.containers import Ranking, ScoreMap
 
 BASE_BYTES: Final = 32 + ranking.EMPTY_BYTES + score_map.EMPTY_BYTES
 """The memory of an object without members: its own, and that of its ranking and its map."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.types.zset.long_scores import LongScores
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Scores
+    from sentrio.node.native.containers import Scores
 
 Bound = tuple[bytes, bool] | None
 """One end of a range of members: the member and whether it is exclusive; None for "-" or "+"."""

@@ -28,7 +28,7 @@ from sentrio.node.types.zset.short_scores import make_scores
 from sentrio.node.types.zset.value import SortedSet
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Members, Scores
+    from sentrio.node.native.containers import Members, Scores
 
 GROUP: Final = Group("sorted-set")
 

@@ -19,7 +19,7 @@ from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Ranking, ScoreMap, Scores
+    from sentrio.node.native.containers import Ranking, ScoreMap, Scores
 
 Entry = tuple[float, bytes]
 
@@ -165,9 +165,9 @@ class PlainRanking:
 make_ranking: Callable[[], Ranking] = cast("Callable[[], Ranking]", PlainRanking)
 
 if USE_C:
-    from sentrio.node.native import packed
+    from sentrio.node.native import containers
 
-    make_ranking = packed.Ranking
+    make_ranking = containers.Ranking
 
 EMPTY_BYTES: Final = (sys.getsizeof(make_ranking()) + 15) & ALIGNED
 """The memory of a ranking without members."""

@@ -15,7 +15,7 @@ from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.hash.fields import PlainFields, measure_empty
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import ScoreMap
+    from sentrio.node.native.containers import ScoreMap
 
 SCORE: Final = Struct("d")
 
@@ -96,9 +96,9 @@ class PlainScoreMap:
 make_score_map: Callable[[], ScoreMap] = cast("Callable[[], ScoreMap]", PlainScoreMap)
 
 if USE_C:
-    from sentrio.node.native import packed
+    from sentrio.node.native import containers
 
-    make_score_map = packed.ScoreMap
+    make_score_map = containers.ScoreMap
 
 EMPTY_BYTES: Final = measure_empty(make_score_map()) + (
     measure_empty(PlainFields()) if isinstance(make_score_map(), PlainScoreMap) else 0

@@ -28,7 +28,7 @@ from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.zset.ranking import MOVED, NO_ROOM, SAME, Entry
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Scores
+    from sentrio.node.native.containers import Scores
 
 MOST_TEXT: Final = 65_535
 """The most bytes of all members together."""
@@ -200,9 +200,9 @@ class PlainScores:
 make_scores: Callable[[], Scores] = cast("Callable[[], Scores]", PlainScores)
 
 if USE_C:
-    from sentrio.node.native import packed
+    from sentrio.node.native import containers
 
-    make_scores = packed.Scores
+    make_scores = containers.Scores
 
 PLAIN_BYTES: Final = 128
 """The memory of the dict and the list of a `PlainScores` without members."""

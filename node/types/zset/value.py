@@ -21,7 +21,7 @@ from sentrio.node.types.zset.ranking import MOVED, NO_ROOM, Entry, walk
 from sentrio.node.types.zset.short_scores import EMPTY_BYTES, make_scores
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Scores
+    from sentrio.node.native.containers import Scores
 
 BASE_BYTES: Final = 80 + EMPTY_BYTES
 """The memory of an empty sorted set: this object and that of its scores."""

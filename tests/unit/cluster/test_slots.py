@@ -24,7 +24,7 @@ from tests.differential.grammar import PROLOGUE, steps
 from tests.inprocess import LocalServer
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import Entry
+    from sentrio.node.native.key_table import Entry
 
 crc16 = mkPredefinedCrcFun("xmodem")
 

@@ -15,7 +15,7 @@ from tests.inprocess import LocalServer
 from tests.wire import Reply
 
 if TYPE_CHECKING:
-    from sentrio.node.native.entries import Entry
+    from sentrio.node.native.key_table import Entry
 
 
 def encode(db: Database, entries: list[Entry]) -> list[list[bytes]]:

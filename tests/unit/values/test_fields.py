@@ -13,7 +13,7 @@ from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Fields
+    from sentrio.node.native.containers import Fields
 
 PLAIN = cast("Callable[[], Fields]", PlainFields)
 

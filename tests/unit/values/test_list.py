@@ -21,7 +21,7 @@ from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Elements
+    from sentrio.node.native.containers import Elements
 
 PLAIN = cast("Callable[[], Elements]", PlainElements)
 LONG = 255

@@ -22,7 +22,7 @@ from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Members
+    from sentrio.node.native.containers import Members
 
 PLAIN = cast("Callable[[], Members]", PlainMembers)
 

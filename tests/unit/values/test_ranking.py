@@ -25,7 +25,7 @@ from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Ranking, ScoreMap
+    from sentrio.node.native.containers import Ranking, ScoreMap
 
 PLAIN = cast("Callable[[], Ranking]", PlainRanking)
 

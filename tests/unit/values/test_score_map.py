@@ -17,7 +17,7 @@ from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import ScoreMap
+    from sentrio.node.native.containers import ScoreMap
 
 PLAIN = cast("Callable[[], ScoreMap]", PlainScoreMap)
 

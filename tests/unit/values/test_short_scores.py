@@ -20,7 +20,7 @@ from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
 if TYPE_CHECKING:
-    from sentrio.node.native.packed import Scores
+    from sentrio.node.native.containers import Scores
 
 PLAIN = cast("Callable[[], Scores]", PlainScores)
 

@@ -1,7 +1,7 @@
 /* Fast versions of the libraries of Lua scripts, and of the functions that seal Lua's globals.
 
    sandbox.py imports this module and calls connect(). Then Lua itself loads the same file, as it
-   loads any library written in C, and calls luaopen_native. Without this module, the .lua files
+   loads any library written in C, and calls luaopen_libraries. Without this module, the .lua files
    beside it are used. native.pyi describes the interface for Python, seal.lua the one for Lua. */
 
 #define PY_SSIZE_T_CLEAN
@@ -274,7 +274,7 @@ static const Entry seal_functions[] = {
 
 /* Return a table of the libraries and functions. */
 __attribute__((visibility("default"))) int
-luaopen_native(lua_State *L)
+luaopen_libraries(lua_State *L)
 {
     uint64_t *generator = lua_newuserdata(L, sizeof *generator);
     *generator = 0x1234abcd330e;
@@ -323,13 +323,13 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
-    .m_name = "sentrio.node.lua.native",
+    .m_name = "sentrio.node.native.lua_libraries",
     .m_size = -1,
     .m_methods = functions,
 };
 
 PyMODINIT_FUNC
-PyInit_native(void)
+PyInit_lua_libraries(void)
 {
     PyObject *module = PyModule_Create(&definition);
     if (module != NULL && PyModule_AddType(module, &machine_type) < 0)

@@ -1,4 +1,4 @@
-"""The hash table of a database, in C (entries.c). key_table.py has a version in Python.
+"""The hash table of a database, in C (key_table.c). key_table.py has a version in Python.
 
 Times are in Unix milliseconds. ``now`` decides what has expired, and sets access clocks. A *note*
 is a key, its deadline (None if it does not expire), and its access clock.

@@ -720,7 +720,7 @@ static PyMemberDef machine_members[] = {
 
 PyTypeObject machine_type = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.lua.native.Machine",
+    .tp_name = "sentrio.node.native.lua_libraries.Machine",
     .tp_basicsize = sizeof(Machine),
     .tp_new = PyType_GenericNew,
     .tp_init = (initproc)machine_init,

@@ -350,7 +350,7 @@ static PySequenceMethods fields_sequence = {
 
 static PyTypeObject FieldsType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.packed.Fields",
+    .tp_name = "sentrio.node.native.containers.Fields",
     .tp_basicsize = sizeof(Buckets),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = make_buckets,
@@ -376,13 +376,13 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
-    .m_name = "sentrio.node.native.packed",
+    .m_name = "sentrio.node.native.containers",
     .m_size = -1,
     .m_methods = functions,
 };
 
 PyMODINIT_FUNC
-PyInit_packed(void)
+PyInit_containers(void)
 {
     PyObject *module = PyModule_Create(&definition);
     PyObject *capsule = PyCapsule_New((void *)packing, PACKING, NULL);

@@ -1,6 +1,6 @@
 /* The hash table of a database: its keys, their values, deadlines and access clocks.
 
-   entries.pyi describes the table for its users, and key_table.py has a version in Python.
+   key_table.pyi describes the table for its users, and key_table.py has a version in Python.
 
    An entry is one block of memory with the key and, if it is a short string, the value. So reading
    a key needs one or two cache misses, and writes nothing but its access clock: a snapshot's child
@@ -818,7 +818,7 @@ static PySequenceMethods table_sequence = {
 
 static PyTypeObject KeyTableType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.entries.KeyTable",
+    .tp_name = "sentrio.node.native.key_table.KeyTable",
     .tp_basicsize = sizeof(KeyTable),
     .tp_dealloc = (destructor)table_dealloc,
     .tp_flags = Py_TPFLAGS_DEFAULT,
@@ -843,13 +843,13 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
-    .m_name = "sentrio.node.native.entries",
+    .m_name = "sentrio.node.native.key_table",
     .m_size = -1,
     .m_methods = functions,
 };
 
 PyMODINIT_FUNC
-PyInit_entries(void)
+PyInit_key_table(void)
 {
     PyObject *module = PyModule_Create(&definition);
     if (module != NULL

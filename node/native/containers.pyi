@@ -3,7 +3,7 @@ from collections.abc import Sequence
 from sentrio.node.types.zset.ranking import Entry
 
 def copy_texts() -> None:
-    """Return copies of elements from now on (entries.pyi)."""
+    """Return copies of elements from now on (key_table.pyi)."""
 
 class Fields:
     @property
