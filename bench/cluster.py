@@ -27,7 +27,7 @@ from bench.load import (
     processor_seconds,
 )
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.replicas import wait_until
 from tests.servers import Server
 from tests.wire import Client, Error, encode

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from sentrio.node.protocol.cluster_nodes import SLOTS, Line, parse_nodes
+from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.node.protocol.slots import SLOTS
 from tests.replicas import wait_until
 from tests.servers import Server, free_port
 from tests.wire import Argument, Error, Reply
@@ -59,10 +60,9 @@ class Member(Server):
         """True if the node is a replica that has all of its master's data."""
         return self.fields("INFO", "replication").get("master_link_status") == "up"
 
-    def lines(self) -> dict[str, Line]:
+    def lines(self) -> dict[str, NodeLine]:
         """Return the lines of CLUSTER NODES by node ID."""
-        _, lines = parse_nodes(_text(self.do("CLUSTER", "NODES")))
-        return {line.id: line for line in lines}
+        return parse_view(self.do("CLUSTER", "NODES")).lines
 
     def has_replica(self, name: str) -> bool:
         """Return whether this node is connected to the healthy replica ``name``."""

@@ -21,7 +21,8 @@ from typing import Final
 from bench.duel import Duel
 from bench.fleet import PATIENCE, Member, form
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.node.protocol.cluster_nodes import SLOTS, Line, parse_nodes
+from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.node.protocol.slots import SLOTS
 from tests.hosts import DROP, Guest, Host, Network, find_obstacle
 from tests.replicas import wait_until
 from tests.wire import Client, Closed, Error
@@ -113,7 +114,7 @@ class Lookout:
         nodes = client("CLUSTER", "NODES")
         if not isinstance(nodes, bytes):
             return list(ASPECTS)  # it is loading its new master's data
-        _, lines = parse_nodes(nodes.decode())
+        lines = list(parse_view(nodes).lines.values())
         wrong = []
         problem = find_problem(lines)
         if not self.views or self.views[-1][1] != problem:
@@ -150,7 +151,7 @@ class Lookout:
         return not isinstance(written, bytes) or time.monotonic() - float(written) > FRESH_SECONDS
 
 
-def find_problem(lines: list[Line]) -> str:
+def find_problem(lines: list[NodeLine]) -> str:
     """Return what is wrong in CLUSTER NODES, or an empty string."""
     for line in lines:
         if line.is_failing:

@@ -21,7 +21,7 @@ import hiredis
 from bench.crowd import SPARE_FILES, Crowd, allow_files
 from bench.duel import Duel
 from bench.fleet import running
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.servers import Server
 from tests.wire import encode
 

@@ -8,7 +8,7 @@ from typing import Final
 from bench.duel import Duel
 from bench.fleet import running
 from bench.load import Comparison, Contender, Setting, Workload, compare, fill_strings
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.routers import Router
 from tests.servers import Server
 

@@ -18,7 +18,7 @@ from typing import Final
 from bench.duel import Duel
 from bench.fleet import PATIENCE, Member, running
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.replicas import wait_until
 from tests.sentinels import Sentinel
 from tests.servers import Server

@@ -9,8 +9,8 @@ from sentrio.node.config.syntax import decode, encode
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol.cluster_nodes import find_ranges
 from sentrio.node.protocol.resp import Map, Reply, ReplyError
+from sentrio.node.protocol.slots import find_ranges
 from sentrio.sentinel.commands import ADMIN, SentinelCommands
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,

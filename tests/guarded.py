@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.formations import LIMIT, OURS, REAL, Cluster, ClusterNode
 from tests.pace import patience
 from tests.replicas import wait_until

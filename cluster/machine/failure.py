@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.state import FAIL, PFAIL, Node
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine

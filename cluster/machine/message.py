@@ -25,7 +25,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 SIGNATURE: Final = b"RCmb"
 VERSION: Final = 1

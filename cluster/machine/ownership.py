@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.message import Packet
 from sentrio.cluster.machine.state import Node, slot_bitmap, slot_bits
-from sentrio.node.protocol.cluster_nodes import iterate_slots
+from sentrio.node.protocol.slots import iterate_slots
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine

@@ -12,8 +12,8 @@ from binascii import crc_hqx
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.resp import choose_version, encode
+from sentrio.node.protocol.slots import SLOTS
 
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
 

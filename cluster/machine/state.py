@@ -23,7 +23,7 @@ from mypy_extensions import mypyc_attr
 from sentrio.cluster.machine.message import BITMAP_SIZE, NAME_LENGTH, NO_SLOTS, Address
 from sentrio.cluster.machine.slots import SlotRanges
 from sentrio.node.protocol.client_addresses import UNIFORM, Audiences, ClientAddresses
-from sentrio.node.protocol.cluster_nodes import SLOTS, find_ranges, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots
 
 # Flags of a node, with the bits that they have on the bus and the names in CLUSTER NODES.
 MYSELF: Final = 1 << 4

@@ -36,15 +36,10 @@ from sentrio.cluster.machine.state import (
     slot_bits,
 )
 from sentrio.cluster.mode.description import describe_nodes
+from sentrio.node.client.topology import NodeLine, parse_line, parse_number
 from sentrio.node.protocol.client_addresses import parse_addresses
-from sentrio.node.protocol.cluster_nodes import (
-    LARGEST_PORT,
-    Line,
-    find_ranges,
-    parse_line,
-    parse_number,
-    parse_range,
-)
+from sentrio.node.protocol.ports import MAX_PORT
+from sentrio.node.protocol.slots import find_ranges, parse_range
 from sentrio.node.system.files import Files
 from sentrio.node.system.log import say_once
 from sentrio.node.system.replacement import Replacement, restore_file
@@ -108,7 +103,7 @@ def parse_state(content: bytes, now: int) -> State:
         raise Corrupt("not UTF-8 text") from None
     rows = [(number, row.split()) for number, row in enumerate(text.splitlines(), 1)]
     nodes: dict[str, Node] = {}
-    lines: list[tuple[int, Line]] = []
+    lines: list[tuple[int, NodeLine]] = []
     myself: Node | None = None
     for number, words in rows:
         if not words or words[0] == "vars":
@@ -150,7 +145,7 @@ def _about(number: int) -> Iterator[None]:
         raise Corrupt(f"line {number}: {error}") from None
 
 
-def _parse_node(words: list[str], now: int) -> tuple[Node, Line]:
+def _parse_node(words: list[str], now: int) -> tuple[Node, NodeLine]:
     """Return a node without its master and slots, and the parsed line that has them."""
     line = parse_line(words)
     _check_name(line.id)
@@ -194,10 +189,10 @@ def _parse_fields(node: Node, fields: list[str]) -> None:
         elif key == "nodename":
             node.human_name = value
         elif key == "tls-port":
-            node.tls_port = parse_number(value, LARGEST_PORT)
+            node.tls_port = parse_number(value, MAX_PORT)
         elif key == "tcp-port":
             # The file was written with `tls-cluster`, so the first port is that for TLS.
-            node.port, node.tls_port = parse_number(value, LARGEST_PORT), node.port
+            node.port, node.tls_port = parse_number(value, MAX_PORT), node.port
         elif key in VALKEY_FIELDS:
             announced.append(f"{VALKEY_FIELDS[key]}={value}")
         elif key != "availability-zone":  # of Valkey
@@ -205,7 +200,7 @@ def _parse_fields(node: Node, fields: list[str]) -> None:
     node.client_addresses = parse_addresses(";".join(announced))
 
 
-def _relate(state: State, node: Node, line: Line) -> None:
+def _relate(state: State, node: Node, line: NodeLine) -> None:
     """Set a node's master, its slots and its open slots."""
     nodes = state.nodes
     if line.master:

@@ -12,7 +12,7 @@ from sentrio.cluster.machine.slots import SlotRanges
 from sentrio.cluster.machine.state import HANDSHAKE, Node, State, slot_bits
 from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_place
 from sentrio.node.protocol.client_addresses import Network
-from sentrio.node.protocol.cluster_nodes import find_ranges
+from sentrio.node.protocol.slots import find_ranges
 
 
 def describe_address(

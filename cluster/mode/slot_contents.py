@@ -15,7 +15,7 @@ import trio
 from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.node.engine.engine import Engine
 from sentrio.node.keyspace.database import Database
-from sentrio.node.protocol.cluster_nodes import iterate_slots
+from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.server.waiting import wait_for_script
 
 # How many keys are listed or deleted before other tasks run.

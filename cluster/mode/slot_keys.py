@@ -14,7 +14,7 @@ from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.keyspace.key_table import entry_memory
-from sentrio.node.protocol.cluster_nodes import SLOTS, find_ranges, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry

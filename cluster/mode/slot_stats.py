@@ -14,7 +14,7 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.meter import array_head_size, request_size
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.protocol.cluster_nodes import SLOTS, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 FRAME_SIZE: Final = 29  # of the requests MULTI and EXEC
 SELECT_HEAD: Final = b"*2\r\n$6\r\nSELECT\r\n"

@@ -16,7 +16,8 @@ import trio
 from sentrio.cluster.operator.tool.connection import Address, Credentials, Reply
 from sentrio.cluster.operator.tool.errors import Unreachable
 from sentrio.cluster.router.probe import Denied, Foreign, Probe
-from sentrio.node.protocol.cluster_nodes import SLOTS, Line
+from sentrio.node.client.topology import NodeLine
+from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.dispatcher import Dispatcher
@@ -96,7 +97,7 @@ class Directory:
             self._note(target, error)
             raise
 
-    def _is_ours(self, lines: list[Line]) -> bool:
+    def _is_ours(self, lines: list[NodeLine]) -> bool:
         """Return whether a node's CLUSTER NODES describes this router's cluster.
 
         One replica in common is not enough: it may have been reset, and have joined another.
@@ -136,7 +137,7 @@ class Directory:
         """Ask one node after the other until one answers that belongs to a healthy cluster."""
         for target in self._entries:
             self.find_probe(target)
-        second_best: tuple[Target, list[Line], Reply] | None = None
+        second_best: tuple[Target, list[NodeLine], Reply] | None = None
         is_denied = False
         for probe in sorted(self._probes.values(), key=lambda probe: probe.target.silent_ns):
             target = probe.target
@@ -186,7 +187,7 @@ class Directory:
         if not probe.is_asking:
             probe.close()
 
-    def _learn(self, asked: Target, lines: list[Line], reply: Reply) -> None:
+    def _learn(self, asked: Target, lines: list[NodeLine], reply: Reply) -> None:
         """Take over a node's replies to CLUSTER NODES and CLUSTER SLOTS."""
         dispatcher = self._dispatcher
         masters = {line.id for line in lines if line.slots}
@@ -222,7 +223,7 @@ class Directory:
             self._log.notice(f"The cluster has {len(owning - {None})} masters with slots")
 
     def _find_unlisted(
-        self, asked: Target, lines: list[Line], found: dict[str, Target]
+        self, asked: Target, lines: list[NodeLine], found: dict[str, Target]
     ) -> list[Target]:
         """Return the nodes that CLUSTER SLOTS leaves out. ``found`` has the others by ID.
 

@@ -40,8 +40,8 @@ from sentrio.cluster.router.upstream import (
     Upstream,
 )
 from sentrio.node.engine.proxies import STOPPED
-from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.resp import encode_error
+from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine

@@ -20,8 +20,8 @@ from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, READONLY, Command
 from sentrio.node.engine.engine import SUBSCRIBED_ALLOWED, UNQUEUED
 from sentrio.node.engine.session import GATE_MULTI, GATE_SUBSCRIBED, Session
-from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
+from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.server.connection import Connection
 
 # A client must wait before more of its requests are sent if it has not read this many bytes of

@@ -17,7 +17,7 @@ from sentrio.cluster.operator.tool.connection import (
 )
 from sentrio.cluster.operator.tool.errors import Unreachable, WrongPassword
 from sentrio.cluster.router.upstream import UNKNOWN, Process, Target
-from sentrio.node.protocol.cluster_nodes import Line, NotClusterNodes, parse_nodes
+from sentrio.node.client.topology import NodeLine, NotClusterNodes, parse_view
 
 if TYPE_CHECKING:
     from sentrio.node.system.clock import Clock
@@ -47,7 +47,7 @@ class Probe:
         network: Connector,
         credentials: Credentials,
         clock: Clock,
-        is_ours: Callable[[list[Line]], bool],
+        is_ours: Callable[[list[NodeLine]], bool],
     ) -> None:
         self.target = target
         self._address = Address(target.host, target.port)
@@ -70,7 +70,7 @@ class Probe:
         self._is_open = False
         self._process = UNKNOWN
 
-    async def survey(self) -> tuple[list[Line], Reply, bool]:
+    async def survey(self) -> tuple[list[NodeLine], Reply, bool]:
         """Return the node's CLUSTER NODES and CLUSTER SLOTS, and whether it considers all well.
 
         Raises Unreachable, also as Denied and Foreign.
@@ -151,10 +151,10 @@ class Probe:
             kind = Denied if reply.code in ("NOAUTH", "NOPERM") else Unreachable
             raise kind(f"{self._address}: {reply.text}")
 
-    def _read_nodes(self, reply: Reply) -> list[Line]:
+    def _read_nodes(self, reply: Reply) -> list[NodeLine]:
         self._check(reply)
         try:
-            _, lines = parse_nodes(reply.decode(errors="replace") if type(reply) is bytes else "")
+            lines = list(parse_view(reply).lines.values())
         except NotClusterNodes as error:
             raise Unreachable(f"{self._address}: {error}") from None
         if not self._is_ours(lines):

@@ -15,6 +15,7 @@ of a known node repairs that.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 import ssl
@@ -24,10 +25,13 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-import hiredis
-
-from sentrio.node.protocol.cluster_nodes import SLOTS, Line, parse_nodes
-from sentrio.node.protocol.resp import encode_request
+from sentrio.node.client.address import Address
+from sentrio.node.client.blocking import BlockingConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.node.protocol.slots import SLOTS
 
 LIMIT: Final = float(os.environ.get("FORM_LIMIT", "300"))
 """Seconds that each step may take."""
@@ -39,6 +43,7 @@ TIMEOUT: Final = 5.0
 REFUSED: Final = 4
 """The exit code of `sentrio cluster` if it refused the request and changed nothing."""
 PASSWORD: Final = os.environ.get("PASSWORD", "")
+CREDENTIALS: Final = Credentials(password=PASSWORD)
 ANNOUNCE_IP: Final = os.environ.get("ANNOUNCE_IP", "")
 TLS: Final = os.environ.get("TLS", "")
 """The folder with the certificates, if the nodes speak TLS."""
@@ -69,47 +74,34 @@ class Node:
 
     def ask(self, *words: str | int) -> Any:
         """Send a request and return the reply. Raises OSError, also for error replies."""
-        requests = [["AUTH", PASSWORD], words] if PASSWORD else [words]
-        reader = hiredis.Reader()
-        answers: list[Any] = []
-        with secure(socket.create_connection((self.host, self.port), TIMEOUT)) as connection:
-            for request in requests:
-                connection.sendall(encode_request([str(word).encode() for word in request]))
-            while len(answers) < len(requests):
-                answer = reader.gets()
-                if answer is not False:
-                    answers.append(answer)
-                    continue
-                data = connection.recv(65536)
-                if not data:
-                    raise ConnectionResetError(f"{self.text} closed the connection")
-                reader.feed(data)
-        for answer in answers:
-            if isinstance(answer, hiredis.ReplyError):
-                raise ConnectionError(f"{self.text}: {answer}")
-        return answers[-1]
+        address = Address(self.host, self.port)
+        connection = BlockingConnection(address, CREDENTIALS, TIMEOUT, tls=make_tls_context())
+        with contextlib.closing(connection):
+            try:
+                return connection.call(*words)
+            except ErrorReply as error:
+                raise ConnectionError(f"{self.text}: {error}") from None
 
-    def look(self) -> dict[str, Line]:
+    def look(self) -> dict[str, NodeLine]:
         """Return the members that the node knows, including itself, by ID. Raises OSError."""
-        own, lines = parse_nodes(self.ask("CLUSTER", "NODES").decode())
-        self.id = own.id
-        self.bus_port = own.bus_port
-        return {line.id: line for line in lines if line.is_member}
+        view = parse_view(self.ask("CLUSTER", "NODES"))
+        self.id = view.own.id
+        self.bus_port = view.own.bus_port
+        return view.members()
 
     def fields(self) -> dict[str, str]:
         """Return the fields of CLUSTER INFO. Raises OSError."""
-        lines = self.ask("CLUSTER", "INFO").decode().splitlines()
-        return dict(line.split(":", 1) for line in lines if ":" in line)
+        return parse_info(self.ask("CLUSTER", "INFO"))
 
 
-def secure(connection: socket.socket) -> socket.socket:
-    """Return the connection, encrypted if the nodes speak TLS. Raises OSError."""
+def make_tls_context() -> ssl.SSLContext | None:
+    """Return the context for connections, or None unless the nodes speak TLS. Raises OSError."""
     if not TLS:
-        return connection
+        return None
     context = ssl.create_default_context(cafile=f"{TLS}/ca.crt")
     context.check_hostname = False  # like Redis, which trusts each certificate of the authority
     context.load_cert_chain(f"{TLS}/tls.crt", f"{TLS}/tls.key")
-    return context.wrap_socket(connection)
+    return context
 
 
 def say(text: str) -> None:
@@ -210,7 +202,7 @@ def run_tool(*words: str, refusable: bool = False) -> bool:
     return True
 
 
-def own_lines(nodes: Sequence[Node]) -> list[Line]:
+def own_lines(nodes: Sequence[Node]) -> list[NodeLine]:
     """Return what each node reports about itself. Raises OSError."""
     return [node.look()[node.id] for node in nodes]
 

@@ -22,8 +22,9 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.protocol.cluster_nodes import NotClusterNodes
+from sentrio.node.client.topology import NotClusterNodes
 from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.protocol.slots import ALL_SLOTS
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     O_DOWN,
@@ -36,7 +37,7 @@ from sentrio.sentinel.machine.state import (
     Poll,
     Replica,
 )
-from sentrio.sentinel.machine.topology import ALL_SLOTS, View, parse_view
+from sentrio.sentinel.machine.topology import ReceivedView
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.clusters import ClusterMonitor
@@ -205,7 +206,7 @@ class Inquiry:
                 self._monitor.go_on(cluster)
             return
         try:
-            view = parse_view(bytes(reply).decode("utf-8", "replace"))
+            view = ReceivedView(bytes(reply))
         except NotClusterNodes as error:
             self._complain(cluster, instance, Error(str(error).encode()))
             self._forget(cluster, instance.node_id)
@@ -215,11 +216,11 @@ class Inquiry:
         view.link = instance.link
         view.reached = (instance.address.ip, instance.address.port)
         if not instance.node_id:
-            instance.node_id = view.myself
+            instance.node_id = view.own.id
         self._recognize(cluster, instance, view)
         self._put(cluster, view)
         if view.own.shard_id:
-            cluster.shard_ids[view.myself] = view.own.shard_id
+            cluster.shard_ids[view.own.id] = view.own.shard_id
         self._monitor.follow(cluster)
 
     def _complain(self, cluster: MonitoredCluster, instance: Instance, reply: Reply) -> None:
@@ -236,19 +237,19 @@ class Inquiry:
                 "warning", f"CLUSTER NODES failed at {instance.address} ({cluster.name}): {text}"
             )
 
-    def _recognize(self, cluster: MonitoredCluster, instance: Instance, view: View) -> None:
+    def _recognize(self, cluster: MonitoredCluster, instance: Instance, view: ReceivedView) -> None:
         """Check that the view comes from the node that is expected at the address.
 
         If another node answers there, the expected one cannot be reached.
         """
         link = instance.link
-        is_other = view.myself != instance.node_id
+        is_other = view.own.id != instance.node_id
         if is_other:
             self._forget(cluster, instance.node_id)
             if not link.reaches_other_node:
                 self._machine.log(
                     "warning",
-                    f"The node at {instance.address} is {view.myself}, not {instance.node_id}",
+                    f"The node at {instance.address} is {view.own.id}, not {instance.node_id}",
                 )
             self._machine.links.miss(link)
         returned = link.reaches_other_node and not is_other
@@ -256,11 +257,11 @@ class Inquiry:
         if returned:
             self._machine.monitoring.ping(instance)
 
-    def _put(self, cluster: MonitoredCluster, view: View) -> None:
+    def _put(self, cluster: MonitoredCluster, view: ReceivedView) -> None:
         """Record a node's view as the newest one."""
-        cluster.views.pop(view.myself, None)
-        cluster.views[view.myself] = view
-        cluster.viewed[view.myself] = self._machine.now
+        cluster.views.pop(view.own.id, None)
+        cluster.views[view.own.id] = view
+        cluster.viewed[view.own.id] = self._machine.now
 
     def _hear_shard_id(self, instance: Instance, reply: Reply) -> None:
         cluster = self._find_cluster(instance)

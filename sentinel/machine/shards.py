@@ -21,7 +21,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from sentrio.sentinel.machine.topology import ALL_SLOTS, Node, Topology
+from sentrio.node.protocol.slots import ALL_SLOTS
+from sentrio.sentinel.machine.topology import Node, Topology
 
 DIGITS: Final = 12
 

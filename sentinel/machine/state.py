@@ -14,7 +14,7 @@ from typing import Final
 
 from sentrio.node.protocol.client_addresses import find_client
 from sentrio.sentinel.machine.shards import Registry, Shard
-from sentrio.sentinel.machine.topology import Topology, View, is_of_cluster
+from sentrio.sentinel.machine.topology import ReceivedView, Topology, is_of_cluster
 from sentrio.sentinel.machine.translation import Translation
 
 # Flags of an instance.
@@ -375,7 +375,7 @@ class MonitoredCluster:
         self.topology = Topology()
         # The last views of the nodes that can be reached, by node ID, oldest first; and when each
         # was last confirmed. Both have the same keys.
-        self.views: dict[str, View] = {}
+        self.views: dict[str, ReceivedView] = {}
         self.viewed: dict[str, int] = {}
         self.shard_ids: dict[str, str] = {}  # by node ID, as reported; "" if the node has none
         self.polls: dict[str, Poll] = {}  # by node ID, or by address while that is unknown
@@ -396,7 +396,7 @@ class MonitoredCluster:
         """Return the shard that a monitored master leads."""
         return self.registry.shards.get(master.name)
 
-    def own_views(self) -> dict[str, View]:
+    def own_views(self) -> dict[str, ReceivedView]:
         """Return the views, without those of nodes that have left this cluster."""
         known = self.topology.nodes
         return {node_id: v for node_id, v in self.views.items() if is_of_cluster(v, known)}

@@ -26,8 +26,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.protocol.cluster_nodes import find_ranges
 from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.protocol.slots import find_ranges
 from sentrio.sentinel.machine import election
 from sentrio.sentinel.machine.promotion import Promotion
 from sentrio.sentinel.machine.state import (
@@ -41,7 +41,7 @@ from sentrio.sentinel.machine.state import (
     Record,
     Replica,
 )
-from sentrio.sentinel.machine.topology import View, count_agreeing, format_slots
+from sentrio.sentinel.machine.topology import ReceivedView, count_agreeing, format_slots
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
@@ -169,12 +169,12 @@ class ClusterPromotion(Promotion):
             )
         )
 
-    def _find_doubtful(self, cluster: MonitoredCluster, view: View, age: float) -> int:
+    def _find_doubtful(self, cluster: MonitoredCluster, view: ReceivedView, age: float) -> int:
         """Return the slots for which a takeover that began ``age`` seconds ago has to wait."""
         stale = self._find_stale(cluster, view)
         return stale or (self._find_disputed(cluster, view) if age < DISPUTE_TIME else 0)
 
-    def _find_stale(self, cluster: MonitoredCluster, view: View) -> int:
+    def _find_stale(self, cluster: MonitoredCluster, view: ReceivedView) -> int:
         """Return the slots that a replica assigns to its master, but other nodes own by now."""
         own = view.own
         line = view.lines.get(own.master)
@@ -186,7 +186,7 @@ class ClusterPromotion(Promotion):
                 stale |= (node.claimed if node.own else node.slots) & line.slots
         return stale
 
-    def _find_disputed(self, cluster: MonitoredCluster, view: View) -> int:
+    def _find_disputed(self, cluster: MonitoredCluster, view: ReceivedView) -> int:
         """Return the slots that a replica assigns to its master, but other masters claim, too.
 
         The claims have smaller epochs. Either those masters do not know yet that they have lost the
@@ -198,7 +198,7 @@ class ClusterPromotion(Promotion):
             return 0
         disputed = 0
         for node in cluster.topology.nodes.values():
-            if node.id not in (line.id, view.myself) and node.own and node.is_master:
+            if node.id not in (line.id, view.own.id) and node.own and node.is_master:
                 disputed |= node.claimed & line.slots
         return disputed
 

@@ -24,43 +24,31 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from sentrio.node.protocol.cluster_nodes import SLOTS, Line, find_ranges, parse_nodes
+from sentrio.node.client.topology import NodeLine, View, parse_view
+from sentrio.node.protocol.slots import ALL_SLOTS, find_ranges
 
-ALL_SLOTS: Final = (1 << SLOTS) - 1
 # The number of views of which all lines are read. Of the others only the nodes' own lines are: in a
 # large cluster the rest would be the same again, and take much time.
 MOST_GOSSIP: Final = 16
 
 
-class View:
-    """One node's view of the cluster: the lines of its CLUSTER NODES by node ID.
+class ReceivedView(View):
+    """A node's view of the cluster, and how it reached the sentinel.
 
-    Nodes that are still in a handshake are left out. ``myself`` is the node's own ID.
+    Nodes that are still in a handshake are left out. A node without an IP goes by its host name.
+    The constructor takes the reply to CLUSTER NODES, and raises NotClusterNodes.
     """
 
-    __slots__ = ("lines", "link", "myself", "reached", "text")
-
-    def __init__(self, myself: str, lines: dict[str, Line]) -> None:
-        self.myself = myself
-        self.lines = lines
+    def __init__(self, reply: bytes | str) -> None:
+        view = parse_view(reply)
+        super().__init__(view.own, view.members())
+        for line in self.lines.values():
+            if line.host in ("", "?"):
+                line.host = line.hostname
         self.reached: tuple[str, int] | None = None  # the IP and port at which the node answered
         # The reply, and the link on which it arrived, so that an equal one need not be parsed.
         self.text = b""
         self.link: object = None
-
-    @property
-    def own(self) -> Line:
-        """The node's line about itself."""
-        return self.lines[self.myself]
-
-
-def parse_view(text: str) -> View:
-    """Parse the text of CLUSTER NODES. Raises NotClusterNodes."""
-    own, lines = parse_nodes(text)
-    for line in lines:
-        if line.host in ("", "?"):
-            line.host = line.hostname
-    return View(own.id, {line.id: line for line in lines if line.is_member})
 
 
 def format_slots(slots: int) -> str:
@@ -154,17 +142,17 @@ class Topology:
         return None
 
 
-def is_of_cluster(view: View, known: Collection[str]) -> bool:
+def is_of_cluster(view: ReceivedView, known: Collection[str]) -> bool:
     """Return whether a view belongs to the cluster that has these nodes.
 
     A node that was reset, or that has joined another cluster, knows none of the others. If no other
     nodes are known yet, any view belongs to the cluster.
     """
-    others = [node_id for node_id in known if node_id != view.myself]
+    others = [node_id for node_id in known if node_id != view.own.id]
     return not others or any(node_id in view.lines for node_id in others)
 
 
-def merge(views: Mapping[str, View], before: Topology | None = None) -> Topology:
+def merge(views: Mapping[str, ReceivedView], before: Topology | None = None) -> Topology:
     """Merge the current views, given by node ID, into a topology.
 
     ``before`` is the last known topology. The newest views must come last, and the caller must have
@@ -173,7 +161,7 @@ def merge(views: Mapping[str, View], before: Topology | None = None) -> Topology
     old = before.nodes if before is not None else {}
     if not views:
         return Topology(old)
-    said: dict[str, list[Line]] = {node_id: [view.own] for node_id, view in views.items()}
+    said: dict[str, list[NodeLine]] = {node_id: [view.own] for node_id, view in views.items()}
     for view in _gossip(views):
         for line in view.lines.values():
             if line is not view.own:
@@ -189,7 +177,7 @@ def merge(views: Mapping[str, View], before: Topology | None = None) -> Topology
     return Topology(nodes)
 
 
-def find_outdated(views: Mapping[str, View]) -> set[str]:
+def find_outdated(views: Mapping[str, ReceivedView]) -> set[str]:
     """Return the IDs of nodes about which another node has newer information than their own view.
 
     They are to be asked again.
@@ -203,12 +191,12 @@ def find_outdated(views: Mapping[str, View]) -> set[str]:
     return outdated
 
 
-def _gossip(views: Mapping[str, View]) -> list[View]:
+def _gossip(views: Mapping[str, ReceivedView]) -> list[ReceivedView]:
     """Return the newest views, whose lines about other nodes are used."""
     return list(views.values())[-MOST_GOSSIP:]
 
 
-def _knows_better(line: Line, own: Line) -> bool:
+def _knows_better(line: NodeLine, own: NodeLine) -> bool:
     """Return whether another node's line about a node is newer than the node's own line.
 
     Only a node itself changes its epoch, so a greater one shows that it has changed since. But a
@@ -217,7 +205,9 @@ def _knows_better(line: Line, own: Line) -> bool:
     return line.epoch > own.epoch and (line.is_master or line.master != own.master)
 
 
-def _judge(node_id: str, view: View | None, lines: list[Line], old: Node | None) -> Node:
+def _judge(
+    node_id: str, view: ReceivedView | None, lines: list[NodeLine], old: Node | None
+) -> Node:
     """Merge all lines about a node, its own view if there is one, and its last known state."""
     own = view.own if view is not None else None
     best = _choose(lines)
@@ -238,7 +228,7 @@ def _judge(node_id: str, view: View | None, lines: list[Line], old: Node | None)
     return node
 
 
-def _choose(lines: list[Line]) -> Line:
+def _choose(lines: list[NodeLine]) -> NodeLine:
     """Return the newest line about a node, and among several the content that most of them have.
 
     The others come from nodes that have not received the node's last changes of slots yet.
@@ -249,7 +239,7 @@ def _choose(lines: list[Line]) -> Line:
     return max(able, key=lambda line: (said[line.slots, line.master], -line.slots, line.master))
 
 
-def _outranks(old: Node, line: Line) -> bool:
+def _outranks(old: Node, line: NodeLine) -> bool:
     """Return whether a node's last known state is newer than a line about it.
 
     This is not so for a node without slots, since it may become the replica of a master that has a
@@ -258,7 +248,7 @@ def _outranks(old: Node, line: Line) -> bool:
     return bool(old.claimed) and old.epoch > line.epoch
 
 
-def _locate(view: View | None, lines: list[Line], old: Node | None) -> tuple[str, int]:
+def _locate(view: ReceivedView | None, lines: list[NodeLine], old: Node | None) -> tuple[str, int]:
     """Return a node's host and port, or ("", 0) if they are unknown.
 
     The sources are, in this order: the node itself, most of the nodes that do not flag it as
@@ -278,7 +268,7 @@ def _locate(view: View | None, lines: list[Line], old: Node | None) -> tuple[str
     return "", 0
 
 
-def _is_forgotten(views: Mapping[str, View], old: Mapping[str, Node]) -> bool:
+def _is_forgotten(views: Mapping[str, ReceivedView], old: Mapping[str, Node]) -> bool:
     """Return whether a node that no view contains has been removed from the cluster.
 
     This is so if at least half of the masters with slots have a current view. Fewer views would be
@@ -349,14 +339,14 @@ def compare(before: Topology, after: Topology) -> Difference:
     return found
 
 
-def count_agreeing(views: Iterable[View], node_id: str, slots: int) -> tuple[int, int]:
+def count_agreeing(views: Iterable[ReceivedView], node_id: str, slots: int) -> tuple[int, int]:
     """Count the views in which a node is a master with at least these slots.
 
     Return that number, and the number of all views. The node's own view is not counted.
     """
     agreeing = asked = 0
     for view in views:
-        if view.myself == node_id:
+        if view.own.id == node_id:
             continue
         asked += 1
         line = view.lines.get(node_id)

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-import socket
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
 
+from sentrio.node.client.address import Address
+from sentrio.node.client.blocking import BlockingConnection
+from sentrio.node.client.login import Credentials
 from sentrio.testing.ports import HOST
 
 if TYPE_CHECKING:
     from ssl import SSLContext
+
+REPLY_TIMEOUT: Final = 10.0
+"""Seconds to wait for a connection and for each reply."""
 
 
 class Access:
@@ -48,14 +53,9 @@ class Access:
 
         return ssl.create_default_context(cafile=self.authority)
 
-    def connect(self, port: int, limit: float) -> socket.socket:
-        """Return a connection whose calls take at most ``limit`` seconds. Raises OSError."""
-        connection = socket.create_connection((HOST, port), limit)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self._context is None:
-            return connection
-        try:
-            return self._context.wrap_socket(connection, server_hostname=HOST)
-        except BaseException:
-            connection.close()
-            raise
+    def connect(self, port: int) -> BlockingConnection:
+        """Return a connection for the fixtures' own requests. It opens on first use."""
+        credentials = Credentials(password=self.password)
+        return BlockingConnection(
+            Address(HOST, port), credentials, REPLY_TIMEOUT, tls=self._context, decode=True
+        )

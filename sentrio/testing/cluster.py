@@ -6,20 +6,15 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from sentrio.node.protocol.cluster_nodes import SLOTS, Line, parse_nodes
+from sentrio.node.client.codec import Reply, parse_pairs, raise_if_error
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 from sentrio.testing.engines import Directives
-from sentrio.testing.formation import (
-    WHOLE_LIMIT,
-    Formation,
-    Obstacle,
-    await_condition,
-    read_fields,
-    read_pairs,
-)
+from sentrio.testing.formation import WHOLE_LIMIT, Formation, Obstacle, await_condition
 from sentrio.testing.node import Node
 from sentrio.testing.ports import HOST
 from sentrio.testing.target import Target
-from sentrio.testing.wire import ErrorReply, Reply
 
 if TYPE_CHECKING:
     import redis.asyncio
@@ -28,7 +23,6 @@ if TYPE_CHECKING:
 NAME: Final = "sentrio"
 """The name under which sentinels know the cluster."""
 NODE_TIMEOUT: Final = 2000
-ALL_SLOTS: Final = (1 << SLOTS) - 1
 
 
 class Shard(Target):
@@ -78,7 +72,7 @@ class Cluster(Formation):
         self._sentinel_count = sentinels
         self._ids: dict[str, Node] = {}  # all nodes by their IDs in the cluster
         self._shares: set[int] = set()  # the slots of each shard at first
-        self._seen: list[Line] = []  # what a node reported when the cluster was last examined
+        self._seen: list[NodeLine] = []  # what a node reported when the cluster was last examined
 
     def _prepare(self) -> None:
         """Write the nodes' files as if the cluster had existed before.
@@ -137,15 +131,15 @@ class Cluster(Formation):
         self._seen = next((read_lines(found[0]) for found in answers.values()), [])
         owners = self._find_owners({node: read_lines(found[0]) for node, found in answers.items()})
         for node, (_, state, replication) in answers.items():
-            if read_fields(state)["cluster_state"] != "ok":
+            if parse_info(raise_if_error(state))["cluster_state"] != "ok":
                 raise Obstacle(f"{node.name} reports that the cluster is down")
-            if read_fields(replication).get("master_link_status", "up") != "up":
+            if parse_info(raise_if_error(replication)).get("master_link_status", "up") != "up":
                 raise Obstacle(f"{node.name} is not connected to its master")
         sentinels = [node for node in self.sentinels if node in present]
         for node, (reply,) in self._ask(sentinels, ("SENTINEL", "CLUSTER", NAME)).items():
             self._examine_sentinel(node, reply, owners)
 
-    def _find_owners(self, views: Mapping[Node, Sequence[Line]]) -> set[str]:
+    def _find_owners(self, views: Mapping[Node, Sequence[NodeLine]]) -> set[str]:
         """Return the IDs of the masters, on which all nodes must agree. Raises Obstacle."""
         owners: dict[str, int] = {}
         for node, lines in views.items():
@@ -167,8 +161,8 @@ class Cluster(Formation):
     def _examine_sentinel(self, sentinel: Node, reply: Reply, owners: set[str]) -> None:
         """Raise Obstacle if a sentinel could not replace each master."""
         masters = set()
-        for shard in map(read_pairs, read_pairs(reply)["shards"]):
-            master = read_pairs(shard["master"])
+        for shard in map(parse_pairs, parse_pairs(reply)["shards"]):
+            master = parse_pairs(shard["master"])
             masters.add(master["id"])
             if master["flags"] != "master":
                 raise Obstacle(f"{sentinel.name} reports {master['port']} as {master['flags']}")
@@ -187,7 +181,7 @@ class Cluster(Formation):
         """Return all shards with their slots, as a running node sees them."""
         return self._describe_shards(read_lines(self._call("CLUSTER", "NODES")))
 
-    def _describe_shards(self, lines: Sequence[Line]) -> list[tuple[int, Shard]]:
+    def _describe_shards(self, lines: Sequence[NodeLine]) -> list[tuple[int, Shard]]:
         found = []
         for line in sorted(lines, key=lambda line: line.slots & -line.slots):
             if line.slots:
@@ -282,8 +276,6 @@ class Cluster(Formation):
         return [node.address for node in self.nodes]
 
 
-def read_lines(reply: Reply) -> list[Line]:
+def read_lines(reply: Reply) -> list[NodeLine]:
     """Return the lines of CLUSTER NODES."""
-    if isinstance(reply, ErrorReply):
-        raise reply
-    return parse_nodes(reply)[1]
+    return list(parse_view(raise_if_error(reply)).lines.values())

@@ -14,8 +14,10 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final, Self
 
+from sentrio.node.client.codec import Reply, Word, parse_pairs
+from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.words import quote
 from sentrio.testing.access import Access
 from sentrio.testing.engines import (
@@ -34,7 +36,6 @@ from sentrio.testing.ports import HOST
 from sentrio.testing.processes import get_processes
 from sentrio.testing.target import Target
 from sentrio.testing.threads import run_in_thread
-from sentrio.testing.wire import ErrorReply, Reply, Word
 
 POLL_INTERVAL: Final = 0.005
 WHOLE_LIMIT: Final = 60.0
@@ -162,7 +163,7 @@ class Formation(Target):
                 node.await_answer()
             self.wait_until_whole()
             replies = self._ask(self.nodes, SETTINGS, USERS)
-            self._settings = {node: read_pairs(found) for node, (found, _) in replies.items()}
+            self._settings = {node: parse_pairs(found) for node, (found, _) in replies.items()}
             self._users = {node: str(found) for node, (_, found) in replies.items()}
             self._mark_logs()
         except BaseException as error:
@@ -352,7 +353,7 @@ class Formation(Target):
             self.wait_until_whole()
         # Some settings would prevent the rest.
         for node, (_, found) in self._ask(self.nodes, ("CLIENT", "UNPAUSE"), SETTINGS).items():
-            self._restore_settings(node, read_pairs(found))
+            self._restore_settings(node, parse_pairs(found))
         requests = (
             ("FLUSHALL",),
             ("FUNCTION", "FLUSH"),
@@ -396,17 +397,3 @@ def await_condition(find_obstacle: Callable[[], str], limit: float = WHOLE_LIMIT
         if time.monotonic() > deadline:
             raise NotWhole(f"Not whole after {limit:g} s: {obstacle}")
         time.sleep(POLL_INTERVAL)
-
-
-def read_pairs(reply: Reply) -> dict[str, Any]:
-    """Return a flat list of names and values as a dict."""
-    if isinstance(reply, ErrorReply):
-        raise reply
-    return dict(zip(reply[::2], reply[1::2], strict=True))
-
-
-def read_fields(reply: Reply) -> dict[str, str]:
-    """Return the fields of a reply to INFO or CLUSTER INFO."""
-    if isinstance(reply, ErrorReply):
-        raise reply
-    return dict(line.split(":", 1) for line in reply.splitlines() if ":" in line)

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
+from sentrio.node.client.errors import ErrorReply
 from sentrio.testing.errors import NotWhole, StartFailed
 from sentrio.testing.formation import Formation, Obstacle
-from sentrio.testing.wire import ErrorReply
 
 F = TypeVar("F", bound=Formation)
 

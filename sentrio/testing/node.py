@@ -7,13 +7,14 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.errors import ErrorReply
 from sentrio.testing.errors import StartFailed
 from sentrio.testing.faults import prepare_clock
 from sentrio.testing.keeper import LOG_NAME, OWN_PROGRAMS
 from sentrio.testing.ports import HOST, release_port, reserve_port
 from sentrio.testing.processes import get_processes
 from sentrio.testing.target import Target
-from sentrio.testing.wire import Connection, ErrorReply, Reply, Word
 
 if TYPE_CHECKING:
     import redis
@@ -61,7 +62,7 @@ class Node(Target):
         self.outages: list[Outage] = []
         self.log_start = 0
         """How many characters were logged before the current test."""
-        self.connection = Connection(self.own_port, formation.access)
+        self.connection = formation.access.connect(self.own_port)
         """For the requests of the fixtures themselves."""
         self._formation = formation
         self._processes = get_processes()

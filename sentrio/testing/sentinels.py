@@ -6,14 +6,10 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from sentrio.node.client.codec import parse_pairs, raise_if_error
+from sentrio.node.client.info import parse_info
 from sentrio.testing.engines import Directives
-from sentrio.testing.formation import (
-    Formation,
-    Obstacle,
-    await_condition,
-    read_fields,
-    read_pairs,
-)
+from sentrio.testing.formation import Formation, Obstacle, await_condition
 from sentrio.testing.node import Node
 from sentrio.testing.ports import HOST
 
@@ -81,7 +77,7 @@ class Sentinels(Formation):
         nodes = [node for node in self.nodes if node in present]
         sentinels = [node for node in self.sentinels if node in present]
         found = self._ask(nodes, ("INFO", "replication"))
-        roles = {node: read_fields(replies[0]) for node, replies in found.items()}
+        roles = {node: parse_info(raise_if_error(replies[0])) for node, replies in found.items()}
         masters = [node for node, fields in roles.items() if fields["role"] == "master"]
         if len(masters) != 1:
             raise Obstacle(f"{len(masters)} servers are masters")
@@ -94,12 +90,12 @@ class Sentinels(Formation):
                     raise Obstacle(f"{node.name} is not connected to its master")
         requests = (("SENTINEL", "MASTER", SERVICE), ("SENTINEL", "REPLICAS", SERVICE))
         for node, (first, second) in self._ask(sentinels, *requests).items():
-            known = read_pairs(first)
+            known = parse_pairs(first)
             if int(known["port"]) != master.port or known["flags"] != "master":
                 raise Obstacle(f"{node.name} reports {known['port']} as {known['flags']}")
             if int(known["num-other-sentinels"]) < self._sentinel_count - 1:
                 raise Obstacle(f"{node.name} does not know all other sentinels")
-            replicas = {int(fields["port"]): fields for fields in map(read_pairs, second)}
+            replicas = {int(fields["port"]): fields for fields in map(parse_pairs, second)}
             for other in nodes:
                 if other is not master and (
                     other.port not in replicas

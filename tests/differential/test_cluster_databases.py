@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.conftest import require_valkey
 from tests.differential.draws import scan_of
 from tests.differential.grammar import Command, among, mostly, optional, options, sequence, steps

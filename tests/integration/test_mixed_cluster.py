@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from sentrio.cluster.operator.tool.commands import cluster as tool
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.conftest import require_oracle
 from tests.formations import LIMIT, NODE_TIMEOUT, OURS, REAL, Cluster, ClusterNode, connected
 from tests.pace import patience

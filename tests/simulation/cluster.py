@@ -28,7 +28,7 @@ from typing import Final, TextIO
 from sentrio.cluster.machine.state import MASTER, REPLICA, Node, slot_bits
 from sentrio.cluster.mode.contacts import ENDPOINT_IP
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.network import Network, Route, both_ways
 from tests.simulation.peer import FIRST_BUS_PORT, Peer, SimulatedLink
 from tests.simulation.schedule import Deed, Schedule

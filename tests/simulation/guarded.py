@@ -31,8 +31,8 @@ from typing import Final, TextIO
 
 from sentrio.cluster.machine.state import slot_bits
 from sentrio.cluster.mode.description import describe_nodes
-from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.protocol.slots import SLOTS
 from sentrio.sentinel.machine.machine import Refused, Request
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,

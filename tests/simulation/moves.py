@@ -25,7 +25,7 @@ from typing import Final, TextIO
 
 from sentrio.cluster.machine.slot_moves import SlotMove
 from sentrio.cluster.machine.state import slot_bits
-from sentrio.node.protocol.cluster_nodes import SLOTS, find_ranges
+from sentrio.node.protocol.slots import SLOTS, find_ranges
 from tests.simulation.cluster import FORMATION, TURBULENCE, ClusterWorld
 from tests.simulation.peer import Peer
 from tests.simulation.schedule import Deed

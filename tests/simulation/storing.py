@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slot_moves import FLUSHED, MovesOutside, NotYet, Refused, SlotMove
 from sentrio.cluster.machine.state import Node, draw_name, slot_bits
-from sentrio.node.protocol.cluster_nodes import iterate_slots
+from sentrio.node.protocol.slots import iterate_slots
 from tests.simulation.peer import Peer
 from tests.workload.platform import Broken
 

@@ -26,7 +26,7 @@ from sentrio.sentinel.machine import selection
 from sentrio.sentinel.machine.election import Election
 from sentrio.sentinel.machine.state import Master, MonitoredCluster, Replica
 from sentrio.sentinel.machine.takeover import ClusterPromotion
-from sentrio.sentinel.machine.topology import View
+from sentrio.sentinel.machine.topology import ReceivedView
 from tests.installation import ROOT
 from tests.pace import patience
 from tests.simulation.everything import run_everything
@@ -124,7 +124,7 @@ def _rank_by_id(replica: Replica) -> tuple[int, str]:
 
 
 def _doubt_nothing(
-    promotion: ClusterPromotion, cluster: MonitoredCluster, view: View, age: float
+    promotion: ClusterPromotion, cluster: MonitoredCluster, view: ReceivedView, age: float
 ) -> int:
     """Allow a takeover even if the replica's slots are outdated."""
     return 0

@@ -247,7 +247,7 @@ def test_statements_are_kept_with_their_place(config: Config) -> None:
     assert put.refuse("no").line == "RENAME-COMMAND set ''"
 
 
-def test_cluster_nodes_have_no_master(config: Config) -> None:
+def test_client_topology_have_no_master(config: Config) -> None:
     read(config, "cluster-enabled yes", "replicaof 127.0.0.1 6379")
     with pytest.raises(ConfigFileError, match="not allowed in cluster mode"):
         config.check()

@@ -21,7 +21,8 @@ from sentrio.cluster.operator.tool.connection import (
     parse_info,
 )
 from sentrio.cluster.operator.tool.errors import Unreachable
-from sentrio.node.protocol.cluster_nodes import SLOTS, parse_nodes
+from sentrio.node.client.topology import parse_view
+from sentrio.node.protocol.slots import SLOTS
 from tests.workload.platform import CONFIG_FILE, Broken, Platform, Process, Program
 
 TAGS: Final = (b"{a}", b"{b}", b"{c}")
@@ -260,7 +261,8 @@ class Cluster(Deployment):
             state, text, moves = await self.ask(
                 node, ("CLUSTER", "INFO"), ("CLUSTER", "NODES"), ("CLUSTER", "GETSLOTMIGRATIONS")
             )
-            myself, lines = parse_nodes(text.decode())
+            seen = parse_view(text)
+            myself, lines = seen.own, seen.lines.values()
             view = {line.host: line.slots for line in lines if line.slots}
             if parse_info(state)["cluster_state"] != "ok" or view.keys() != owners:
                 raise NotYet(f"{node.name} sees:\n{text.decode()}")

@@ -17,7 +17,7 @@ import trio
 from sentrio.cluster.machine.election import FIXED_DELAY_MS
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.tool.connection import parse_info
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.workload.clients import LIBRARY, Client
 from tests.workload.deployment import SETTINGS, TAGS, Cluster, Deployment, NotYet, Shard
 from tests.workload.ledger import Ledger, Outcome

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.state import Node
 from sentrio.node.engine.component import Component
-from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster

@@ -15,8 +15,8 @@ from sentrio.cluster.machine.state import Node
 from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol.cluster_nodes import find_ranges, iterate_slots
 from sentrio.node.protocol.resp import NO_REPLY, Map, Reply, ReplyError
+from sentrio.node.protocol.slots import find_ranges, iterate_slots
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster

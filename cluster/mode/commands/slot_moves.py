@@ -21,9 +21,9 @@ from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import GATE_IMPORT, Session
-from sentrio.node.protocol.cluster_nodes import SLOTS, iterate_slots
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Map, Reply, ReplyError
+from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster

@@ -18,8 +18,8 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.meter import ignore_exec
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
+from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.replication.replication import Replication
 from sentrio.node.services.pubsub import PubSub, ignore_message
 

@@ -21,9 +21,9 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, scan_options, s
 from sentrio.node.engine.command import Command, Group, key
 from sentrio.node.engine.engine import STAGE_MIGRATION
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol.cluster_nodes import SLOTS
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
+from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.services.keys.commands import choose_keys
 
 if TYPE_CHECKING:

@@ -37,8 +37,8 @@ from sentrio.node.engine.session import (
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.migration.migration import Migration
 from sentrio.node.persistence.child import KIND_SLOTS, Child, Exit
-from sentrio.node.protocol.cluster_nodes import iterate_slots
 from sentrio.node.protocol.resp import Error, encode_request
+from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.replication.feed import UNLIMITED
 from sentrio.node.replication.replica import AWAITING, ONLINE, Replica
 from sentrio.node.server.waiting import wait_for_script

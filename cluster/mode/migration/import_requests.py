@@ -14,8 +14,8 @@ from sentrio.cluster.machine.state import Node
 from sentrio.cluster.mode.migration.contact import Contact, Rejected
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.engine import Engine
-from sentrio.node.protocol.cluster_nodes import find_ranges
 from sentrio.node.protocol.resp import Error, Reply, encode_request
+from sentrio.node.protocol.slots import find_ranges
 
 PATIENCE: Final = 5.0  # seconds from the source's consent to its connection
 SILENT: Final = Error(b"ERR The source node has agreed, but not connected. See its log.")

@@ -8,8 +8,8 @@ from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.node.persistence.child import Child
 from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.persistence.progress import Progress
-from sentrio.node.protocol.cluster_nodes import iterate_slots
 from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.replication.child_stream import ChildStream
 
 if TYPE_CHECKING:

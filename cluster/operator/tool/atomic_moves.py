@@ -25,7 +25,7 @@ from sentrio.cluster.operator.tool.fleet import Fleet
 from sentrio.cluster.operator.tool.planning import cut_groups
 from sentrio.cluster.operator.tool.slot_jobs import REDIS, VALKEY, Dialect, Job
 from sentrio.cluster.operator.tool.topology import Member
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 JOB_BYTES: Final = 1 << 30
 """About how much memory the slots of one job take."""

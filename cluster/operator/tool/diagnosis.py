@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from sentrio.cluster.operator.tool.topology import Member, Topology
 from sentrio.cluster.operator.tool.view import format_ranges
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 UNCOVERED: Final = "uncovered"
 OPEN: Final = "open"

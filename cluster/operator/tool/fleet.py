@@ -26,7 +26,8 @@ from sentrio.cluster.operator.tool.errors import Failed, Refused, StillLoading, 
 from sentrio.cluster.operator.tool.slot_jobs import DIALECTS, REDIS, Dialect, Job
 from sentrio.cluster.operator.tool.topology import Member, Topology
 from sentrio.cluster.operator.tool.view import NodeLine, View, parse_view
-from sentrio.node.protocol.cluster_nodes import SLOTS, NotClusterNodes
+from sentrio.node.client.topology import NotClusterNodes
+from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.system.network import Connector
 
 POLL_INTERVAL: Final = 0.1

@@ -21,7 +21,7 @@ from sentrio.cluster.operator.tool.disturbances import Disturbed, Pause
 from sentrio.cluster.operator.tool.errors import Unreachable
 from sentrio.cluster.operator.tool.fleet import POLL_INTERVAL, Fleet
 from sentrio.cluster.operator.tool.topology import Member
-from sentrio.node.protocol.cluster_nodes import NotClusterNodes, parse_nodes
+from sentrio.node.client.topology import NotClusterNodes, parse_view
 
 GOSSIP_LIMIT: Final = 5.0
 """Seconds in which a node should have received a claim, which the new owner sends at once."""
@@ -85,9 +85,7 @@ async def await_claim(
 
 async def _has_learned(fleet: Fleet, member: Member, owner: str, slots: Collection[int]) -> bool:
     (reply,) = await fleet.pipeline(member.address, [["CLUSTER", "NODES"]])
-    if not isinstance(reply, bytes):
-        raise NotClusterNodes(str(reply))
-    own, lines = parse_nodes(reply.decode(errors="replace"))
-    owned = next((line.slots for line in lines if line.id == owner), 0)
-    importing = dict(own.importing)  # gossip does not change these
+    view = parse_view(reply)
+    owned = view.lines[owner].slots if owner in view.lines else 0
+    importing = dict(view.own.importing)  # gossip does not change these
     return all(owned >> slot & 1 or slot in importing for slot in slots)

@@ -23,7 +23,7 @@ from sentrio.cluster.operator.tool.sentinels import (
 )
 from sentrio.cluster.operator.tool.topology import Topology
 from sentrio.cluster.operator.tool.view import NodeLine, format_ranges
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 SHORTEST_TIMEOUT: Final = 100
 """The least `cluster-node-timeout`, in milliseconds."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.tool.errors import Refused
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 FEWEST_MASTERS: Final = 3
 MASTER_TOGETHER: Final = 10000

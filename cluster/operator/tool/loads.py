@@ -16,7 +16,7 @@ from sentrio.cluster.operator.tool.connection import ErrorReply, Reply
 from sentrio.cluster.operator.tool.errors import Refused, Unreachable
 from sentrio.cluster.operator.tool.fleet import Fleet
 from sentrio.cluster.operator.tool.topology import Topology
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 KEYS: Final = "key-count"
 TOTALS: Final = ("cpu-usec", "network-bytes-in", "network-bytes-out")

@@ -29,7 +29,7 @@ from sentrio.cluster.operator.tool.planning import Move, plan_emptying
 from sentrio.cluster.operator.tool.reshaping import show_moves
 from sentrio.cluster.operator.tool.topology import Member, Topology
 from sentrio.cluster.operator.tool.view import NodeLine, format_ranges
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 JOIN_LIMIT: Final = 60.0
 """Seconds that nodes may take to know each other."""

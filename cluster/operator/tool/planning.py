@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Final
 
 from sentrio.cluster.operator.tool.errors import Refused
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 NEGLIGIBLE: Final = 1e-9
 """Parts of the load that may be rounding errors."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.tool.errors import Refused
 from sentrio.cluster.operator.tool.view import NodeLine, View
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 
 @dataclass(slots=True)

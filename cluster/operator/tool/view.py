@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from sentrio.cluster.operator.tool.connection import Address
-from sentrio.node.protocol.cluster_nodes import SLOTS, Line, iterate_slots, parse_nodes
+from sentrio.node.client import topology
+from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,12 +76,13 @@ class View:
 
 def parse_view(text: str) -> View:
     """Parse the reply to CLUSTER NODES. Raises NotClusterNodes."""
-    own, lines = parse_nodes(text)
+    view = topology.parse_view(text)
+    own, lines = view.own, view.lines.values()
     nodes = {line.id: _describe(line) for line in lines}
     return View(own.id, nodes, dict(own.migrating), dict(own.importing))
 
 
-def _describe(line: Line) -> NodeLine:
+def _describe(line: topology.NodeLine) -> NodeLine:
     return NodeLine(
         id=line.id,
         address=Address(line.host, line.port),

@@ -24,7 +24,7 @@ from sentrio.cluster.operator.top.terminal import is_interactive
 from sentrio.cluster.operator.up.folder import DEFAULT, read_size
 from sentrio.cluster.operator.up.plan import FIRST_PORT, HOST
 from sentrio.help import Command
-from sentrio.node.protocol.cluster_nodes import find_ranges
+from sentrio.node.protocol.slots import find_ranges
 
 PLAIN_WIDTH: Final = 120
 """Columns without a terminal, unless the variable COLUMNS is set."""

@@ -11,7 +11,7 @@ from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.tool.fleet import Fleet
 from sentrio.cluster.operator.top.failovers import Sighting, find_orphans
 from sentrio.cluster.operator.top.probes import NodeProbe, read_master, read_replicas
-from sentrio.node.protocol.cluster_nodes import Line
+from sentrio.node.client.topology import NodeLine
 
 INTERVAL: Final = 1.0
 """Seconds between two questions to a node."""
@@ -32,7 +32,7 @@ class Nodes:
 
     def __init__(self, fleet: Fleet, kept: Iterable[Address], on_news: Callable[[], None]) -> None:
         self.probes: dict[Address, NodeProbe] = {}
-        self.lines: Sequence[Line] = ()
+        self.lines: Sequence[NodeLine] = ()
         self._fleet = fleet
         self._kept = frozenset(kept)
         self._on_news = on_news
@@ -45,7 +45,7 @@ class Nodes:
         """Return the address at which a node is observed."""
         return self._aliases.get(address, address)
 
-    def locate(self, line: Line) -> Address:
+    def locate(self, line: NodeLine) -> Address:
         """Return the address at which the node of one of ``lines`` is observed."""
         # A node may not know its own address yet.
         is_own = "myself" in line.flags

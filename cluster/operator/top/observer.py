@@ -24,7 +24,7 @@ from sentrio.cluster.operator.top.probes import number, read_master
 from sentrio.cluster.operator.top.reading import arrange, read_node, read_sentinel
 from sentrio.cluster.operator.top.sentinels import Sentinels
 from sentrio.cluster.operator.top.survey import Event, Failover, Node, Role, Survey
-from sentrio.node.protocol.cluster_nodes import Line
+from sentrio.node.client.topology import NodeLine
 from sentrio.node.system.network import Connector
 
 SETTLING: Final = 0.05
@@ -196,7 +196,7 @@ class Observer:
             is_cluster=bool(lines),
         )
 
-    def _read(self, address: Address, line: Line | None, now: float) -> Node:
+    def _read(self, address: Address, line: NodeLine | None, now: float) -> Node:
         probe = self._nodes.probes[address]
         master = self._recognizer.successors.get(address)
         offset = None

@@ -22,7 +22,7 @@ from sentrio.cluster.operator.tool.connection import (
     parse_info,
 )
 from sentrio.cluster.operator.tool.errors import Unreachable
-from sentrio.node.protocol.cluster_nodes import Line, NotClusterNodes, parse_nodes
+from sentrio.node.client.topology import NodeLine, NotClusterNodes, parse_view
 
 EAGER_INTERVAL: Final = 0.1
 """Seconds between two questions to the replicas of a failed master."""
@@ -156,8 +156,8 @@ class NodeProbe(Probe):
         self.info: Mapping[str, str] = {}
         self.server: Mapping[str, str] = {}
         self.cluster: Mapping[str, str] = {}
-        self.lines: Sequence[Line] = ()
-        self.own: Line | None = None
+        self.lines: Sequence[NodeLine] = ()
+        self.own: NodeLine | None = None
         self.is_informant = False
         self.writable_since: float | None = None
         self._knows_sections = True
@@ -196,7 +196,8 @@ class NodeProbe(Probe):
         self.cluster = parse_info(replies[1]) if self.is_cluster else {}
         if self.is_cluster and len(replies) > 2 and isinstance(replies[2], bytes):
             with contextlib.suppress(NotClusterNodes):
-                self.own, self.lines = parse_nodes(replies[2].decode(errors="replace"))
+                view = parse_view(replies[2])
+                self.own, self.lines = view.own, list(view.lines.values())
         if self.role != "master" or self.cluster.get("cluster_state", "ok") != "ok":
             self.writable_since = None
         elif self.writable_since is None:

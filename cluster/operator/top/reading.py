@@ -11,7 +11,7 @@ from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.top.probes import NodeProbe, Probe, count_keys, number
 from sentrio.cluster.operator.top.sentinels import SentinelProbe
 from sentrio.cluster.operator.top.survey import CONNECTING, LINK_DOWN, OK, Level, Node, Role
-from sentrio.node.protocol.cluster_nodes import Line
+from sentrio.node.client.topology import NodeLine
 
 REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 State = tuple[str, str, Level]
@@ -20,7 +20,7 @@ State = tuple[str, str, Level]
 def read_node(
     address: Address,
     probe: NodeProbe,
-    line: Line | None,
+    line: NodeLine | None,
     master: Address | None,
     offset: int | None,
     now: float,

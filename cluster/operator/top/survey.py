@@ -9,7 +9,7 @@ from enum import Enum, IntEnum
 from typing import Final
 
 from sentrio.cluster.operator.tool.connection import Address
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 OK: Final = "ok"
 CONNECTING: Final = "connecting"
@@ -42,7 +42,7 @@ class Node:
 
     ``master`` is the address of the master that a replica follows. A failed master that was
     replaced has the address of its successor there. ``slots`` is a set of slots, as in
-    `node/protocol/cluster_nodes.py`. ``memory`` and ``memory_limit`` are in bytes, and ``lag`` is
+    `node/protocol/slots.py`. ``memory`` and ``memory_limit`` are in bytes, and ``lag`` is
     how many bytes of its master's replication stream a replica has not received yet. ``silent`` is
     how many seconds ago the server stopped answering, and ``uptime`` is in seconds. ``detail`` is
     shown after the state: how long it has lasted, or its progress.

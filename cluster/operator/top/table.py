@@ -10,7 +10,7 @@ from typing import Final
 from rich.text import Text
 
 from sentrio.cluster.operator.top.survey import Failover, Level, Node, Role, Survey
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 STYLES: Final = {Level.GOOD: "green", Level.PASSING: "yellow", Level.BAD: "bold red"}
 """Colours of the terminal's own palette, which are legible on light and on dark backgrounds."""

@@ -15,8 +15,8 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol.cluster_nodes import SLOTS, find_ranges
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
+from sentrio.node.protocol.slots import SLOTS, find_ranges
 from sentrio.node.services.diagnostics.key_costs import KeyCosts, Tally
 from sentrio.node.system.usage import process_times
 

@@ -36,7 +36,7 @@ from sentrio.cluster.machine.state import (
     slot_bits,
 )
 from sentrio.cluster.mode.config_file import format_state, parse_state
-from sentrio.node.protocol.cluster_nodes import SLOTS, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 ME: Final = "m"
 START: Final = 1_700_000_000_000

@@ -12,7 +12,7 @@ from sentrio.cluster.machine.message import (
 )
 from sentrio.cluster.machine.state import NOFAILOVER, slot_bitmap, slot_bits
 from sentrio.cluster.mode.config_file import parse_state
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage
 
 # How long votes count, and after how long the replica tries again.

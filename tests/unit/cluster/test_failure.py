@@ -6,7 +6,7 @@ import pytest
 
 from sentrio.cluster.machine.message import FAIL, PONG
 from sentrio.cluster.machine.state import MASTER, PFAIL
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage, full_name
 
 # The longest silence before a node is PFAIL: until it is pinged, and then the node timeout.

@@ -6,7 +6,7 @@ import pytest
 
 from sentrio.cluster.machine.message import FAIL, FAILOVER_AUTH_ACK, PONG, PUBLISH, UPDATE
 from sentrio.cluster.machine.state import MASTER, REPLICA, slot_bitmap, slot_bits
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage, full_name
 
 LAST = SLOTS - 1  # a slot of the last master

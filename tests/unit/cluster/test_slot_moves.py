@@ -26,7 +26,7 @@ from sentrio.cluster.machine.state import Node, slot_bits
 from sentrio.cluster.mode.bus import BusLink
 from sentrio.cluster.mode.config_file import parse_state
 from sentrio.node.engine.component import find_component
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.services.memory.eviction import IN_VAIN, MAX_MISSES, Eviction
 from tests.inprocess import LocalClient
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage, full_name

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from sentrio.cluster.machine.state import MASTER, MYSELF, Node, State, draw_name
-from sentrio.node.protocol.cluster_nodes import SLOTS, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 
 def make_state(draw: random.Random, masters: int) -> State:

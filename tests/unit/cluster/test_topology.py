@@ -20,7 +20,7 @@ from sentrio.cluster.machine.state import (
 from sentrio.cluster.mode.commands.topology import MOST_AUDIENCES, Topology
 from sentrio.cluster.mode.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP, ENDPOINT_UNKNOWN
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_network, parse_routes
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 from tests.topologies import check_topology
 
 NETWORKS = ("0.0.0.0/0", "10.0.0.0/8", "10.1.0.0/16", "10.1.0.7/32", "::/0", "fd00::/8")

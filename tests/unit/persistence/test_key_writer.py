@@ -10,7 +10,7 @@ from sentrio.node.keyspace.database import Database
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import Replay
 from sentrio.node.persistence.key_writer import BUFFER, ELEMENTS, SMALL, KeyWriter
-from sentrio.node.protocol.cluster_nodes import iterate_slots
+from sentrio.node.protocol.slots import iterate_slots
 from tests.inprocess import LocalServer
 from tests.wire import Reply
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from sentrio.node.protocol.cluster_nodes import parse_range
-from sentrio.sentinel.machine.topology import View, parse_view
+from sentrio.node.protocol.slots import parse_range
+from sentrio.sentinel.machine.topology import ReceivedView
 
 
 def node_id(letter: str) -> str:
@@ -60,12 +60,12 @@ class Told:
         return " ".join(words)
 
 
-def view(speaker: str, told: Sequence[Told]) -> View:
+def view(speaker: str, told: Sequence[Told]) -> ReceivedView:
     """Return the view of one node."""
-    return parse_view("".join(f"{t.line(t.letter == speaker)}\n" for t in told))
+    return ReceivedView("".join(f"{t.line(t.letter == speaker)}\n" for t in told))
 
 
-def views(told: Sequence[Told], speakers: str = "") -> dict[str, View]:
+def views(told: Sequence[Told], speakers: str = "") -> dict[str, ReceivedView]:
     """Return the same view for all nodes, or for ``speakers``."""
     letters = speakers or "".join(t.letter for t in told)
     return {node_id(letter): view(letter, told) for letter in letters}

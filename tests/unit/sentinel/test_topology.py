@@ -7,9 +7,10 @@ import random
 
 import pytest
 
-from sentrio.node.protocol.cluster_nodes import NotClusterNodes, find_ranges
+from sentrio.node.client.topology import NotClusterNodes
+from sentrio.node.protocol.slots import ALL_SLOTS, find_ranges
 from sentrio.sentinel.machine.topology import (
-    ALL_SLOTS,
+    ReceivedView,
     Topology,
     compare,
     count_agreeing,
@@ -17,7 +18,6 @@ from sentrio.sentinel.machine.topology import (
     format_slots,
     is_of_cluster,
     merge,
-    parse_view,
 )
 from tests.unit.sentinel.clusters import Told, node_id, slot_range, view, views
 
@@ -43,20 +43,20 @@ ffff ?:7000@17000,node-6.example slave,nofailover aaaa 5 6 3 connected
 
 
 def test_lines_of_redis_4() -> None:
-    found = parse_view(REDIS_4)
-    assert found.myself == "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca"
+    found = ReceivedView(REDIS_4)
+    assert found.own.id == "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca"
     assert found.own.slots == (1 << 5461) - 1
     assert found.own.epoch == 1
     assert (found.own.host, found.own.port) == ("127.0.0.1", 30001)
     assert found.own.migrating == {93: "292f8b365bb7edb5e285caf0b7e6ddc7265d2f4f"}
-    assert found.own.importing == {77: found.myself}
+    assert found.own.importing == {77: found.own.id}
     replica = found.lines["07c37dfeb235213a872192d90877d0cd55635b91"]
-    assert replica.master == found.myself
+    assert replica.master == found.own.id
     assert not replica.is_master
 
 
 def test_lines_of_redis_7_and_valkey() -> None:
-    found = parse_view(REDIS_7)
+    found = ReceivedView(REDIS_7)
     assert set(found.lines) == {"aaaa", "bbbb", "cccc", "eeee", "ffff"}  # no handshakes
     assert format_slots(found.own.slots) == "0-5 7 9-10"
     assert found.own.hostname == "node-1.example"
@@ -87,7 +87,7 @@ def test_lines_of_redis_7_and_valkey() -> None:
 )
 def test_what_is_no_view(text: str) -> None:
     with pytest.raises(NotClusterNodes):
-        parse_view(text)
+        ReceivedView(text)
 
 
 def test_slots_as_bits() -> None:

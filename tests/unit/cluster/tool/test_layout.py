@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.tool.errors import Refused
 from sentrio.cluster.operator.tool.layout import count_together, plan_layout, share_slots
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 
 @st.composite

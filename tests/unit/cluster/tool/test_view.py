@@ -15,7 +15,8 @@ from sentrio.cluster.operator.tool.view import (
     parse_ranges,
     parse_view,
 )
-from sentrio.node.protocol.cluster_nodes import SLOTS, NotClusterNodes
+from sentrio.node.client.topology import NotClusterNodes
+from sentrio.node.protocol.slots import SLOTS
 
 A, B, C = (letter * 40 for letter in "abc")
 

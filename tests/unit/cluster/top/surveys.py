@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.top.survey import Failover, Node, Role, Survey
-from sentrio.node.protocol.cluster_nodes import SLOTS
+from sentrio.node.protocol.slots import SLOTS
 
 MOMENT = dt.datetime(2026, 1, 2, 3, 4, 5, tzinfo=dt.UTC)
 THIRD = SLOTS // 3

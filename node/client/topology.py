@@ -1,32 +1,32 @@
-"""Hash slots and the text of CLUSTER NODES.
+"""Parses what a node reports about its cluster: CLUSTER NODES and CLUSTER SLOTS.
 
-Nodes, sentinels and the operator's tool parse this text, as Redis 3.0 to 7.2, Valkey and Sentrio
-write it. nodes.conf has the same lines. A set of slots is an integer in which bit n stands for slot
-n.
+The text of CLUSTER NODES is accepted as Redis 3.0 and later, Valkey and Sentrio write it.
+nodes.conf has the same lines.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Final
 
-SLOTS: Final = 16384
-LARGEST_PORT: Final = 65_535
-BUS_PORT_DISTANCE: Final = 10_000
-MOST_NODES: Final = 16384
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.client.address import Address
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
+from sentrio.node.protocol.slots import SLOTS, iterate_slots, parse_range
+
+MAX_NODES: Final = 16384
 
 _FIELDS: Final = 8
-_LARGEST_EPOCH: Final = (1 << 64) - 1
+_MAX_EPOCH: Final = (1 << 64) - 1
 _NO_SLOTS: Final[Mapping[int, str]] = {}
-_ONES: Final = re.compile("1+")
 
 
 class NotClusterNodes(ValueError):
     """A text that is not the reply to CLUSTER NODES."""
 
 
-class Line:
+class NodeLine:
     """One line of CLUSTER NODES: what a node reports of another node, or of itself.
 
     A replica has the epoch of its master.
@@ -46,6 +46,7 @@ class Line:
         "slots",
         "migrating",
         "importing",
+        "_slot_set",
     )
 
     def __init__(self, id: str) -> None:
@@ -59,10 +60,23 @@ class Line:
         self.master = ""  # the master's id, "" for masters
         self.epoch = 0
         self.is_connected = False
-        self.slots = 0
+        self.slots = 0  # bit n is set if the node claims slot n
         # Open slots of the reporting node, each with the id of the other node.
         self.migrating = _NO_SLOTS
         self.importing = _NO_SLOTS
+        self._slot_set: frozenset[int] | None = None
+
+    @property
+    def address(self) -> Address:
+        """The address for clients. See :attr:`has_address`."""
+        return Address(self.host, self.port)
+
+    @property
+    def slot_set(self) -> frozenset[int]:
+        """The numbers of ``slots``, computed on first use."""
+        if self._slot_set is None:
+            self._slot_set = frozenset(iterate_slots(self.slots))
+        return self._slot_set
 
     @property
     def shard_id(self) -> str:
@@ -91,13 +105,47 @@ class Line:
         return self.host != "" and self.port > 0 and "noaddr" not in self.flags
 
 
-def parse_nodes(text: str) -> tuple[Line, list[Line]]:
-    """Return the line of the reporting node, and all lines. Raises NotClusterNodes."""
-    rows = text.splitlines()
-    if len(rows) > MOST_NODES:
-        raise NotClusterNodes(f"CLUSTER NODES of more than {MOST_NODES} nodes")
-    own: Line | None = None
-    lines: list[Line] = []
+@mypyc_attr(allow_interpreted_subclasses=True)
+class View:
+    """One node's view of its cluster.
+
+    ``lines`` are all lines of its CLUSTER NODES by node ID, in the order of the reply. ``own`` is
+    the one about itself, and the only one with open slots.
+    """
+
+    def __init__(self, own: NodeLine, lines: dict[str, NodeLine]) -> None:
+        self.own = own
+        self.lines = lines
+
+    def members(self) -> dict[str, NodeLine]:
+        """Return the lines of the nodes whose handshake is complete."""
+        return {line.id: line for line in self.lines.values() if line.is_member}
+
+    def owner(self, slot: int) -> str:
+        """Return the ID of the slot's owner, or "" if it has none."""
+        for line in self.lines.values():
+            if line.slots >> slot & 1:
+                return line.id
+        return ""
+
+    def ownership(self) -> frozenset[tuple[str, int]]:
+        """Return the ID and the slots of each owner. Nodes that agree return equal values."""
+        return frozenset((line.id, line.slots) for line in self.lines.values() if line.slots)
+
+
+def parse_view(reply: object) -> View:
+    """Parse the reply to CLUSTER NODES, as bytes or text. Raises NotClusterNodes.
+
+    >>> view = parse_view(b"a1 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-99")
+    >>> view.owner(99), str(view.own.address)
+    ('a1', '10.0.0.1:7000')
+    """
+    text = reply.decode("utf-8", "replace") if isinstance(reply, bytes) else reply
+    rows = text.splitlines() if isinstance(text, str) else []
+    if len(rows) > MAX_NODES:
+        raise NotClusterNodes(f"CLUSTER NODES of more than {MAX_NODES} nodes")
+    own: NodeLine | None = None
+    lines: dict[str, NodeLine] = {}
     for row in rows:
         if not row:
             continue
@@ -106,52 +154,52 @@ def parse_nodes(text: str) -> tuple[Line, list[Line]]:
         except ValueError as error:
             reason = f"not a line of CLUSTER NODES: {row[:200]!r} ({error})"
             raise NotClusterNodes(reason) from None
-        lines.append(line)
+        lines[line.id] = line
         if "myself" in line.flags:
             if own is not None:
                 raise NotClusterNodes("CLUSTER NODES with two lines of the node itself")
             own = line
     if own is None or not own.is_member:
         raise NotClusterNodes("CLUSTER NODES without a line of the node itself")
-    return own, lines
+    return View(own, lines)
 
 
-def parse_line(words: list[str]) -> Line:
+def parse_line(words: list[str]) -> NodeLine:
     """Parse the fields of a line. Raises ValueError."""
     if len(words) < _FIELDS:
         raise ValueError("fewer than eight fields")
     if not words[0]:
         raise ValueError("no node ID")
-    line = Line(words[0])
+    line = NodeLine(words[0])
     _parse_address(line, words[1])
     line.flags = frozenset(words[2].split(","))
     line.master = "" if words[3] == "-" else words[3]
-    line.epoch = parse_number(words[6], _LARGEST_EPOCH)
+    line.epoch = parse_number(words[6], _MAX_EPOCH)
     line.is_connected = words[7] == "connected"
     if len(words) > _FIELDS:
         _parse_slots(line, words[_FIELDS:])
     return line
 
 
-def _parse_address(line: Line, text: str) -> None:
+def _parse_address(line: NodeLine, text: str) -> None:
     """Parse ``host:port@bus-port,hostname,name=value...``. Older versions omit the later parts."""
     fields = text.split(",")
     address, _, bus_port = fields[0].partition("@")
     host, _, port = address.rpartition(":")
     line.host = host.strip("[]")
-    line.port = parse_number(port or "0", LARGEST_PORT)
+    line.port = parse_number(port or "0", MAX_PORT)
     if bus_port:
-        line.bus_port = parse_number(bus_port, LARGEST_PORT)
+        line.bus_port = parse_number(bus_port, MAX_PORT)
     else:
-        line.bus_port = line.port + BUS_PORT_DISTANCE
-        if line.bus_port > LARGEST_PORT:
+        line.bus_port = line.port + BUS_PORT_OFFSET
+        if line.bus_port > MAX_PORT:
             raise ValueError(f"port {line.port} leaves no room for the bus port")
     if len(fields) > 1:
         line.hostname = fields[1]
         line.fields = fields[2:]
 
 
-def _parse_slots(line: Line, words: list[str]) -> None:
+def _parse_slots(line: NodeLine, words: list[str]) -> None:
     """Parse slots and ranges of slots, and open slots: ``[7->-id]`` and ``[7-<-id]``."""
     slots = count = 0
     migrating: dict[int, str] = {}
@@ -177,35 +225,9 @@ def _parse_slots(line: Line, words: list[str]) -> None:
         line.importing = importing
 
 
-def parse_range(text: str) -> tuple[int, int]:
-    """Parse a range of slots such as ``5461-10922``, or a single slot. Raises ValueError."""
-    first, dash, last = text.partition("-")
-    low = int(first)
-    high = int(last) if dash else low
-    if not 0 <= low <= high < SLOTS:
-        raise ValueError(f"invalid slots '{text}'")
-    return low, high
-
-
-def parse_number(word: str, largest: int) -> int:
-    """Parse a number from 0 to ``largest``. Raises ValueError."""
+def parse_number(word: str, maximum: int) -> int:
+    """Parse a number from 0 to ``maximum``. Raises ValueError."""
     number = int(word)
-    if not 0 <= number <= largest:
+    if not 0 <= number <= maximum:
         raise ValueError(f"invalid number '{word}'")
     return number
-
-
-def find_ranges(slots: int) -> list[tuple[int, int]]:
-    """Return the ranges (first, last) of a set of slots, the lowest first."""
-    if not slots:
-        return []
-    # A search in text takes linear time, however many ranges there are.
-    start = (slots & -slots).bit_length() - 1
-    text = f"{slots >> start:b}"[::-1]
-    return [(start + run.start(), start + run.end() - 1) for run in _ONES.finditer(text)]
-
-
-def iterate_slots(slots: int) -> Iterator[int]:
-    """Iterate over a set of slots in order."""
-    for first, last in find_ranges(slots):
-        yield from range(first, last + 1)

@@ -1,4 +1,4 @@
-"""The text of CLUSTER NODES, and sets of slots."""
+"""The replies to CLUSTER NODES and CLUSTER SLOTS, and sets of slots."""
 
 from __future__ import annotations
 
@@ -7,14 +7,8 @@ from itertools import pairwise
 
 import pytest
 
-from sentrio.node.protocol.cluster_nodes import (
-    SLOTS,
-    NotClusterNodes,
-    find_ranges,
-    iterate_slots,
-    parse_line,
-    parse_nodes,
-)
+from sentrio.node.client.topology import NotClusterNodes, parse_line, parse_view
+from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots
 
 LINE = "a 10.0.0.1:7000@17001,one.example,shard-id=s myself,master - 0 0 3 connected 0-99 200"
 
@@ -53,7 +47,7 @@ def test_a_line_of_redis_3() -> None:
 )
 def test_damage(old: str, new: str, why: str) -> None:
     with pytest.raises(NotClusterNodes) as caught:
-        parse_nodes(LINE.replace(old, new, 1))
+        parse_view(LINE.replace(old, new, 1))
     assert why in str(caught.value)
 
 

@@ -1,0 +1,72 @@
+"""The requests that prepare a new connection: AUTH, CLUSTER MYID and SELECT.
+
+A connection sends them one at a time, and checks each reply before it goes on. So no request of its
+user reaches the wrong node or the wrong database.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from sentrio.node.client.address import Address, get_node_id
+from sentrio.node.client.codec import Reply, Request
+from sentrio.node.client.errors import ErrorReply, StillLoading, Unreachable, WrongPassword
+
+IDENTIFY: Final = ("CLUSTER", "MYID")
+
+
+class Credentials(NamedTuple):
+    """A user and its password. Without a user, the default one; without a password, no AUTH."""
+
+    user: str = ""
+    password: str = ""
+
+    def words(self) -> list[str]:
+        """Return the arguments of AUTH."""
+        if not self.password:
+            return []
+        return [self.user, self.password] if self.user else [self.password]
+
+    def migrate_words(self) -> list[str]:
+        """Return the same credentials as arguments of MIGRATE."""
+        if not self.password:
+            return []
+        return ["AUTH2" if self.user else "AUTH", *self.words()]
+
+
+def plan_login(address: Address, credentials: Credentials, database: int = 0) -> list[Request]:
+    """Return the requests that a new connection must send first. There may be none."""
+    requests: list[Request] = []
+    if credentials.password:
+        requests.append(("AUTH", *credentials.words()))
+    if get_node_id(address):
+        requests.append(IDENTIFY)
+    if database:
+        requests.append(("SELECT", database))
+    return requests
+
+
+def check_login(address: Address, request: Request, reply: Reply) -> None:
+    """Check the reply to a request of :func:`plan_login`.
+
+    Raises Unreachable, also as WrongPassword and StillLoading.
+    """
+    if request == IDENTIFY:
+        _check_identity(address, reply)
+    elif isinstance(reply, ErrorReply):
+        if request[0] == "SELECT":
+            raise Unreachable(f"{address}: SELECT {request[1]!s}: {reply.text}")
+        # Before version 6, Redis answers "ERR invalid password".
+        kind = WrongPassword if "invalid" in reply.text else Unreachable
+        raise kind(f"{address}: authentication failed: {reply.text}")
+
+
+def _check_identity(address: Address, reply: Reply) -> None:
+    """Raise Unreachable unless the expected node answers, or one that may not tell its ID."""
+    if not isinstance(reply, ErrorReply):
+        expected = get_node_id(address)
+        if reply not in (expected, expected.encode()):
+            raise Unreachable(f"{address}: another node answers there")
+    elif reply.code not in ("NOAUTH", "NOPERM", "BUSY"):
+        kind = StillLoading if reply.code == "LOADING" else Unreachable
+        raise kind(f"{address}: {reply.text}")
