@@ -25,11 +25,6 @@ from sentrio.node.protocol.number import (
 )
 from sentrio.node.protocol.resp import Reply, ReplyError, Status
 from sentrio.node.structures.collection import Collection
-from sentrio.node.types.hash.value import Hash
-from sentrio.node.types.list.value import List
-from sentrio.node.types.set.value import Set
-from sentrio.node.types.stream.value import Stream
-from sentrio.node.types.zset.value import SortedSet
 
 WRONG_TYPE: Final = b"WRONGTYPE Operation against a key holding the wrong kind of value"
 SYNTAX_ERROR: Final = b"ERR syntax error"
@@ -179,22 +174,6 @@ def find_typed_for_write(db: Database, key: bytes, kind: type[C]) -> C | None:
     raise ReplyError(WRONG_TYPE)
 
 
-def find_string(db: Database, key: bytes) -> bytes | bytearray | None:
-    """Return the string at ``key`` for reading, or None. Raises WRONG_TYPE for another type."""
-    value = db.find(key)
-    if value is None or type(value) is bytes or type(value) is bytearray:
-        return value
-    raise ReplyError(WRONG_TYPE)
-
-
-def find_string_for_write(db: Database, key: bytes) -> bytes | bytearray | None:
-    """Return the string at ``key`` for writing, or None. Raises WRONG_TYPE for another type."""
-    value = db.find_for_write(key)
-    if value is None or type(value) is bytes or type(value) is bytearray:
-        return value
-    raise ReplyError(WRONG_TYPE)
-
-
 def find_untouched(db: Database, key: bytes) -> Value | None:
     """Return the value at ``key``, counting a hit or a miss, without marking the key as used."""
     keyspace = db.keyspace
@@ -203,22 +182,6 @@ def find_untouched(db: Database, key: bytes) -> Value | None:
     value = db.find(key)
     keyspace.touching = touching
     return value
-
-
-def type_name(value: Value) -> bytes:
-    """Return the name of a value's type, as TYPE replies it."""
-    if type(value) is bytes or type(value) is bytearray:
-        return b"string"
-    return _TYPE_NAMES[type(value)]
-
-
-_TYPE_NAMES: Final[dict[type, bytes]] = {
-    List: b"list",
-    Hash: b"hash",
-    Set: b"set",
-    SortedSet: b"zset",
-    Stream: b"stream",
-}
 
 
 # SCAN and similar commands.

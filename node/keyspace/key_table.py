@@ -13,11 +13,10 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
 
-from sentrio.node.structures.collection import Collection, Packable
+from sentrio.node.structures.collection import Collection, Packable, measure_string
 from sentrio.node.structures.packer import Packer
 from sentrio.node.structures.table import Table, scan_buckets
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.types.string.value import memory as string_memory
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry, KeyTable, Note, Row
@@ -44,7 +43,7 @@ def object_memory(value: Value) -> int:
     """Return the memory that CPython uses for ``value``, in bytes."""
     if isinstance(value, Collection):
         return value.memory
-    return string_memory(value)
+    return measure_string(value)
 
 
 def entry_memory(entry: Entry) -> int:
@@ -68,7 +67,7 @@ class PlainEntry:
 
     @property
     def memory(self) -> int:
-        return ENTRY_MEMORY + string_memory(self.key) + _string_memory(self.value)
+        return ENTRY_MEMORY + measure_string(self.key) + _string_memory(self.value)
 
 
 class PlainTable:
@@ -268,7 +267,7 @@ class PlainTable:
 
 def _string_memory(value: Value) -> int:
     """Return the memory of a value that is bytes. Others are not accounted by the table."""
-    return string_memory(value) if type(value) is bytes else 0
+    return measure_string(value) if type(value) is bytes else 0
 
 
 def _describe(entry: PlainEntry) -> Note:

@@ -24,6 +24,14 @@ terminator plus its length, rounded up to 16."""
 ALIGNED: Final = -16
 
 
+def measure_string(value: bytes | bytearray) -> int:
+    """Return the memory that a string takes in this process, in bytes."""
+    if isinstance(value, bytearray):
+        # The object and its separate buffer, which may have spare capacity.
+        return 64 + ((value.__alloc__() + 15) & ALIGNED)
+    return (len(value) + OBJECT_BYTES) & ALIGNED
+
+
 def measure_dict(size: int) -> int:
     """Return the memory of a dict whose `__sizeof__()` is `size`, without its keys and values."""
     # `__sizeof__()` leaves out the 16-byte header for the garbage collector. Tables of more than

@@ -21,7 +21,6 @@ from sentrio.node.engine.arguments import (
     scan_cursor,
     scan_options,
     scan_reply,
-    type_name,
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
@@ -31,7 +30,12 @@ from sentrio.node.protocol import pattern
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.structures.collection import Collection
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.list.value import List
+from sentrio.node.types.set.value import Set
+from sentrio.node.types.stream.value import Stream
 from sentrio.node.types.string.value import encoding
+from sentrio.node.types.zset.value import SortedSet
 
 GROUP: Final = Group("generic")
 
@@ -46,6 +50,22 @@ _NONE: Final = Status(b"none")
 _TYPES: Final = {
     name: Status(name) for name in (b"string", b"list", b"hash", b"set", b"zset", b"stream")
 }
+
+
+_TYPE_NAMES: Final[dict[type, bytes]] = {
+    List: b"list",
+    Hash: b"hash",
+    Set: b"set",
+    SortedSet: b"zset",
+    Stream: b"stream",
+}
+
+
+def type_name(value: Value) -> bytes:
+    """Return the name of a value's type, as TYPE replies it."""
+    if type(value) is bytes or type(value) is bytearray:
+        return b"string"
+    return _TYPE_NAMES[type(value)]
 
 
 def _database(ctx: Session, argument: bytes, error: bytes | None = None) -> Database:

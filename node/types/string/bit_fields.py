@@ -8,12 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.engine.arguments import (
-    SYNTAX_ERROR,
-    find_string,
-    find_string_for_write,
-    integer,
-)
+from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
@@ -32,6 +27,7 @@ from sentrio.node.types.string.bitwise import (
     combine_bits,
 )
 from sentrio.node.types.string.commands import edit
+from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("bitmap")
 

@@ -7,13 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import (
-    NOT_A_FLOAT,
-    NOT_AN_INTEGER,
-    SYNTAX_ERROR,
-    find_string_for_write,
-    integer,
-)
+from sentrio.node.engine.arguments import NOT_A_FLOAT, NOT_AN_INTEGER, SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
@@ -30,6 +24,7 @@ from sentrio.node.protocol.long_double import (
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
 from sentrio.node.protocol.resp import Constant, Reply, ReplyError
 from sentrio.node.types.string.commands import EX, EXAT, PX, PXAT, read_deadline
+from sentrio.node.types.string.value import find_string_for_write
 
 GROUP: Final = Group("string")
 

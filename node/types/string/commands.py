@@ -17,8 +17,6 @@ from sentrio.node.engine.arguments import (
     TOO_LONG,
     WRONG_TYPE,
     bounded_integer,
-    find_string,
-    find_string_for_write,
     integer,
 )
 from sentrio.node.engine.command import Group, KeySpec, key
@@ -30,6 +28,7 @@ from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.types.string import lcs as subsequence
 from sentrio.node.types.string.comparisons import COMPARISON, COMPARISONS, satisfies
+from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("string")
 

@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Final
 
-from sentrio.node.engine.arguments import find_string, find_string_for_write
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
 from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("string")
 

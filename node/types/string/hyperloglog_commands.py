@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import find_string, find_string_for_write
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STRING, STILL_REPLICA, Database
@@ -22,6 +21,7 @@ from sentrio.node.types.string.hyperloglog import (
     locate,
     read_registers,
 )
+from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("hyperloglog")
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.engine.arguments import WRONG_TYPE
+from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol.number import is_integer
-from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
+from sentrio.node.protocol.resp import ReplyError
 
 EMBEDDED: Final = 44
 """The longest string that Redis allocates together with its header ("embstr"), in bytes."""
@@ -20,9 +22,17 @@ def encoding(value: bytes | bytearray) -> str:
     return "embstr" if len(value) <= EMBEDDED else "raw"
 
 
-def memory(value: bytes | bytearray) -> int:
-    """Return the memory that the object takes in this process, in bytes."""
-    if isinstance(value, bytearray):
-        # The object and its separate buffer, which may have spare capacity.
-        return 64 + ((value.__alloc__() + 15) & ALIGNED)
-    return (len(value) + OBJECT_BYTES) & ALIGNED
+def find_string(db: Database, key: bytes) -> bytes | bytearray | None:
+    """Return the string at ``key`` for reading, or None. Raises WRONG_TYPE for another type."""
+    value = db.find(key)
+    if value is None or type(value) is bytes or type(value) is bytearray:
+        return value
+    raise ReplyError(WRONG_TYPE)
+
+
+def find_string_for_write(db: Database, key: bytes) -> bytes | bytearray | None:
+    """Return the string at ``key`` for writing, or None. Raises WRONG_TYPE for another type."""
+    value = db.find_for_write(key)
+    if value is None or type(value) is bytes or type(value) is bytearray:
+        return value
+    raise ReplyError(WRONG_TYPE)
