@@ -102,8 +102,8 @@ class Blocking:
         # postponed the command (a pause, for example).
         self.waits: dict[Wait, None] = {}
         self.postponed: dict[Wait, None] = {}
-        # The waits on each key, in order of arrival. No entry is empty. `Database.awaited` has the
-        # same keys.
+        # The waits on each key, in order of arrival. No entry is empty. `Database.blocking_keys`
+        # has the same keys.
         self.queues: dict[tuple[Database, bytes], dict[Wait, None]] = {}
         # (deadline, serial, wait) of all waits that have a deadline.
         self._deadlines: SortedList[tuple[int, int, Wait]] = SortedList()
@@ -167,7 +167,7 @@ class Blocking:
             wait.needs_key = needs_key
             wait.follows = needs_key or follows
             wait.keys = list(dict.fromkeys(keys))
-            awaited = wait.db.awaited
+            awaited = wait.db.blocking_keys
             for key in wait.keys:
                 self.queues.setdefault((wait.db, key), {})[wait] = None
                 awaited[key] = awaited.get(key, 0) + int(wait.follows)
@@ -271,9 +271,9 @@ class Blocking:
             del waits[wait]
             if not waits:
                 del self.queues[wait.db, key]
-                del wait.db.awaited[key]
+                del wait.db.blocking_keys[key]
             elif wait.follows:
-                wait.db.awaited[key] -= 1
+                wait.db.blocking_keys[key] -= 1
         if wait.on_end is not None:
             wait.on_end(wait)
 
@@ -358,7 +358,7 @@ class Blocking:
             if wait.needs_key:
                 self.engine.resume(wait)
             elif value is None:
-                if not db.awaited.get(key):
+                if not db.blocking_keys.get(key):
                     return
             elif wait.kind is None or isinstance(value, wait.kind):
                 self.engine.resume(wait)

@@ -69,7 +69,7 @@ from sentrio.node.engine.session import (
     Session,
 )
 from sentrio.node.engine.suspension import Suspension
-from sentrio.node.keyspace.database import STILL_OBEYING, Database
+from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.keyspace import Statistics as KeyspaceStatistics
 from sentrio.node.protocol.resp import (
@@ -440,9 +440,9 @@ class Engine:
         request = self.meter.weigh(session, argv) if session.gate & GATE_LARGE else 0
         self.gated = session
         if session.gate & GATE_IMPORT:
-            self.keyspace.hold_still(STILL_OBEYING, True)
+            self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
             reply = self.call(session, command, argv)
-            self.keyspace.hold_still(STILL_OBEYING, False)
+            self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, False)
         else:
             reply = self.call(session, command, argv)
         self.gated = None

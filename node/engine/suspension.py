@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.command import ALLOW_BUSY, Command
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import STILL_SUSPENDED
+from sentrio.node.keyspace.database import SCRIPT_SUSPENDED
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -163,9 +163,9 @@ class Suspension:
         engine = self.engine
         keyspace = engine.keyspace
         now, touching, gated = keyspace.now, keyspace.touching, engine.gated
-        keyspace.hold_still(STILL_SUSPENDED, True)
+        keyspace.inhibit_expiry(SCRIPT_SUSPENDED, True)
         self._main.switch(_PAUSED)
-        keyspace.hold_still(STILL_SUSPENDED, False)
+        keyspace.inhibit_expiry(SCRIPT_SUSPENDED, False)
         keyspace.now, keyspace.touching, engine.gated = now, touching, gated
 
     def resume(self) -> None:

@@ -48,24 +48,24 @@ EVENT_KEY_MISS: Final = 1 << 11  # m
 EVENT_MODULE: Final = 1 << 13  # d
 EVENT_NEW: Final = 1 << 14  # n
 
-AT_ONCE: Final = 64
+KEYS_PER_BATCH: Final = 64
 """The number of keys that an iteration takes from the table at once."""
 
-# Reasons not to delete expired keys (``Keyspace.still``). Such keys are only hidden from commands.
-STILL_PAUSED: Final = 1 << 0  # CLIENT PAUSE: the data must not change
+# Reasons not to delete expired keys (``Keyspace.expiry_inhibitors``). Such keys are only hidden.
+CLIENTS_PAUSED: Final = 1 << 0  # CLIENT PAUSE: the data must not change
 # Data is being loaded. The commands of an append-only file ran in the past, when keys that have
 # expired since still existed.
-STILL_LOADING: Final = 1 << 1
-STILL_REPLICA: Final = 1 << 2  # the master deletes expired keys, and replicates the deletion
+LOADING_DATA: Final = 1 << 1
+REPLICA_ROLE: Final = 1 << 2  # the master deletes expired keys, and replicates the deletion
 # A command of the master is running. Keys that the master has not deleted exist for it.
-STILL_OBEYING: Final = 1 << 3
+APPLYING_MASTER_STREAM: Final = 1 << 3
 # A script is suspended, and other code is running. Only `Suspension.pause` refers to this.
-STILL_SUSPENDED: Final = 1 << 4
+SCRIPT_SUSPENDED: Final = 1 << 4
 # For these reasons, expired keys are not even hidden.
-UNHIDDEN: Final = STILL_LOADING | STILL_OBEYING
+EXPIRED_KEYS_VISIBLE: Final = LOADING_DATA | APPLYING_MASTER_STREAM
 
 # How often a random key is drawn if clients must not see those that were drawn before.
-MOST_DRAWS: Final = 100
+MAX_DRAWS: Final = 100
 
 
 class Database:
@@ -76,12 +76,12 @@ class Database:
         "keyspace",
         "table",
         "_find",
-        "held",
+        "value_memory",
         "perishing",
         "produced",
         "watches",
-        "heeded",
-        "awaited",
+        "has_observers",
+        "blocking_keys",
         "key_index",
         "expire_cursor",
         "average_ttl",
@@ -94,7 +94,7 @@ class Database:
         # The data. SWAPDB exchanges these fields with those of another database.
         self.table: KeyTable
         self.use_table(make_table(keyspace.packer))
-        self.held = 0  # bytes of collections, strings changed in place, and indexes
+        self.value_memory = 0  # bytes of collections, strings changed in place, and indexes
         # The keys of hashes with fields that expire, ranked by their `soonest`, or None.
         self.perishing: SortedSet | None = None
         # The keys of streams that remember what producers have added, or have limits of their own
@@ -106,10 +106,10 @@ class Database:
 
         # Fields that SWAPDB leaves in place.
         self.watches: dict[bytes, dict[Watch, None]] = {}  # by watched key; no empty dicts
-        self.heeded = False  # :meth:`_report` has work
+        self.has_observers = False  # :meth:`_report` has work
         # The keys that clients are blocked on, and how many of these clients also need to know when
         # the key is deleted or replaced. `Blocking` has the clients.
-        self.awaited: dict[bytes, int] = {}
+        self.blocking_keys: dict[bytes, int] = {}
         self.average_ttl = 0  # in milliseconds, an estimate of active expiry; 0: unknown
 
     def use_table(self, table: KeyTable) -> None:
@@ -130,7 +130,7 @@ class Database:
     @property
     def memory(self) -> int:
         """The bytes that the database's data occupy."""
-        return self.held + self.table.memory
+        return self.value_memory + self.table.memory
 
     # Looking up.
 
@@ -142,7 +142,7 @@ class Database:
         keyspace = self.keyspace
         value = self._find(key, keyspace.present, keyspace.touching and keyspace.lru)
         if value is None:
-            value = self._find_due(key)
+            value = self._find_expired(key)
             if value is None:
                 keyspace.statistics.misses += 1
                 if keyspace.notify_flags & EVENT_KEY_MISS:
@@ -174,7 +174,7 @@ class Database:
         keyspace = self.keyspace
         value = self._find(key, keyspace.present, keyspace.touching and keyspace.lru)
         if value is None:
-            value = self._find_due(key)
+            value = self._find_expired(key)
         if keyspace.lfu and value is not None:
             self._count_use(key)
         return value
@@ -182,20 +182,20 @@ class Database:
     def peek(self, key: bytes) -> Value | None:
         """Return the value of ``key``, or None. Neither count nor record the access."""
         value = self.table.find(key, self.keyspace.present, False)
-        return self._find_due(key) if value is None else value
+        return self._find_expired(key) if value is None else value
 
     def stored(self, key: bytes) -> Value | None:
         """Do the same as :meth:`peek`, but return the value even if the key has expired."""
         return self.table.stored(key)
 
-    def _find_due(self, key: bytes) -> Value | None:
+    def _find_expired(self, key: bytes) -> Value | None:
         """Delete a key that has expired, if permitted. Return its value if commands may see it."""
         if not self.table.volatile or key not in self.table:
             return None
         keyspace = self.keyspace
         if keyspace.expiring:
             self.expire(key)
-        return self.table.stored(key) if keyspace.still & UNHIDDEN else None
+        return self.table.stored(key) if keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE else None
 
     def _count_use(self, key: bytes) -> None:
         """Update the LFU counter of a key that a command uses."""
@@ -203,7 +203,7 @@ class Database:
         if keyspace.touching and not keyspace.is_shared:
             self.table.set_clock(key, keyspace.lfu_used(self.table.clock(key)))
 
-    def is_due(self, key: bytes) -> bool:
+    def is_expired(self, key: bytes) -> bool:
         """Return whether ``key`` has expired but is still stored."""
         deadline = self.deadline(key)
         return deadline is not None and deadline <= self.keyspace.now
@@ -211,7 +211,7 @@ class Database:
     def expire(self, key: bytes) -> None:
         """Delete an expired ``key``: log the deletion, fail watches and emit the event."""
         self.keyspace.statistics.expired += 1
-        self._vanish(key, EVENT_EXPIRED, b"expired", self.keyspace.expire_command)
+        self._delete_automatically(key, EVENT_EXPIRED, b"expired", self.keyspace.expire_command)
 
     def expire_fields(self, key: bytes, value: Hash, fields: list[bytes]) -> None:
         """Delete expired fields of the hash at ``key``, as :meth:`expire` deletes a key."""
@@ -219,12 +219,12 @@ class Database:
         keyspace.statistics.expired_fields += len(fields)
         for field in fields:
             value.delete(field)
-        self.held += value.memory - value.accounted
+        self.value_memory += value.memory - value.accounted
         value.accounted = value.memory
         self.reschedule(key, value)
         keyspace.pending = True
         keyspace.on_automatic_deletion(self, [b"HDEL", key, *fields])
-        if self.heeded:
+        if self.has_observers:
             self._report(key)
         if keyspace.notify_flags & EVENT_HASH:
             keyspace.on_event(EVENT_HASH, b"hexpired", key, self.index)
@@ -233,7 +233,7 @@ class Database:
     def evict(self, key: bytes) -> None:
         """Delete ``key`` to free memory: log the deletion, fail watches and emit the event."""
         self.keyspace.statistics.evicted += 1
-        self._vanish(key, EVENT_EVICTED, b"evicted", self.keyspace.evict_command)
+        self._delete_automatically(key, EVENT_EVICTED, b"evicted", self.keyspace.evict_command)
 
     def delete_all(self, keys: list[bytes], announce: bool) -> None:
         """Delete existing ``keys`` because their slot is emptied. Log this as one request.
@@ -247,11 +247,13 @@ class Database:
         keyspace = self.keyspace
         keyspace.on_automatic_deletion(self, [keyspace.expire_command, *keys])
 
-    def _vanish(self, key: bytes, event_class: int, event: bytes, command: bytes) -> None:
+    def _delete_automatically(
+        self, key: bytes, event_class: int, event: bytes, command: bytes
+    ) -> None:
         keyspace = self.keyspace
         self.delete(key)
         keyspace.pending = True
-        if self.heeded:
+        if self.has_observers:
             self._report(key)
         keyspace.on_automatic_deletion(self, [command, key])
         if keyspace.notify_flags & event_class:
@@ -272,7 +274,7 @@ class Database:
         old = self.table.put(key, value, keyspace.present, keep_ttl)
         if old is False:
             # The key has expired.
-            if keyspace.still & UNHIDDEN:
+            if keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
                 # It had not when the command first ran, so it keeps its deadline if it did then.
                 deadline = self.deadline(key)
                 assert deadline is not None
@@ -292,19 +294,21 @@ class Database:
         if keyspace.lfu:
             used = keyspace.lfu_used(counter) if keyspace.touching else counter
             self.table.set_clock(key, used)
-        if self.awaited and self.awaited.get(key):
-            self.awaken(key)
+        if self.blocking_keys and self.blocking_keys.get(key):
+            self.signal_ready(key)
         if old is not None or type(value) is not bytes:
             self._exchanged(key, cast("Value | None", old), value)
 
-    def create(self, kind: type[Packable], words: list[bytes], most: int, longest: int) -> int:
+    def create(
+        self, kind: type[Packable], words: list[bytes], max_count: int, max_size: int
+    ) -> int:
         """Store the elements in a request as a small collection, if its key is new.
 
         Return how many there are, or 0 if the caller must make the collection: see
         ``KeyTable.create``. The caller must call :meth:`changed` afterwards.
         """
         keyspace = self.keyspace
-        count = self.table.create(kind, words, most, longest, keyspace.present)
+        count = self.table.create(kind, words, max_count, max_size, keyspace.present)
         if count:
             if keyspace.lfu:
                 self.table.set_clock(words[1], keyspace.lfu_fresh())
@@ -328,17 +332,17 @@ class Database:
         if isinstance(old, Collection):
             if self.perishing is not None:
                 self._unschedule(key)
-            self.held -= old.accounted
+            self.value_memory -= old.accounted
             self.keyspace.trash.discard(old)
         elif old is not None:
-            self.held -= object_memory(old)
+            self.value_memory -= object_memory(old)
         if type(value) is not bytes:
             self._hold(key, value)
 
     def _hold(self, key: bytes, value: Value) -> None:
         """Account for a new value that is not bytes."""
         memory = object_memory(value)
-        self.held += memory
+        self.value_memory += memory
         if isinstance(value, Collection):
             value.accounted = memory
             if type(value) is Hash and value.soonest != NO_DEADLINE:
@@ -368,7 +372,7 @@ class Database:
         ``has_idle``: whether idle times in the file count.
         """
         keyspace = self.keyspace
-        if keyspace.lfu or self.awaited or keyspace.notify_flags & EVENT_NEW:
+        if keyspace.lfu or self.blocking_keys or keyspace.notify_flags & EVENT_NEW:
             return at, 0
         clock = keyspace.clock if has_idle else -1
         index = self.key_index
@@ -376,7 +380,7 @@ class Database:
         found = self.table.load(data, at, keyspace.now, earliest, clock, entries)
         if index is not None and entries is not None:
             for entry in entries:
-                self.held += index.add(entry)
+                self.value_memory += index.add(entry)
         return found
 
     def _added(self, key: bytes, value: Value) -> None:
@@ -386,9 +390,9 @@ class Database:
         if self.key_index is not None:
             entry = self.table.seek(key)
             assert entry is not None
-            self.held += self.key_index.add(entry)
-        if self.awaited:
-            self.awaken(key)
+            self.value_memory += self.key_index.add(entry)
+        if self.blocking_keys:
+            self.signal_ready(key)
         keyspace = self.keyspace
         if keyspace.notify_flags & EVENT_NEW:
             keyspace.on_event(EVENT_NEW, b"new", key, self.index)
@@ -413,17 +417,17 @@ class Database:
         value = self.table.take(key, keep)
         if value is None:
             return None
-        if self.awaited and self.awaited.get(key):
-            self.awaken(key)
+        if self.blocking_keys and self.blocking_keys.get(key):
+            self.signal_ready(key)
         if self.perishing is not None:
             self._unschedule(key)
         if isinstance(value, Collection):
-            self.held -= value.accounted
+            self.value_memory -= value.accounted
         elif type(value) is bytearray:
-            self.held -= object_memory(value)
+            self.value_memory -= object_memory(value)
         if entry is not None:
             assert self.key_index is not None
-            self.held += self.key_index.discard(entry)
+            self.value_memory += self.key_index.discard(entry)
         return value
 
     def changed(
@@ -438,22 +442,22 @@ class Database:
         keyspace.dirty += dirty
         keyspace.pending = True
         if value is not None:
-            self.held += value.memory - value.accounted
+            self.value_memory += value.memory - value.accounted
             value.accounted = value.memory
-        if self.heeded:
+        if self.has_observers:
             self._report(key)
         if keyspace.notify_flags & event_class:
             keyspace.on_event(event_class, event, key, self.index)
 
-    def awaken(self, key: bytes) -> None:
+    def signal_ready(self, key: bytes) -> None:
         """Let the engine serve the clients that are blocked on ``key``, which has changed."""
-        if key in self.awaited:
+        if key in self.blocking_keys:
             self.keyspace.ready.append((self, key))
             self.keyspace.pending = True
 
-    def awaken_all(self) -> None:
+    def signal_all_ready(self) -> None:
         """Do the same for all keys, because all data have been replaced."""
-        for key, needed in self.awaited.items():
+        for key, needed in self.blocking_keys.items():
             if needed or key in self.table:
                 self.keyspace.ready.append((self, key))
                 self.keyspace.pending = True
@@ -466,7 +470,7 @@ class Database:
         keyspace = self.keyspace
         keyspace.dirty += dirty
         keyspace.pending = True
-        self.held += value.memory - value.accounted
+        self.value_memory += value.memory - value.accounted
         value.accounted = value.memory
         if keyspace.lrm:
             self._note_change_time(key)
@@ -487,7 +491,7 @@ class Database:
 
     def grow(self, size: int) -> None:
         """Account for a string changed in place that has grown by ``size`` bytes."""
-        self.held += size
+        self.value_memory += size
 
     # Access clocks.
 
@@ -525,18 +529,18 @@ class Database:
         perishing = self.perishing
         if perishing is None:
             perishing = self.perishing = SortedSet(self.keyspace.limits)
-            self.held += perishing.memory
+            self.value_memory += perishing.memory
         before = perishing.memory
         perishing.add(key, float(value.soonest))
-        self.held += perishing.memory - before
+        self.value_memory += perishing.memory - before
 
     def _unschedule(self, key: bytes) -> None:
         perishing = self.perishing
         assert perishing is not None
-        self.held -= perishing.memory
+        self.value_memory -= perishing.memory
         perishing.remove(key)
         if len(perishing):
-            self.held += perishing.memory
+            self.value_memory += perishing.memory
         else:
             self.perishing = None
 
@@ -553,7 +557,7 @@ class Database:
         value = self.stored(key)
         if isinstance(value, Stream) and value.producers is not None:
             value.forget_old(self.keyspace.now)
-            self.held += value.memory - value.accounted
+            self.value_memory += value.memory - value.accounted
             value.accounted = value.memory
             self.produced[key] = None
 
@@ -565,7 +569,7 @@ class Database:
         for key in self.keys():
             entry = self.table.seek(key)
             assert entry is not None
-            self.held += index.add(entry)
+            self.value_memory += index.add(entry)
 
     def __len__(self) -> int:
         """Return the number of keys that are not concealed, including expired ones."""
@@ -583,7 +587,7 @@ class Database:
         """Do the same as :meth:`random_key`, for the keys that clients can list."""
         if self.count_listed() == 0:
             return None
-        for _ in range(MOST_DRAWS):
+        for _ in range(MAX_DRAWS):
             if found := self.select_listed([self.table.pick(self.keyspace.random)]):
                 return found[0]
         return self.select_listed(list(self.keys()))[0]
@@ -596,7 +600,7 @@ class Database:
         """Iterate over all keys, including expired ones. The database must not change meanwhile."""
         slot = 0
         while slot < self.table.size:
-            slot, keys = self.table.keys(slot, AT_ONCE)
+            slot, keys = self.table.keys(slot, KEYS_PER_BATCH)
             yield from keys
 
     def rows(self) -> Iterator[Row]:
@@ -606,7 +610,7 @@ class Database:
         """
         slot = 0
         while slot < self.table.size:
-            slot, rows = self.table.rows(slot, AT_ONCE)
+            slot, rows = self.table.rows(slot, KEYS_PER_BATCH)
             yield from rows
 
     def items(self) -> Iterator[tuple[bytes, Value]]:
@@ -621,7 +625,7 @@ class Database:
         """
         if len(self) == 0:
             return None
-        for _ in range(MOST_DRAWS):
+        for _ in range(MAX_DRAWS):
             key = self.table.pick(self.keyspace.random)
             if not self.conceals(key):
                 return key
@@ -632,7 +636,7 @@ class Database:
         table = self.table
         self.use_table(other.table)
         other.use_table(table)
-        self.held, other.held = other.held, self.held
+        self.value_memory, other.value_memory = other.value_memory, self.value_memory
         self.perishing, other.perishing = other.perishing, self.perishing
         self.produced, other.produced = other.produced, self.produced
         self.key_index, other.key_index = other.key_index, self.key_index
@@ -663,7 +667,7 @@ class Database:
 
     def update_reporting(self) -> None:
         """Decide whether changes need :meth:`_report`. Call this when a reason comes or goes."""
-        self.heeded = self.keyspace.tracking or self.keyspace.lrm or bool(self.watches)
+        self.has_observers = self.keyspace.tracking or self.keyspace.lrm or bool(self.watches)
 
     def _report(self, key: bytes) -> None:
         """Report that ``key`` has changed to its clock, and to clients that watch or track it."""
@@ -689,29 +693,29 @@ class Database:
             else:
                 watch.owner.fail()
 
-    def throw_away(self, trash: Trash) -> None:
+    def move_to_trash(self, trash: Trash) -> None:
         """Move all data into the trash. The caller must replace them here."""
         memory = self.memory
         if self.perishing is not None:
             self.perishing.accounted = self.perishing.memory
             memory -= self.perishing.memory
-            trash.put_aside(self.perishing)
+            trash.defer(self.perishing)
         trash.discard_database(self.table, self.key_index, memory)
 
     def clear(self) -> int:
-        """Delete all keys (FLUSHDB). Return their number. The memory is freed in portions."""
+        """Delete all keys (FLUSHDB). Return their number. The memory is freed incrementally."""
         count = self.count
         if count:
             self.touch_watched(None)
-            self.throw_away(self.keyspace.trash)
+            self.move_to_trash(self.keyspace.trash)
             self.keyspace.trash.on_filled()
             if self.key_index is not None:
                 self.key_index = self.key_index.fresh()
         self.use_table(make_table(self.keyspace.packer))
-        self.held = 0
+        self.value_memory = 0
         self.perishing = None
         self.produced = {}
         self.expire_cursor = 0
-        if self.awaited:
-            self.awaken_all()
+        if self.blocking_keys:
+            self.signal_all_ready()
         return count

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 Value = bytes | Collection | bytearray  # in the order in which compiled code tests the type
 
-MOST_RESERVED: Final = 1 << 20
-"""The most slots that are allocated in advance: a millisecond's work and some megabytes."""
+MAX_RESERVED_SLOTS: Final = 1 << 20
+"""Allocating this many slots in advance takes a millisecond and some megabytes."""
 
 ENTRY_MEMORY: Final = 57
 """The bytes that a key takes in the compiled table, besides its name and its value."""
@@ -32,7 +32,7 @@ ENTRY_MEMORY: Final = 57
 TIMED_MEMORY: Final = 18
 """The bytes that a deadline takes there."""
 
-AT_ONCE: Final = 32
+PREFETCH_BATCH: Final = 32
 """The number of requests whose cache misses can overlap."""
 
 CLOCK_MASK: Final = 0xFFFFFF

@@ -68,7 +68,7 @@ class Keyspace:
         "ready",
         "statistics",
         "random",
-        "still",
+        "expiry_inhibitors",
         "expiring",
         "active_expiry",
         "trash",
@@ -108,8 +108,8 @@ class Keyspace:
         self.on_event: Callable[[int, bytes, bytes, int], None] = _ignore
 
         # Expiry and eviction.
-        self.still = 0  # the reasons not to delete expired keys, a set of STILL_... bits
-        self.expiring = True  # expired keys may be deleted; always equal to ``not still``
+        self.expiry_inhibitors = 0  # the reasons not to delete expired keys, as bits
+        self.expiring = True  # expired keys may be deleted: ``not expiry_inhibitors``
         self.active_expiry = True  # expire keys in the background (DEBUG SET-ACTIVE-EXPIRE)
         self.expire_command = b"DEL"  # what an expiration is logged as: DEL or UNLINK
         self.evict_command = b"DEL"  # the same for an eviction
@@ -161,9 +161,9 @@ class Keyspace:
         return index is not None and index.is_concealing
 
     @property
-    def awaited(self) -> int:
+    def blocking_keys(self) -> int:
         """The number of keys, in all databases, that clients are blocked on."""
-        return sum([len(db.awaited) for db in self.databases])
+        return sum([len(db.blocking_keys) for db in self.databases])
 
     @property
     def tables_memory(self) -> int:
@@ -186,10 +186,12 @@ class Keyspace:
         self.is_shared = is_shared
         share_tables(is_shared)
 
-    def hold_still(self, reason: int, on: bool) -> None:
-        """Add or remove a reason (STILL_...) not to delete expired keys."""
-        self.still = self.still | reason if on else self.still & ~reason
-        self.expiring = not self.still
+    def inhibit_expiry(self, reason: int, on: bool) -> None:
+        """Add or remove a reason, such as LOADING_DATA, not to delete expired keys."""
+        self.expiry_inhibitors = (
+            self.expiry_inhibitors | reason if on else self.expiry_inhibitors & ~reason
+        )
+        self.expiring = not self.expiry_inhibitors
 
     def track(self, on: bool) -> None:
         """Report changes to :attr:`on_stale`, or stop doing so."""
@@ -234,7 +236,7 @@ class Keyspace:
         other.touch_watched(one)
         one.exchange(other)
         for db in (one, other):
-            db.awaken_all()
+            db.signal_all_ready()
 
     def replace_all(self, fresh: Keyspace) -> None:
         """Replace all data by those of a :meth:`sibling`.
@@ -245,14 +247,14 @@ class Keyspace:
         for db, other in zip(self.databases, fresh.databases, strict=True):
             db.touch_watched(other)
             db.exchange(other)
-            db.awaken_all()
+            db.signal_all_ready()
         self.discard_all(fresh)
 
     def discard_all(self, other: Keyspace) -> None:
-        """Free the data of another keyspace in portions. It must not be used afterwards."""
+        """Free the data of another keyspace incrementally. It must not be used afterwards."""
         for db in other.databases:
             if db.count:
-                db.throw_away(self.trash)
+                db.move_to_trash(self.trash)
         self.trash.on_filled()
 
     # The LFU counter: 16 bits of minutes, 8 bits of a logarithmic count (Redis's evict.c).

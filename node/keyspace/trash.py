@@ -1,4 +1,4 @@
-"""Deleted data that is freed in portions, so that no deletion stops the server.
+"""Deleted data that is freed incrementally, so that no deletion stops the server.
 
 A task of the server (:mod:`sentrio.node.services.memory.lazy_free`) calls :meth:`Trash.drain`.
 """
@@ -16,11 +16,11 @@ from sentrio.node.structures.collection import Collection
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import KeyTable
 
-# Collections with more elements than this are freed in portions (LAZYFREE_THRESHOLD).
+# Collections with more elements than this are freed incrementally (LAZYFREE_THRESHOLD).
 LAZY_FREE_SIZE: Final = 64
 
-PORTION: Final = 16
-"""The most keys that are freed at once."""
+KEYS_PER_STEP: Final = 16
+"""The number of keys that are freed in one step."""
 
 
 class Trash:
@@ -30,7 +30,7 @@ class Trash:
     freed    the number of objects that have been freed completely
     """
 
-    __slots__ = ("memory", "freed", "on_filled", "_pieces")
+    __slots__ = ("memory", "freed", "on_filled", "_items")
 
     def __init__(self) -> None:
         self.memory = 0
@@ -38,15 +38,15 @@ class Trash:
         # Called after something was added. Set by the component that frees it.
         self.on_filled: Callable[[], None] = _ignore
         # Freed from right to left.
-        self._pieces: deque[Collection | Remains | KeyIndex] = deque()
+        self._items: deque[Collection | DiscardedTable | KeyIndex] = deque()
 
     def __len__(self) -> int:
-        return len(self._pieces)
+        return len(self._items)
 
     def discard(self, value: Value) -> None:
-        """Free a value that no key holds any more: a small one at once, a large one in portions."""
+        """Free a value that no key holds any more: at once if small, otherwise incrementally."""
         if isinstance(value, Collection) and len(value) > LAZY_FREE_SIZE:
-            self._pieces.append(value)
+            self._items.append(value)
             self.memory += value.accounted
             self.on_filled()
 
@@ -57,35 +57,35 @@ class Trash:
         """
         self.memory += memory
         rest = memory if index is None else memory - index.memory
-        self._pieces.append(Remains(self, table, rest))
+        self._items.append(DiscardedTable(self, table, rest))
         if index is not None:
-            self._pieces.append(index)  # freed first, because it may hold entries of the table
+            self._items.append(index)  # freed first, because it may hold entries of the table
 
-    def put_aside(self, value: Collection) -> None:
+    def defer(self, value: Collection) -> None:
         """Add a large value that was found while its database was being freed."""
-        # On the left, because the rightmost piece is being freed.
-        self._pieces.appendleft(value)
+        # On the left, because the rightmost item is being freed.
+        self._items.appendleft(value)
         self.memory += value.accounted
 
     def drain(self, budget: int) -> bool:
         """Free up to about ``budget`` elements. Return True when nothing is left."""
-        pieces = self._pieces
-        if pieces:
-            piece = pieces[-1]
-            before = piece.memory
-            if piece.drain(budget):
-                pieces.pop()
+        items = self._items
+        if items:
+            item = items[-1]
+            before = item.memory
+            if item.drain(budget):
+                items.pop()
                 self.freed += 1
                 self.memory -= before
             else:
-                self.memory -= before - piece.memory
-        if not pieces:
+                self.memory -= before - item.memory
+        if not items:
             self.memory = 0
             return True
         return False
 
 
-class Remains:
+class DiscardedTable:
     """The keys of a flushed database. It has the same ``drain`` as a collection."""
 
     __slots__ = ("memory", "_trash", "_table")
@@ -100,20 +100,20 @@ class Remains:
         before = table.memory
         while budget > 0 and len(table):
             # Small collections are freed here, so they count.
-            for value in table.drain(min(budget, PORTION)):
+            for value in table.drain(min(budget, KEYS_PER_STEP)):
                 if isinstance(value, Collection):
-                    budget -= self._put_aside(value)
-            budget -= PORTION
+                    budget -= self._defer(value)
+            budget -= KEYS_PER_STEP
         self.memory -= before - table.memory
         return not len(table)
 
-    def _put_aside(self, value: Collection) -> int:
+    def _defer(self, value: Collection) -> int:
         """Return a small value's number of elements. Put a large value aside and return 0."""
         self.memory -= value.accounted
         size = len(value)
         if size <= LAZY_FREE_SIZE:
             return size
-        self._trash.put_aside(value)
+        self._trash.defer(value)
         return 0
 
 

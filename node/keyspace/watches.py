@@ -51,9 +51,9 @@ class WatchedKeys:
         name = (db.index, key)
         if self.failed or name in self.watches:
             return
-        watch = Watch(self, db, key, db.is_due(key))
+        watch = Watch(self, db, key, db.is_expired(key))
         db.watches.setdefault(key, {})[watch] = None
-        db.heeded = True
+        db.has_observers = True
         self.watches[name] = watch
         self.memory += len(key) + WATCH_MEMORY
 
@@ -70,7 +70,7 @@ class WatchedKeys:
     def has_change(self) -> bool:
         """Return whether EXEC must fail: a watched key has changed or has expired since."""
         return self.failed or any(
-            not watch.expired and watch.db.is_due(watch.key) for watch in self.watches.values()
+            not watch.expired and watch.db.is_expired(watch.key) for watch in self.watches.values()
         )
 
     def _clear(self) -> None:

@@ -43,7 +43,7 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.engine import STAGE_MIGRATION
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import STILL_PAUSED, STILL_REPLICA, Database
+from sentrio.node.keyspace.database import CLIENTS_PAUSED, REPLICA_ROLE, Database
 from sentrio.node.migration.shipment import Shipment, ShipmentError, find_present
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError, Status
 from sentrio.node.replication.replica_restrictions import READ_ONLY
@@ -449,13 +449,13 @@ class Migration(Component):
     def _conclude(self, job: Job) -> None:
         """Delete the moved keys, reply to the client, and resume postponed requests."""
         engine = self.engine
-        still = engine.keyspace.still
-        if still & STILL_PAUSED:
+        still = engine.keyspace.expiry_inhibitors
+        if still & CLIENTS_PAUSED:
             self._held.append(job)
             return
         engine.refresh()
         reply = job.reply
-        if not job.order.copy and still & STILL_REPLICA:
+        if not job.order.copy and still & REPLICA_ROLE:
             reply = READ_ONLY
         else:
             moved = [] if job.order.copy else job.shipment.remove_moved()
@@ -475,7 +475,7 @@ class Migration(Component):
 
     def tick(self, now_ns: int) -> None:
         held = self._held
-        if held and not self.engine.keyspace.still & STILL_PAUSED:
+        if held and not self.engine.keyspace.expiry_inhibitors & CLIENTS_PAUSED:
             self._held = []
             for job in held:
                 self._conclude(job)
@@ -566,7 +566,7 @@ class Migration(Component):
         keyspace = engine.keyspace
         while not shipment.sent:
             await wait_for_script(engine)
-            if keyspace.still & STILL_REPLICA:
+            if keyspace.expiry_inhibitors & REPLICA_ROLE:
                 # The master's stream may change a value while it is being serialized.
                 raise Failure(READ_ONLY, final=True)
             engine.refresh()

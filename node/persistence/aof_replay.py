@@ -12,7 +12,7 @@ from typing import Final
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.key_table import AT_ONCE
+from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.protocol.resp import Error, ReplyError
 
 MULTI: Final = b"multi"
@@ -67,7 +67,7 @@ class Replay:
         engine = self._engine
         unit = self._unit
         for at, (argv, end) in enumerate(zip(requests, ends, strict=True)):
-            if not at % AT_ONCE:
+            if not at % PREFETCH_BATCH:
                 self._session.db.table.expect(requests, at)
             command = engine.table.find_logged(argv)
             if type(command) is Error:

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable
 
 from sentrio.node.config import Config
-from sentrio.node.keyspace.database import AT_ONCE
+from sentrio.node.keyspace.database import KEYS_PER_BATCH
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.dataset import (
     STEP,
@@ -50,7 +50,7 @@ def write_commands(
         writer.request(encode_request([b"SELECT", b"%d" % db.index]))
         slot = 0
         while slot < db.table.size:
-            slot, count, requests, rows = db.table.requests(slot, AT_ONCE)
+            slot, count, requests, rows = db.table.requests(slot, KEYS_PER_BATCH)
             if count:
                 writer.request(requests)
             for key, value, deadline, _ in rows:

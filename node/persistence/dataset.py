@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from sentrio.node.keyspace.database import AT_ONCE
+from sentrio.node.keyspace.database import KEYS_PER_BATCH
 from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.rdb.format import (
@@ -87,10 +87,12 @@ def write_dataset(
         slot = 0
         while slot < table.size:
             if frequency or concealing:
-                slot, rows = table.rows(slot, AT_ONCE)
+                slot, rows = table.rows(slot, KEYS_PER_BATCH)
             else:
                 now = keyspace.clock if recency else -1
-                slot, count, records, rows = table.records(slot, AT_ONCE, now, writer.compress)
+                slot, count, records, rows = table.records(
+                    slot, KEYS_PER_BATCH, now, writer.compress
+                )
                 writer.records(records)
                 written += count
             for key, value, deadline, clock in rows:

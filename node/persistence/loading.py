@@ -21,7 +21,7 @@ from sentrio.node.engine.component import Component
 from sentrio.node.engine.engine import STAGE_LOADING
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import STILL_LOADING, STILL_REPLICA
+from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.dataset import Intake, Unloadable
 from sentrio.node.persistence.snapshots import Snapshots
@@ -102,7 +102,7 @@ class Loading(Component):
         self._server.loading = True
         self._server.async_loading = serving
         if not serving:
-            self.engine.keyspace.hold_still(STILL_LOADING, True)
+            self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
         self.engine.add_guard(STAGE_LOADING, self.guard)
         self._server.hub.urgent.add(self)  # or it would wait for requests in each turn
         self.begin(0)
@@ -111,7 +111,7 @@ class Loading(Component):
         """Stop refusing commands: the data is complete."""
         self.engine.remove_guard(self.guard)
         self._server.hub.urgent.discard(self)
-        self.engine.keyspace.hold_still(STILL_LOADING, False)
+        self.engine.keyspace.inhibit_expiry(LOADING_DATA, False)
         self._server.loading = False
         self._server.async_loading = False
         self._snapshots.forget_changes()
@@ -241,7 +241,7 @@ class Loading(Component):
             keyspace,
             int(self._clock.wall() * 1000),
             config.text("maxmemory-policy"),
-            keep_expired=keep_expired or bool(own.still & STILL_REPLICA),
+            keep_expired=keep_expired or bool(own.expiry_inhibitors & REPLICA_ROLE),
             replace=replace,
             sizes=reader.sizes,
         )
@@ -320,7 +320,7 @@ class Loading(Component):
         for db in keyspace.databases:
             db.clear()
         keyspace.libraries = []
-        keyspace.hold_still(STILL_LOADING, True)
+        keyspace.inhibit_expiry(LOADING_DATA, True)
         self.alone = True
         try:
             load.send(None)
@@ -328,7 +328,7 @@ class Loading(Component):
             self._snapshots.forget_changes()
         finally:
             self.alone = False
-            keyspace.hold_still(STILL_LOADING, False)
+            keyspace.inhibit_expiry(LOADING_DATA, False)
 
     def reload(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG RELOAD: save the data, delete them, and load them again.

@@ -14,7 +14,7 @@ from sentrio.node.engine.command import WRITE, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.engine import STAGE_REPLICA
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import STILL_PAUSED
+from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.persistence.aof import OFF, ON
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError, encode_request
@@ -229,7 +229,7 @@ class Acknowledgements(Component):
         anyway.
         """
         history = self._history
-        if self.engine.keyspace.still & STILL_PAUSED or not self._feed.replicas:
+        if self.engine.keyspace.expiry_inhibitors & CLIENTS_PAUSED or not self._feed.replicas:
             return
         if history.offset != self._asked:
             self._feed.fill(GETACK)

@@ -21,7 +21,7 @@ from sentrio.node.config import Config
 from sentrio.node.engine.command import WRITE, Command, wrong_arity
 from sentrio.node.engine.engine import STAGE_DISK, UNQUEUED, Engine
 from sentrio.node.engine.session import Queued, Session
-from sentrio.node.keyspace.database import STILL_OBEYING
+from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.protocol.resp import Error
 from sentrio.node.replication.stream import StreamParser
 
@@ -106,7 +106,7 @@ class Execution:
         keyspace = engine.keyspace
         engine.begin_batch()
         self._disk_fails = engine.is_guarded(STAGE_DISK)
-        keyspace.hold_still(STILL_OBEYING, True)
+        keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
         count: i64 = 0
         try:
             for argv in requests:
@@ -116,7 +116,7 @@ class Execution:
                     if self.halted:
                         break
         finally:
-            keyspace.hold_still(STILL_OBEYING, False)
+            keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, False)
         if self.halted:
             return self._advance(requests[:count], self._parser.end_of(count, requests))
         return self._advance(requests, self._parser.used)

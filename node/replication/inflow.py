@@ -21,7 +21,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.node.keyspace.database import STILL_PAUSED
+from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.replication.execution import Execution
 from sentrio.node.server.hub import Hub
 from sentrio.node.system.scheduling import Scheduling
@@ -118,7 +118,10 @@ class Inflow:
     @property
     def must_wait(self) -> bool:
         """Whether nothing may be executed now, because of a pause or a suspended script."""
-        return self._engine.keyspace.still & STILL_PAUSED != 0 or self._engine.suspension.is_active
+        return (
+            self._engine.keyspace.expiry_inhibitors & CLIENTS_PAUSED != 0
+            or self._engine.suspension.is_active
+        )
 
     def begin(self) -> None:
         """Let the hub read the socket, until `on_halt` is called or :meth:`end`."""

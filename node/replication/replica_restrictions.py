@@ -23,7 +23,7 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.engine import STAGE_REPLICA
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import STILL_REPLICA
+from sentrio.node.keyspace.database import REPLICA_ROLE
 from sentrio.node.protocol.resp import Encoded, Error, Reply, encode_error
 from sentrio.node.replication.failover import IN_PROGRESS
 from sentrio.node.replication.link import SYNC
@@ -74,7 +74,7 @@ class ReplicaRestrictions(Component):
         replica = self._role.is_replica
         self._read_only = self._config.boolean("replica-read-only")
         self._serves_stale = self._config.boolean("replica-serve-stale-data")
-        self.engine.keyspace.hold_still(STILL_REPLICA, replica)
+        self.engine.keyspace.inhibit_expiry(REPLICA_ROLE, replica)
         if replica and not self._guarding:
             self.engine.add_guard(STAGE_REPLICA, self.guard)
         elif self._guarding and not replica:
@@ -155,7 +155,7 @@ class ReplicaRestrictions(Component):
         for _ in range(min(len(own), KEYS_PER_TICK)):
             name, _ = own.popitem(last=False)
             db = keyspace.databases[name[0]]
-            if db.is_due(name[1]):
+            if db.is_expired(name[1]):
                 db.expire(name[1])
             elif db.deadline(name[1]) is not None:
                 own[name] = None

@@ -36,7 +36,7 @@ from typing import Final
 
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import CLASS_REPLICA, GATE_IMPORT, GATE_LARGE, LARGE_REPLY, Session
-from sentrio.node.keyspace.key_table import AT_ONCE
+from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.server.connection import Connection
 from sentrio.node.server.inlets import Inlets
@@ -598,7 +598,7 @@ class Hub:
         engine = self.engine
         until = max(self._turn_end, engine.ended_ns + SHARE_NS)
         for i, argv in enumerate(requests):
-            if not i % AT_ONCE:
+            if not i % PREFETCH_BATCH:
                 session.db.table.expect(requests, i)
             engine.execute(session, argv)
             if session.closing or session.killed:

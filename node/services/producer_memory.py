@@ -9,7 +9,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.keyspace.database import STILL_LOADING, STILL_PAUSED
+from sentrio.node.keyspace.database import CLIENTS_PAUSED, LOADING_DATA
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -29,7 +29,7 @@ class ProducerMemory(Component):
     def tick(self, now_ns: int) -> None:
         engine = self.engine
         keyspace = engine.keyspace
-        if keyspace.still & (STILL_PAUSED | STILL_LOADING):
+        if keyspace.expiry_inhibitors & (CLIENTS_PAUSED | LOADING_DATA):
             return
         for db in keyspace.databases:
             for key in list(islice(db.produced, PORTION)):

@@ -183,7 +183,7 @@ def test_until_there_are_enough(server: LocalServer, client: LocalClient, growth
     assert sorted(map(str, found)) == ["b'1'", "b'2'", "b'3'"]
     assert client("EXISTS", "a") == 0
     assert client("LLEN", "b") == 3
-    assert not server.keyspace.databases[0].awaited
+    assert not server.keyspace.databases[0].blocking_keys
 
 
 def test_while_the_key_changes(server: LocalServer, client: LocalClient) -> None:

@@ -81,7 +81,7 @@ def test_oldest_first(server: LocalServer, pusher: LocalClient) -> None:
     assert clients[3].read() == [b"k", b"d"]
     assert clients[0].read() == [b"k", b"c"]
     assert not server.engine.blocking.waits
-    assert not server.keyspace.databases[0].awaited
+    assert not server.keyspace.databases[0].blocking_keys
 
 
 def test_the_reply_of_the_push_counts_what_is_taken_at_once(
@@ -122,7 +122,7 @@ def test_the_same_key_twice(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BLPOP", "k", "k", 0)
     pusher("RPUSH", "k", "a")
     assert client.read() == [b"k", b"a"]
-    assert not server.keyspace.databases[0].awaited
+    assert not server.keyspace.databases[0].blocking_keys
 
 
 def test_the_first_named_of_keys_that_appear_together(
@@ -373,7 +373,7 @@ def test_timeout(server: LocalServer, protocol: int) -> None:
         assert clients[late].read() == nothing
         assert clients[late].woken == 1
     assert server.engine.blocking.next_deadline == 0
-    assert not server.keyspace.databases[0].awaited
+    assert not server.keyspace.databases[0].blocking_keys
 
 
 def test_timeouts_are_rounded_up_to_milliseconds(server: LocalServer) -> None:

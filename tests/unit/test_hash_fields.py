@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.node.keyspace.database import (
+    APPLYING_MASTER_STREAM,
     EVENT_HASH,
-    STILL_LOADING,
-    STILL_OBEYING,
-    STILL_REPLICA,
+    LOADING_DATA,
+    REPLICA_ROLE,
     Database,
 )
 from sentrio.node.persistence.key_writer import encode_key
@@ -129,7 +129,7 @@ def test_a_replica_hides_them_until_its_master_deletes_them(
     client("HSET", "h", "a", 1, "b", 2, "c", 3)
     client("SADD", "s", "h")
     client("HPEXPIRE", "h", 10, "FIELDS", 2, "a", "b")
-    server.keyspace.hold_still(STILL_REPLICA, True)
+    server.keyspace.inhibit_expiry(REPLICA_ROLE, True)
     server.advance(0.02)
     assert client("HGET", "h", "a") == NULL_BULK
     assert client("HMGET", "h", "c", "a") == [b"3", NULL_BULK]
@@ -150,7 +150,7 @@ def test_a_replica_keeps_a_field_that_expired_in_1970(
 ) -> None:
     client("HSET", "h", "a", 1, "b", 2)
     client("HPEXPIRE", "h", 1000, "FIELDS", 1, "a")
-    server.keyspace.hold_still(STILL_REPLICA, True)
+    server.keyspace.inhibit_expiry(REPLICA_ROLE, True)
     assert client("HPEXPIREAT", "h", 0, "FIELDS", 2, "a", "b") == [1, 1]
     assert client("HMGET", "h", "a", "b") == [NULL_BULK] * 2
     assert client("HDEL", "h", "a") == 1
@@ -165,7 +165,7 @@ def test_a_replica_of_valkey_accepts_any_expiry(server: LocalServer, client: Loc
     client("HSET", "h", "a", 1)
     request = ("HPEXPIREAT", "h", LATEST + 1, "FIELDS", 1, "a")
     assert isinstance(client(*request), Error)
-    server.keyspace.hold_still(STILL_REPLICA, True)
+    server.keyspace.inhibit_expiry(REPLICA_ROLE, True)
     assert client(*request) == [1]
     assert client("HPEXPIRETIME", "h", "FIELDS", 1, "a") == [LATEST]
 
@@ -263,7 +263,7 @@ def test_impossible_numbers_of_fields(client: LocalClient, count: int) -> None:
     )
 
 
-@pytest.mark.parametrize("reason", [STILL_LOADING, STILL_OBEYING], ids=["file", "master"])
+@pytest.mark.parametrize("reason", [LOADING_DATA, APPLYING_MASTER_STREAM], ids=["file", "master"])
 @pytest.mark.parametrize(
     "request_text",
     [
@@ -299,7 +299,7 @@ def test_a_late_replay_has_the_same_result(
     assert not isinstance(client(*request_text.split()), Error)
     with LocalServer() as other:
         other.advance(20)
-        other.keyspace.hold_still(reason, True)
+        other.keyspace.inhibit_expiry(reason, True)
         replay = other.connect()
         replay.session.from_master = True
         for argv in read_log(log):

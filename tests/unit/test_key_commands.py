@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.node.keyspace.database import STILL_PAUSED
+from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.keyspace.keyspace import Keyspace
 from tests.inprocess import LocalServer, follow_log, read_log
 from tests.wire import NULL_BULK, OK, QUEUED, Client, Error, Reply, Simple
@@ -73,9 +73,9 @@ def test_a_random_key_where_all_have_expired_and_none_may_go(server: LocalServer
     client = server.connect()
     client("SET", "a", "1", "PX", 10)
     server.advance(0.02)
-    server.keyspace.hold_still(STILL_PAUSED, True)
+    server.keyspace.inhibit_expiry(CLIENTS_PAUSED, True)
     assert client("RANDOMKEY") == b"a"
-    server.keyspace.hold_still(STILL_PAUSED, False)
+    server.keyspace.inhibit_expiry(CLIENTS_PAUSED, False)
     assert client("RANDOMKEY") == NULL_BULK
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.node.keyspace.database import EVENT_EXPIRED, EVENT_GENERIC, EVENT_STRING, Database
 from sentrio.node.keyspace.key_table import (
-    MOST_RESERVED,
+    MAX_RESERVED_SLOTS,
     TIMED_MEMORY,
     PlainTable,
 )
@@ -297,7 +297,7 @@ def test_room_made_in_advance(count: int, implementation: Implementation) -> Non
     assert all(db.delete(key) for key in keys)
     assert db.table.size < 10
     db.table.reserve(1 << 40)
-    assert db.table.size == (MOST_RESERVED if implementation.is_c else 1)
+    assert db.table.size == (MAX_RESERVED_SLOTS if implementation.is_c else 1)
 
 
 def test_a_random_key_where_there_was_room_made_for_many(implementation: Implementation) -> None:

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from sentrio.node.engine.component import find_component
-from sentrio.node.keyspace.database import STILL_LOADING
+from sentrio.node.keyspace.database import LOADING_DATA
 from sentrio.node.keyspace.key_table import Value
 from sentrio.node.persistence.aof_replay import Replay
 from sentrio.node.persistence.key_writer import KeyWriter
@@ -70,7 +70,7 @@ def describe(server: LocalServer, now: int) -> dict[tuple[int, bytes], object]:
 
 
 def replay_file(reader: LocalServer, wire: bytes) -> None:
-    reader.keyspace.hold_still(STILL_LOADING, True)
+    reader.keyspace.inhibit_expiry(LOADING_DATA, True)
     requests = RequestParser(1 << 30).feed(wire)
     Replay(reader.engine).run(requests, [0] * len(requests))
 
@@ -136,7 +136,7 @@ class Writer:
         ):
             replay(reader, b"*1\r\n$8\r\nFLUSHALL\r\n*2\r\n$8\r\nFUNCTION\r\n$5\r\nFLUSH\r\n")
             replay(reader, b"".join(log))
-            reader.keyspace.hold_still(STILL_LOADING, False)
+            reader.keyspace.inhibit_expiry(LOADING_DATA, False)
             assert describe(reader, now) == expected
 
 

@@ -317,9 +317,9 @@ def test_group_members_lose_their_group(
     client(*request_.split())
     assert member.read() == error
     assert is_waiting(reader)
-    assert list(server.keyspace.databases[0].awaited.values()) == [0]
+    assert list(server.keyspace.databases[0].blocking_keys.values()) == [0]
     reader.close()
-    assert not server.keyspace.databases[0].awaited
+    assert not server.keyspace.databases[0].blocking_keys
 
 
 def test_replacement_by_a_stream_with_the_group(server: LocalServer, client: LocalClient) -> None:

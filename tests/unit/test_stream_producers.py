@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.node.keyspace.database import STILL_LOADING, STILL_REPLICA
+from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
 from sentrio.node.persistence.dataset import find_version
 from sentrio.node.persistence.key_writer import encode_key
 from sentrio.node.protocol.resp import RequestParser
@@ -112,7 +112,7 @@ def test_limits(server: LocalServer, client: LocalClient) -> None:
     assert add(client, "p", "2", "new") != latest
 
 
-@pytest.mark.parametrize("still", [0, STILL_REPLICA])
+@pytest.mark.parametrize("still", [0, REPLICA_ROLE])
 def test_memory_is_freed(server: LocalServer, client: LocalClient, still: int) -> None:
     client("XADD", "s", "*", "f", "v")
     db = server.keyspace.databases[0]
@@ -127,7 +127,7 @@ def test_memory_is_freed(server: LocalServer, client: LocalClient, still: int) -
     client("XTRIM", "s", "MAXLEN", 2)
     full = db.memory
     assert full > before + 2000 * 400
-    server.keyspace.hold_still(still, bool(still))
+    server.keyspace.inhibit_expiry(still, bool(still))
     server.advance(101)
     for _ in range(20):
         server.advance(0.1)
@@ -188,7 +188,7 @@ def test_rewritten_log(server: LocalServer, client: LocalClient) -> None:
     parser = RequestParser(1 << 20)
     requests = parser.feed(b"".join(encode_key(b"s", get_stream(server))))
     with LocalServer() as other:
-        other.keyspace.hold_still(STILL_LOADING, True)
+        other.keyspace.inhibit_expiry(LOADING_DATA, True)
         loading = other.connect()
         loading.session.from_master = True
         for argv in requests:

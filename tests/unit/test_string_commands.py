@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.node.keyspace.database import STILL_PAUSED
+from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.keyspace.key_table import object_memory
 from tests.inprocess import LocalServer, follow_log, read_log
 from tests.pace import patience
@@ -256,7 +256,7 @@ def test_an_expired_key_that_may_not_go_is_overwritten(server: LocalServer) -> N
     client = server.connect()
     client("SET", "key", "5", "PX", 50)
     server.advance(0.06)
-    server.keyspace.hold_still(STILL_PAUSED, True)
+    server.keyspace.inhibit_expiry(CLIENTS_PAUSED, True)
     assert client("GET", "key") == NULL_BULK
     assert client("DBSIZE") == 1
     assert client("SET", "key", "6", "KEEPTTL") == OK

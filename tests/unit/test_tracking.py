@@ -109,7 +109,7 @@ def test_expiry_on_access_and_in_the_background(server: LocalServer) -> None:
         look()
         server.advance(1)
         for db in server.keyspace.databases:
-            for key in filter(db.is_due, list(db.keys())):
+            for key in filter(db.is_expired, list(db.keys())):
                 db.expire(key)
         assert read_all(client) == [changed(b"key")]
 
@@ -275,15 +275,15 @@ def test_the_table_has_a_limit(server: LocalServer) -> None:
 
 def test_nothing_is_observed_while_nobody_tracks(server: LocalServer) -> None:
     databases = server.keyspace.databases
-    assert not any(db.heeded for db in databases)
+    assert not any(db.has_observers for db in databases)
     client, follower = track(server), track(server, "BCAST")
     client("GET", "key")
-    assert all(db.heeded for db in databases)
+    assert all(db.has_observers for db in databases)
     fields = server.info("clients", "stats")
     assert [fields[name] for name in fields if name.startswith("tracking")] == ["2", "1", "1", "1"]
     client.close()
     follower.close()
-    assert not any(db.heeded for db in databases)
+    assert not any(db.has_observers for db in databases)
     server.advance(1)
     fields = server.info("clients", "stats")
     assert [fields[name] for name in fields if name.startswith("tracking")] == ["0"] * 4
@@ -291,17 +291,17 @@ def test_nothing_is_observed_while_nobody_tracks(server: LocalServer) -> None:
     assert tracking_of(server).idle_time() > 0
 
 
-def test_watched_keys_are_heeded_without_tracking(server: LocalServer) -> None:
+def test_watched_keys_are_observed_without_tracking(server: LocalServer) -> None:
     client, other = server.connect(), server.connect()
     db = server.keyspace.databases[0]
     client("WATCH", "key")
-    assert db.heeded
+    assert db.has_observers
     track(server).close()
-    assert db.heeded
+    assert db.has_observers
     client("MULTI")
     other("SET", "key", "1")
     assert client("EXEC") == NULL_ARRAY
-    assert not db.heeded
+    assert not db.has_observers
 
 
 def test_off_reset_and_hello(server: LocalServer) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import STILL_PAUSED
+from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from tests.inprocess import LocalServer
 from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Argument, Error, Reply
 
@@ -146,7 +146,7 @@ def test_a_key_that_had_expired_when_the_watch_began(server: LocalServer) -> Non
 
 def test_expired_keys_that_are_flushed_or_swapped(server: LocalServer) -> None:
     client, other = server.connect(), server.connect()
-    server.keyspace.hold_still(STILL_PAUSED, True)  # as in a pause: expired keys stay, hidden
+    server.keyspace.inhibit_expiry(CLIENTS_PAUSED, True)  # as in a pause: expired keys stay, hidden
     client("SET", "key", "1", "PX", 100)
     server.advance(0.2)
     for request in (("FLUSHALL",), ("SWAPDB", 0, 1), ("SWAPDB", 0, 1)):

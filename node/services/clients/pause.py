@@ -18,7 +18,7 @@ from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.engine import STAGE_PAUSE
 from sentrio.node.engine.session import GATE_OUTSIDE, Session
-from sentrio.node.keyspace.database import STILL_PAUSED
+from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.services.clients.commands import ADMIN_FLAGS, wrong_arguments
@@ -73,7 +73,7 @@ class Pause(Component):
         self.engine.call_after_unit(self._hold_still)
 
     def _hold_still(self) -> None:
-        self.engine.keyspace.hold_still(STILL_PAUSED, self.mode != PAUSE_NONE)
+        self.engine.keyspace.inhibit_expiry(CLIENTS_PAUSED, self.mode != PAUSE_NONE)
 
     def end(self, purpose: int = BY_CLIENT) -> None:
         """End the pause for this purpose, if any. Clients resume unless another pause applies."""

@@ -255,7 +255,7 @@ class CoreFigures:
             ("client_recent_max_output_buffer", census.largest_output),
             ("blocked_clients", len(engine.blocking.waits) + len(engine.blocking.postponed)),
             ("clients_in_timeout_table", engine.blocking.limited),
-            ("total_blocking_keys", engine.keyspace.awaited),
+            ("total_blocking_keys", engine.keyspace.blocking_keys),
             ("total_blocking_keys_on_nokey", 0),
         ]
 

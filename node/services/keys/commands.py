@@ -24,7 +24,7 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import AT_ONCE, EVENT_GENERIC, Database
+from sentrio.node.keyspace.database import EVENT_GENERIC, KEYS_PER_BATCH, Database
 from sentrio.node.keyspace.key_table import Value
 from sentrio.node.protocol import pattern
 from sentrio.node.protocol.number import parse_integer
@@ -343,11 +343,11 @@ def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     slot = 0
     while slot < db.table.size and len(found) < most:
-        slot, names = db.table.keys(slot, AT_ONCE)
+        slot, names = db.table.keys(slot, KEYS_PER_BATCH)
         found += [
             name
             for name in db.select_listed(names)
-            if (match is None or match(name)) and not (db.volatile and db.is_due(name))
+            if (match is None or match(name)) and not (db.volatile and db.is_expired(name))
         ]
     return found
 

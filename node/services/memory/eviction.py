@@ -23,7 +23,7 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.engine import STAGE_MEMORY, Engine
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import STILL_REPLICA, Database
+from sentrio.node.keyspace.database import REPLICA_ROLE, Database
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.server.waiting import wait_for_script
 
@@ -199,7 +199,7 @@ class Eviction(Component):
                 self._end_excess()
             self.engine.is_full = False
             return None
-        if keyspace.still and self._is_still():
+        if keyspace.expiry_inhibitors and self._is_still():
             return None
         result = self.make_room()
         self.engine.is_full = result == IN_VAIN
@@ -218,7 +218,7 @@ class Eviction(Component):
         Returns ENOUGH, IN_VAIN or UNFINISHED.
         """
         keyspace = self.engine.keyspace
-        if keyspace.still and self._is_still():
+        if keyspace.expiry_inhibitors and self._is_still():
             return ENOUGH
         result = IN_VAIN if self._policy == "noeviction" else self._evict()
         if result == ENOUGH:
@@ -229,7 +229,7 @@ class Eviction(Component):
 
     def _is_still(self) -> bool:
         """Return whether eviction is suspended, as on replicas with `replica-ignore-maxmemory`."""
-        return self.engine.keyspace.still != STILL_REPLICA or self._config.boolean(
+        return self.engine.keyspace.expiry_inhibitors != REPLICA_ROLE or self._config.boolean(
             "replica-ignore-maxmemory"
         )
 

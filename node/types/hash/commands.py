@@ -19,7 +19,7 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import EVENT_HASH, UNHIDDEN, Database
+from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
 from sentrio.node.protocol.long_double import INFINITE, add, format_long_double, parse_long_double
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
@@ -45,7 +45,7 @@ def settle_fields(
     """
     keyspace = db.keyspace
     now = keyspace.now
-    if value.soonest > now or keyspace.still & UNHIDDEN:
+    if value.soonest > now or keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
         return value
     due = [field for field in dict.fromkeys(fields) if value.is_due(field, now)]
     if not due:
@@ -65,7 +65,7 @@ def _hide_due(db: Database, name: bytes, value: Hash) -> Hash:
     """Return the hash without expired fields, for a command that reads all of it."""
     keyspace = db.keyspace
     now = keyspace.now
-    if value.soonest > now or keyspace.still & UNHIDDEN:
+    if value.soonest > now or keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
         return value
     if keyspace.expiring:
         db.expire_fields(name, value, value.due(now, MOST_DUE))
@@ -461,7 +461,7 @@ def hscan(ctx: Session, argv: list[bytes]) -> Reply:
         return scan_reply(0, [])
     options = scan_options(argv, 3, flag=b"novalues")
     following, fields = value.scan(cursor, options.count)
-    if value.soonest <= ctx.now and not ctx.db.keyspace.still & UNHIDDEN:
+    if value.soonest <= ctx.now and not ctx.db.keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
         fields = [field for field in fields if not value.is_due(field, ctx.now)]
     if options.match is not None:
         fields = list(filter(options.match, fields))

@@ -12,7 +12,7 @@ from typing import Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR, find_typed, find_typed_for_write, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import EVENT_HASH, UNHIDDEN, Database
+from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.types.hash.commands import settle_fields
@@ -348,7 +348,7 @@ def persist_fields(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return [MISSING] * len(fields)
     # A request that is replayed ran in the past, when its fields had not expired.
-    is_replayed = db.keyspace.still & UNHIDDEN
+    is_replayed = db.keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE
     replies: list[Reply] = []
     current: list[bytes] = []
     for field in fields:

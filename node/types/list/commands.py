@@ -85,8 +85,8 @@ def _push(ctx: Session, argv: list[bytes], left: bool) -> Reply:
     elif type(value) is List:
         _extend(value, argv, left)
         db.changed(name, value, EVENT_LIST, event, len(argv) - 2)
-        if db.awaited:
-            db.awaken(name)
+        if db.blocking_keys:
+            db.signal_ready(name)
     else:
         raise ReplyError(WRONG_TYPE)
     return value.count
@@ -142,8 +142,8 @@ def _push_if_there(ctx: Session, argv: list[bytes], left: bool) -> Reply:
         return 0
     _extend(value, argv, left)
     db.changed(argv[1], value, EVENT_LIST, b"lpush" if left else b"rpush", len(argv) - 2)
-    if db.awaited:
-        db.awaken(argv[1])
+    if db.blocking_keys:
+        db.signal_ready(argv[1])
     return value.count
 
 
@@ -169,8 +169,8 @@ def linsert(ctx: Session, argv: list[bytes]) -> Reply:
     if not value.insert(argv[3], argv[4], where == b"before"):
         return -1
     db.changed(name, value, EVENT_LIST, b"linsert")
-    if db.awaited:
-        db.awaken(name)
+    if db.blocking_keys:
+        db.signal_ready(name)
     return value.count
 
 
@@ -556,8 +556,8 @@ def move(
         target.extend_left((element,))
     else:
         target.extend_right((element,))
-    if target is not None and db.awaited:
-        db.awaken(destination)
+    if target is not None and db.blocking_keys:
+        db.signal_ready(destination)
     # Redis sends the event for the push before that for the pop, and counts both as one change.
     db.changed(destination, target, EVENT_LIST, b"lpush" if to_left else b"rpush", 0)
     db.changed(source, value, EVENT_LIST, b"lpop" if from_left else b"rpop")
@@ -623,8 +623,8 @@ def move_several(db: Database, batch: Batch) -> list[bytes] | None:
         target.extend_right(elements)
     if fresh:
         db.put(destination, target)
-    elif db.awaited:
-        db.awaken(destination)
+    elif db.blocking_keys:
+        db.signal_ready(destination)
     pop = b"lpop" if batch.from_left else b"rpop"
     push = b"lpush" if batch.to_left else b"rpush"
     if target is value:

@@ -376,8 +376,8 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
         db.changed(name, None, EVENT_STREAM, b"xadd")
     else:
         db.changed(name, stream, EVENT_STREAM, b"xadd")
-        if db.awaited:
-            db.awaken(name)
+        if db.blocking_keys:
+            db.signal_ready(name)
     if trimmed:
         db.notify(EVENT_STREAM, b"xtrim", name)
     if ctx.engine.command_log.readers:

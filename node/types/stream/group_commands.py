@@ -209,7 +209,7 @@ def xgroup_destroy(ctx: Session, argv: list[bytes]) -> Reply:
     ctx.db.adjusted(argv[2], value)
     ctx.db.notify(EVENT_STREAM, b"xgroup-destroy", argv[2])
     # Clients that are blocked on the group get an error.
-    ctx.db.awaken(argv[2])
+    ctx.db.signal_ready(argv[2])
     return 1
 
 

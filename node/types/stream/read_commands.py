@@ -581,7 +581,7 @@ def notify_claimers(ctx: Session, name: bytes, group: ConsumerGroup) -> None:
     queue = group.queue
     if queue is not None and queue.hastened:
         queue.hastened = False
-        ctx.db.awaken(name)
+        ctx.db.signal_ready(name)
 
 
 def log_claim(

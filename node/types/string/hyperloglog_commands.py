@@ -6,7 +6,7 @@ from typing import Final
 
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import EVENT_STRING, STILL_REPLICA, Database
+from sentrio.node.keyspace.database import EVENT_STRING, REPLICA_ROLE, Database
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.types.string.bitwise import raise_dense, read_estimate
 from sentrio.node.types.string.hyperloglog import (
@@ -143,7 +143,7 @@ def count(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(NOT_VALID)
     if found < 0:
         found = estimate(_registers(value))
-        if ctx.engine.keyspace.still & STILL_REPLICA and not ctx.obeys:
+        if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.obeys:
             return found  # the bytes must stay those of the master
         target = bytearray(value)
         target[8:HEAD] = found.to_bytes(8, "little")

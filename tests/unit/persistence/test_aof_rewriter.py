@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sentrio.node.keyspace.database import STILL_LOADING, Database
+from sentrio.node.keyspace.database import LOADING_DATA, Database
 from sentrio.node.keyspace.key_table import Value
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.aof_parser import AofParser
@@ -79,7 +79,7 @@ def test_any_data(
         assert steps[-1] == sum(each.count for each in one.keyspace.databases)
         expected = one.connect()("DEBUG", "DIGEST")
     with LocalServer("--enable-debug-command", "yes") as other:
-        other.keyspace.hold_still(STILL_LOADING, True)
+        other.keyspace.inhibit_expiry(LOADING_DATA, True)
         replay = Replay(other.engine)
         requests = parse(octets)
         replay.run(requests, [0] * len(requests))

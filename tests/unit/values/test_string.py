@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from sentrio.node.types.string.value import encoding, memory
+from sentrio.node.structures.collection import measure_string
+from sentrio.node.types.string.value import encoding
 
 
 @pytest.mark.parametrize(
@@ -32,8 +33,8 @@ def test_encoding(value: bytes | bytearray, name: str) -> None:
 @pytest.mark.parametrize("length", [0, 1, 14, 15, 16, 100, 511, 5000])
 def test_memory(length: int) -> None:
     text = b"x" * length
-    assert sys.getsizeof(text) <= memory(text) < sys.getsizeof(text) + 16
+    assert sys.getsizeof(text) <= measure_string(text) < sys.getsizeof(text) + 16
     changed = bytearray(text)
     changed += b"y"
     changed[:1] = b""
-    assert sys.getsizeof(changed) <= memory(changed) < sys.getsizeof(changed) + 32
+    assert sys.getsizeof(changed) <= measure_string(changed) < sys.getsizeof(changed) + 32
