@@ -6,7 +6,6 @@ Servers start without the modules that only the other commands need.
 from __future__ import annotations
 
 import sys
-from importlib import import_module
 from typing import Final
 
 if not __package__:
@@ -14,7 +13,6 @@ if not __package__:
     sys.path[0] = __file__.rpartition("/")[0].rpartition("/")[0] or "."
 
 from sentrio.node.system.collector import relax_collector
-from sentrio.node.system.deferral import import_trio
 
 SERVERS: Final = ("node", "sentinel")
 NAMES: Final = {
@@ -33,12 +31,14 @@ def main() -> None:
     if name in NAMES:
         words.insert(0, NAMES[name])
     if words and words[0] in SERVERS and words[1:2] not in (["-h"], ["--help"]):
-        import_trio()
-        programs = import_module("sentrio.programs")
-        run = programs.run_node if words[0] == "node" else programs.run_sentinel
+        from sentrio.programs import run_node, run_sentinel  # only servers need these modules
+
+        run = run_node if words[0] == "node" else run_sentinel
         sys.exit(run(words[1:]))
     relax_collector()
-    import_module("sentrio.command_line").main(words, prog_name="sentrio")
+    from sentrio import command_line  # servers do without click
+
+    command_line.main(words, prog_name="sentrio")
 
 
 if __name__ == "__main__":

@@ -9,13 +9,12 @@ from __future__ import annotations
 import importlib
 import sys
 from difflib import get_close_matches
-from typing import Any, ClassVar, NoReturn
+from typing import ClassVar, NoReturn
 
 import click
 
 from sentrio.help import Command, Group
 from sentrio.node.system.compilation import BUILD, explain_fallback
-from sentrio.node.system.deferral import import_trio
 from sentrio.node.system.version import SENTRIO_VERSION
 
 
@@ -36,7 +35,9 @@ class _Server(Command):
         item = click.shell_completion.CompletionItem
         if not incomplete.startswith("-"):
             return [item(incomplete, type="file")]
-        config = importlib.import_module("sentrio.node.config").make_config()
+        from sentrio.node.config import make_config  # other completions need not wait for it
+
+        config = make_config()
         names = sorted(f"--{directive.name}" for directive in config.directives())
         return [item(name) for name in names if name.startswith(incomplete)]
 
@@ -79,8 +80,6 @@ class _Programs(Group):
         """Return the command that the first argument names, and import it if necessary."""
         name = args[0]
         if name in self.elsewhere:
-            if not ctx.resilient_parsing:  # a shell that completes a command line needs no trio
-                import_trio()
             module, attribute, _ = self.elsewhere[name]
             return name, getattr(importlib.import_module(module), attribute), args[1:]
         if not name.startswith("-") and self.get_command(ctx, name) is None:
@@ -156,7 +155,9 @@ def node(arguments: tuple[str, ...]) -> NoReturn:
     Options are configuration directives, written as --name value. They override the config file.
     All directives are in docs/configuration.md.
     """
-    sys.exit(_import_programs().run_node(arguments))
+    from sentrio.programs import run_node  # see the docstring of the module
+
+    sys.exit(run_node(arguments))
 
 
 @main.command(
@@ -178,7 +179,9 @@ def sentinel(arguments: tuple[str, ...]) -> NoReturn:
     Options are configuration directives, written as --name value. They override the config file.
     All directives are in docs/sentinel.md.
     """
-    sys.exit(_import_programs().run_sentinel(arguments))
+    from sentrio.programs import run_sentinel  # see the docstring of the module
+
+    sys.exit(run_sentinel(arguments))
 
 
 @main.command(
@@ -198,8 +201,6 @@ def router(arguments: tuple[str, ...]) -> NoReturn:
     The cluster may consist of Sentrio's, Redis's or Valkey's nodes. Options are configuration
     directives, written as --name value. What works is in docs/router.md.
     """
-    sys.exit(_import_programs().run_router(arguments))
+    from sentrio.programs import run_router  # see the docstring of the module
 
-
-def _import_programs() -> Any:
-    return importlib.import_module("sentrio.programs")
+    sys.exit(run_router(arguments))

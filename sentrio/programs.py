@@ -5,7 +5,6 @@ They accept the arguments of redis-server and redis-sentinel.
 
 from __future__ import annotations
 
-import importlib
 import linecache
 import os
 import sys
@@ -103,8 +102,9 @@ def run_sentinel(arguments: Sequence[str]) -> int:
 
 
 def describe_sentinel() -> Program:
-    """Return the program `sentrio sentinel`, whose modules are imported only now."""
-    composition = importlib.import_module("sentrio.sentinel.composition")
+    """Return the program `sentrio sentinel`."""
+    from sentrio.sentinel import composition  # nodes do without its memory
+
     return Program(
         "sentinel",
         "sentinel",
@@ -118,7 +118,8 @@ def describe_sentinel() -> Program:
 
 def run_router(arguments: Sequence[str]) -> int:
     """Run `sentrio router` and return its exit code."""
-    composition = importlib.import_module("sentrio.cluster.router.composition")
+    from sentrio.cluster.router import composition  # nodes do without its memory
+
     program = Program(
         "router",
         "router",

@@ -60,7 +60,7 @@ def list_missing() -> list[str]:
 
 async def fetch(package: str) -> None:
     """Install a package with its dependencies. If that fails, leave none of them."""
-    import rattler  # noqa: PLC0415 (only those who fetch have to install it)
+    import rattler
 
     prefix = locate(package).parents[1]
     system = rattler.VirtualPackage.detect()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.machine.slots import key_slot
@@ -59,9 +58,10 @@ def install_mode(server: Server, components: Sequence[Component]) -> list[Compon
     configure()
     further: list[Component] = []
     if config.integer("router-port"):
-        # Most nodes do without these modules.
-        port = import_module("sentrio.cluster.router.port")
-        further.append(port.install_router(server, cluster.state, router.guard))
+        # Most nodes do without the memory that the router's modules take.
+        from sentrio.cluster.router.port import install_router
+
+        further.append(install_router(server, cluster.state, router.guard))
     else:
         engine.add_guard(STAGE_ROUTE, router.guard)
     cluster.redirect_waiting = router.redirect_waiting

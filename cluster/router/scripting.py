@@ -13,9 +13,9 @@ import hashlib
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
+import greenlet
 import trio
 
 from sentrio.cluster.mode.routing import CROSS_SLOT
@@ -128,14 +128,12 @@ class RemoteRunner(Runner):
     # Running.
 
     def _run_next(self) -> None:
-        greenlets: Any = import_module("greenlet")
-        self._worker = greenlets.greenlet(self._work)
+        self._worker = greenlet.greenlet(self._work)
         self._switch(None)
 
     def _switch(self, reply: bytes | None) -> None:
         """Go on with the script until it waits or ends."""
-        greenlets: Any = import_module("greenlet")
-        self._main = greenlets.getcurrent()
+        self._main = greenlet.getcurrent()
         self._worker.switch(reply)
 
     def _work(self, _: None) -> None:
@@ -317,7 +315,6 @@ class RemoteRunner(Runner):
 
     def _take(self, replies: list[bytes], wire: bytes) -> None:
         replies.append(wire)
-        greenlets: Any = import_module("greenlet")
         # A request that fails at once is answered before the script waits.
-        if greenlets.getcurrent() is not self._worker:
+        if greenlet.getcurrent() is not self._worker:
             self._switch(None)

@@ -22,7 +22,6 @@ change that breaks the rule is reported as a bug (``Engine.settle_background``).
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.command import ALLOW_BUSY, Command
@@ -142,9 +141,10 @@ class Suspension:
         return NO_REPLY
 
     def _start_worker(self) -> None:
-        greenlets: Any = import_module("greenlet")
-        self._main = greenlets.getcurrent()
-        self._worker = greenlets.greenlet(self._work)
+        import greenlet  # servers that run no scripts save its memory
+
+        self._main = greenlet.getcurrent()
+        self._worker = greenlet.greenlet(self._work)
 
     def _work(self, handler: Callable[[], Reply]) -> None:
         """Run one handler after another."""

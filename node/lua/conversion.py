@@ -7,7 +7,6 @@ dictionaries of these. An error is a dictionary with the field ``err``.
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib import import_module
 from typing import Any, Final
 
 from sentrio.node.protocol.number import format_double
@@ -112,7 +111,9 @@ def _make_typed(reply: Reply, kind: type) -> Value:
 
 def _read(wire: bytes, protocol: int) -> Value:
     """Return the value of an encoded reply."""
-    reader = import_module("hiredis").Reader()
+    import hiredis  # few scripts get such a reply
+
+    reader = hiredis.Reader()
     reader.feed(wire)
     return _make_plain(reader.gets(), protocol)
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.command import Command
@@ -63,8 +62,9 @@ class Api:
         }
         levels = {name: number for number, name in enumerate(LEVELS)}
         # Lua takes time and memory, so it is loaded with the first script.
-        make: type[Interpreter] = import_module("sentrio.node.lua.interpreter").Interpreter
-        return make(
+        from sentrio.node.lua.interpreter import Interpreter
+
+        return Interpreter(
             own | functions,
             VERSION | levels | constants,
             runner.pause,

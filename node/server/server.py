@@ -10,9 +10,8 @@ import socket
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
-from importlib import import_module
 from types import FrameType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -23,6 +22,7 @@ from sentrio.node.engine.engine import STAGE_SHUTDOWN, Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import NO_REPLY, Reply
+from sentrio.node.server.handshakes import Handshakes
 from sentrio.node.server.hub import Hub
 from sentrio.node.server.tls import Tls
 from sentrio.node.structures.collection import Limits
@@ -31,9 +31,6 @@ from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import Network, address_missing, family_missing
 from sentrio.node.system.timer import Timer
-
-if TYPE_CHECKING:
-    from sentrio.node.server.handshakes import Handshakes
 
 FEW_BATCHES: Final = 10
 """A server with no more batches of requests than this between two ticks counts as idle."""
@@ -291,8 +288,7 @@ class Server:
     ) -> None:
         """Accept clients from all ``listeners``, some of which demand TLS."""
         if encrypted and self._handshakes is None:
-            module = import_module("sentrio.node.server.handshakes")
-            self._handshakes = module.Handshakes(self.hub, self.tls)
+            self._handshakes = Handshakes(self.hub, self.tls)
         for listener in listeners:
             if listener in encrypted:
                 assert self._handshakes is not None

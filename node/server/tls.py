@@ -1,18 +1,16 @@
-"""The server's TLS: its certificates and rules, made of the `tls-…` directives.
-
-Nothing here imports `ssl` before a directive asks for TLS.
-"""
+"""The server's TLS: its certificates and rules, made of the `tls-…` directives."""
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Callable
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from sentrio.node.config import Config, ConfigError
-from sentrio.node.system.network import Connector, SecureConnector, encrypt
+from sentrio.node.system import tls
+from sentrio.node.system.network import Connector, SecureConnector
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -73,16 +71,15 @@ class Tls:
         if not self._config.boolean("tls-cluster"):
             return stream
         assert self.nodes is not None
-        return await encrypt(stream, self.nodes, is_server=True)
+        return await tls.encrypt(stream, self.nodes, is_server=True)
 
     def configure(self) -> None:
         """Read all certificates. If one cannot be used, log why, keep the old ones, and raise.
 
         Raises ConfigError.
         """
-        tls: Any = import_module("sentrio.node.system.tls")
         try:
-            contexts = self._make(tls)
+            contexts = self._make()
         except tls.TlsFault as fault:
             self._log.warning(str(fault))
             raise ConfigError(REFUSAL) from None
@@ -101,7 +98,7 @@ class Tls:
         if self.wanted:
             self.configure()
 
-    def _make(self, tls: Any) -> tuple[SSLContext, SSLContext, SSLContext]:
+    def _make(self) -> tuple[SSLContext, SSLContext, SSLContext]:
         config = self._config
         for name in ("tls-cert-file", "tls-key-file"):
             if not config.text(name):
@@ -117,9 +114,9 @@ class Tls:
                 "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-cluster, "
                 "tls-replication or tls-auth-clients are enabled!"
             )
-        server = client = self._certificate(tls, "tls")
+        server = client = self._certificate("tls")
         if config.text("tls-client-cert-file"):
-            client = self._certificate(tls, "tls-client")
+            client = self._certificate("tls-client")
         algorithms = tls.Algorithms(
             config.text("tls-protocols"),
             config.text("tls-ciphers"),
@@ -128,7 +125,7 @@ class Tls:
         )
 
         def make(is_server: bool) -> SSLContext:
-            context: SSLContext = tls.make_context(
+            context = tls.make_context(
                 is_server=is_server,
                 certificate=server if is_server else client,
                 authority_file=authority[0],
@@ -156,7 +153,7 @@ class Tls:
 
         return make(True), make(True), make(False)
 
-    def _certificate(self, tls: Any, prefix: str) -> Any:
+    def _certificate(self, prefix: str) -> tls.Certificate:
         config = self._config
         names = (f"{prefix}-cert-file", f"{prefix}-key-file", f"{prefix}-key-file-pass")
         return tls.Certificate(*map(config.text, names))
@@ -164,7 +161,6 @@ class Tls:
     def _choose_clients(self) -> None:
         """Apply `tls-auth-clients` to all connections from now on."""
         if self.clients is not None:
-            ssl: Any = import_module("ssl")
             modes = {"no": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "yes": ssl.CERT_REQUIRED}
             self.clients.verify_mode = modes[self._config.text("tls-auth-clients")]
 

@@ -10,7 +10,6 @@ import socket
 import sys
 from collections.abc import Callable
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -18,6 +17,7 @@ import trio
 
 from sentrio.node.system.poller import Poller, open_poller
 from sentrio.node.system.timer import Timer, open_timer
+from sentrio.node.system.tls import encrypt
 from sentrio.node.system.wire import Wire, open_wire
 
 if TYPE_CHECKING:
@@ -272,15 +272,6 @@ class SecureConnector:
         except BaseException:
             sock.close()
             raise
-
-
-async def encrypt(
-    stream: trio.SocketStream, context: SSLContext, *, is_server: bool = False, name: str = ""
-) -> trio.abc.Stream:
-    """Shake hands, and return a stream that is encrypted. Raises OSError."""
-    tls: Any = import_module("sentrio.node.system.tls")  # not needed by most servers
-    encrypted: trio.abc.Stream = await tls.encrypt(stream, context, is_server=is_server, name=name)
-    return encrypted
 
 
 def socket_of(stream: trio.abc.Stream | None) -> trio.socket.SocketType | None:

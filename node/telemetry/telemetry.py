@@ -6,7 +6,6 @@ no memory for them.
 
 from __future__ import annotations
 
-import importlib
 import socket
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
@@ -86,8 +85,10 @@ class Telemetry(Component):
         if not self._listeners:
             return
         if self._service is None:
-            make: type[Service] = importlib.import_module("sentrio.node.telemetry.service").Service
-            self._service = make(self.engine.log, self.collect, self._find_obstacle)
+            # Servers without a metrics port save the memory of the HTTP libraries.
+            from sentrio.node.telemetry.service import Service
+
+            self._service = Service(self.engine.log, self.collect, self._find_obstacle)
         self._scope = trio.CancelScope()
         nursery.start_soon(self._serve, self._service, self._listeners, self._scope)
 

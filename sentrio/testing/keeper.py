@@ -32,7 +32,6 @@ if not __package__:
     # Run as a file, Python searches the file's folder first. Imports need the package's parent.
     sys.path[0] = str(Path(__file__).parents[2])
 
-from sentrio.node.system.deferral import import_trio
 from sentrio.node.system.parent import die_with_parent
 
 LOG_NAME: Final = "log"
@@ -85,7 +84,6 @@ class Keeper:
 
     def load(self) -> None:
         """Import our own servers, in such a way that their processes share the memory."""
-        import_trio()
         import_module("sentrio.programs")
         gc.collect()
         gc.freeze()

@@ -6,8 +6,6 @@ reply, it gets the ID of the entry that it has already added.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from importlib import import_module
 from itertools import islice
 from typing import Final
 
@@ -149,12 +147,12 @@ def derive_mark(words: list[bytes]) -> bytes:
     It is the same in Redis, so that a replica of the other kind knows the entry after a failover.
     The order of the fields does not matter.
     """
-    # Few servers need the library, so it is not loaded before.
-    hash_pair: Callable[[bytes], int] = import_module("xxhash").xxh3_128_intdigest
+    import xxhash  # few servers need the library
+
     low_sum = high_sum = low_difference = high_difference = 0
     for at in range(0, len(words), 2):
         field = words[at]
-        pair = hash_pair(field + len(field).to_bytes(8, "little") + words[at + 1])
+        pair = xxhash.xxh3_128_intdigest(field + len(field).to_bytes(8, "little") + words[at + 1])
         low = pair & HALF
         high = pair >> 64
         low_sum += low

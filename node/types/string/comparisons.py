@@ -6,8 +6,7 @@ without a condition.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from importlib import import_module
+from collections.abc import Sequence
 from typing import Final
 
 from sentrio.node.engine.command import Group, key
@@ -37,9 +36,9 @@ DIGEST_LENGTH: Final = 16
 
 def digest(value: bytes | bytearray) -> bytes:
     """Return the 64-bit XXH3 hash of ``value`` in hexadecimal digits."""
-    # Few servers need the library, so it is not loaded before.
-    hash_value: Callable[[bytes | bytearray], str] = import_module("xxhash").xxh3_64_hexdigest
-    return hash_value(value).encode()
+    import xxhash  # few servers need the library
+
+    return xxhash.xxh3_64_hexdigest(value).encode()
 
 
 def satisfies(value: bytes | bytearray | None, flags: int, operand: bytes) -> bool:
