@@ -27,6 +27,7 @@ import trio
 from sentrio.node.config.syntax import encode
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.session import Session
+from sentrio.node.server.barriers import BARRIER_STATE_FILE
 from sentrio.node.server.process import CannotStart
 from sentrio.node.services.pubsub import PubSub
 from sentrio.node.system.files import explain
@@ -106,7 +107,7 @@ class Watcher(Component, Outside):
         # If the disk fails, start all the same. The save is tried again, as it is later on.
         with contextlib.suppress(OSError):
             self.save_now()
-        server.hub.barriers.append(self._save_before_replies)
+        server.hub.barriers.add(BARRIER_STATE_FILE, self._save_before_replies)
         server.shutdown_hooks.append(self._save_finally)
 
     @property

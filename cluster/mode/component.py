@@ -32,6 +32,7 @@ from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.replication.replication import Replication
+from sentrio.node.server.barriers import BARRIER_STATE_FILE
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.services.clients.pause import BY_FAILOVER, PAUSE_WRITE, Pause
 from sentrio.node.services.pubsub import PubSub
@@ -123,7 +124,7 @@ class Cluster(Component, Outside):
         self._configure()
         self._pubsub.propagate = self._propagate
         server.listen_hooks.append(self._listen)
-        server.hub.barriers.append(self.saver.save_before_replies)
+        server.hub.barriers.add(BARRIER_STATE_FILE, self.saver.save_before_replies)
         server.shutdown_hooks.insert(0, self._refuse_unsafe_shutdown)
         server.shutdown_hooks.append(lambda _: self.saver.save_at_end())
         server.loaded_hooks.append(self._check_data)

@@ -42,6 +42,7 @@ from sentrio.cluster.router.upstream import (
 from sentrio.node.engine.proxies import STOPPED
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.server.barriers import BARRIER_ROUTER
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -144,7 +145,7 @@ class Dispatcher:
         self._surveyed_ns = -FRESH_NS  # when the nodes were last asked who owns the slots
         self.inquirers: list[Callable[[], None]] = []  # called when they have been asked again
         self._layout = -1  # see `find_layout`; negative until it is needed
-        hub.barriers.append(self.flush)
+        hub.barriers.add(BARRIER_ROUTER, self.flush)
 
     # Connections.
 

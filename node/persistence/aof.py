@@ -44,6 +44,7 @@ from sentrio.node.persistence.child import KIND_REWRITE, Child, Exit
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.refusal import refuse_changes
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
+from sentrio.node.server.barriers import BARRIER_AOF, BARRIER_DEBUG_SLEEP
 from sentrio.node.server.server import LoadFailed, ShutdownRequest, ShutdownTooEarly
 from sentrio.node.services.diagnostics.debugging import leading_integer
 from sentrio.node.system.files import explain
@@ -182,13 +183,13 @@ class AppendOnlyFile(Component):
     def _attach(self) -> None:
         if self._reader not in self.engine.command_log.readers:
             self.engine.command_log.attach(self._reader)
-            self._server.hub.barriers.append(self.writer.flush)
+            self._server.hub.barriers.add(BARRIER_AOF, self.writer.flush)
         self._server.hub.gathers = self.writer.policy == ALWAYS
 
     def _detach(self) -> None:
         if self._reader in self.engine.command_log.readers:
             self.engine.command_log.detach(self._reader)
-            self._server.hub.barriers.remove(self.writer.flush)
+            self._server.hub.barriers.remove(BARRIER_AOF)
         self._server.hub.gathers = False
 
     # Loading at start.
@@ -567,11 +568,11 @@ class AppendOnlyFile(Component):
     def delay_flushes(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG AOF-FLUSH-SLEEP: block the server before each write to the log."""
         barriers = self._server.hub.barriers
-        if self._delay > 0:
-            barriers.remove(self._sleep)
         self._delay = leading_integer(argv[2]) / 1e6
         if self._delay > 0:
-            barriers.insert(0, self._sleep)
+            barriers.add(BARRIER_DEBUG_SLEEP, self._sleep)
+        else:
+            barriers.remove(BARRIER_DEBUG_SLEEP)
         return OK
 
     def _sleep(self) -> None:

@@ -44,6 +44,7 @@ from sentrio.node.replication.replica import (
     Replica,
 )
 from sentrio.node.replication.synchronizer import Synchronizer
+from sentrio.node.server.barriers import BARRIER_REPLICAS
 from sentrio.node.services.clients.description import describe
 from sentrio.node.services.clients.pause import BY_FAILOVER, BY_SHUTDOWN
 from sentrio.node.system.network import resume_soon
@@ -130,7 +131,7 @@ class MasterSide(Component):
         # Monotonic time since which there has been no replica, for repl-backlog-ttl. Meaningless
         # while there is one.
         self._alone_since = self.engine.clock.monotonic_ns()
-        self._hub.barriers.append(self._feed.flush)
+        self._hub.barriers.add(BARRIER_REPLICAS, self._feed.flush)
         self._config.on_change(("repl-backlog-size", "client-output-buffer-limit"), self.configure)
         self.configure()
 

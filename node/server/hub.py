@@ -5,8 +5,8 @@ and then calls :meth:`Hub.serve`, which never awaits. As in Redis's event loop, 
 in *batches*. A batch has three steps:
 
 1. Read from every ready socket, and execute the requests.
-2. Run the *barriers*. They do what must precede the replies, such as syncing the append-only file,
-   once for the whole batch.
+2. Run the *barriers* (:mod:`.barriers`). They do what must precede the replies, such as syncing the
+   append-only file, once for the whole batch.
 3. Send the replies.
 
 While clients are active, the hub does not return to the task after each batch. It polls again and
@@ -38,6 +38,7 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import CLASS_REPLICA, GATE_IMPORT, GATE_LARGE, LARGE_REPLY, Session
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.protocol.resp import encode_error
+from sentrio.node.server.barriers import Barriers
 from sentrio.node.server.connection import Connection
 from sentrio.node.server.inlets import Inlets
 from sentrio.node.server.limits import Limits, Statistics
@@ -109,8 +110,8 @@ class Hub:
         # Connections whose backlog can be executed, in the order in which they are served.
         self.held: deque[Connection] = deque()
 
-        # Barriers: functions that run once per batch, before its replies are sent.
-        self.barriers: list[Callable[[], None]] = []
+        # What runs once per batch, before its replies are sent.
+        self.barriers = Barriers()
         # The barriers are slow, because they wait for a disk. So larger batches are worth a delay.
         self.gathers = False
         self._gathered = 0  # the number of clients in the last such batch
@@ -695,8 +696,7 @@ class Hub:
 
     def _send_pending(self) -> None:
         """Run the barriers, then send the replies of the batch."""
-        for barrier in self.barriers:
-            barrier()
+        self.barriers.run()
         batch = self.pending
         self.pending = []
         for connection in batch:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.node.server.barriers import BARRIER_INVALIDATIONS
 from sentrio.node.services.tracking.commands import Tracking
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Error, Map, Push, Reply, Set, Simple
@@ -48,8 +49,7 @@ def read_all(client: LocalClient) -> list[Reply]:
 
 def end_batch(server: LocalServer) -> None:
     """Do what the hub does before it sends the replies of a batch."""
-    for barrier in server.server.hub.barriers:
-        barrier()
+    server.server.hub.barriers.run()
 
 
 def test_a_change_is_told_once(server: LocalServer) -> None:
@@ -287,7 +287,7 @@ def test_nothing_is_observed_while_nobody_tracks(server: LocalServer) -> None:
     server.advance(1)
     fields = server.info("clients", "stats")
     assert [fields[name] for name in fields if name.startswith("tracking")] == ["0"] * 4
-    assert tracking_of(server).invalidations.broadcast not in server.server.hub.barriers
+    assert BARRIER_INVALIDATIONS not in server.server.hub.barriers
     assert tracking_of(server).idle_time() > 0
 
 

@@ -41,6 +41,7 @@ from sentrio.node.protocol.resp import Error, encode_request
 from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.replication.feed import UNLIMITED
 from sentrio.node.replication.replica import AWAITING, ONLINE, Replica
+from sentrio.node.server.barriers import BARRIER_SLOT_MIGRATION
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.files import explain
 
@@ -102,7 +103,6 @@ class SlotMigration(Component, MovesOutside):
         self._senders: dict[int, SlotMove] = {}  # moves by the session ID of the other side
         # The indexes of all databases when a move's slots were concealed.
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
-        self._is_flushing = False  # `_flush_all` is a barrier of the hub
         self._was_loading = True
         self.exported_bytes = 0
         self.engine.on_import_error = self._fail_import
@@ -137,9 +137,8 @@ class SlotMigration(Component, MovesOutside):
         self._was_loading = self._server.loading
         self.keep_alive(now_ns)
         self._start_snapshot()
-        if self._is_flushing and not self._exports:
-            self._hub.barriers.remove(self._flush_all)
-            self._is_flushing = False
+        if not self._exports:
+            self._hub.barriers.remove(BARRIER_SLOT_MIGRATION)
 
     def keep_alive(self, now_ns: int) -> None:
         for number, move in self._senders.items():
@@ -265,9 +264,7 @@ class SlotMigration(Component, MovesOutside):
         move = self._waiting.pop(0)
         export = self._exports[move]
         stream = export.stream
-        if not self._is_flushing:
-            self._hub.barriers.append(self._flush_all)
-            self._is_flushing = True
+        self._hub.barriers.add(BARRIER_SLOT_MIGRATION, self._flush_all)
         export.log.begin()
         export.has_log = True
         try:

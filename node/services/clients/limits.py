@@ -16,6 +16,7 @@ from sentrio.node.engine.census import CLIENT
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, GATE_OUTSIDE, GATE_SUBSCRIBED, Session
+from sentrio.node.server.barriers import BARRIER_CLIENT_MEMORY
 from sentrio.node.server.connection import Connection
 from sentrio.node.services.clients.description import describe, kind_of
 
@@ -64,10 +65,10 @@ class ClientLimits(Component):
         if limit < 0:
             limit = self._config.integer("maxmemory") * -limit // 100
         limit = max(limit, LEAST_LIMIT) if limit else 0
-        if limit and not self.limit:
-            self._hub.barriers.append(self.account_batch)
-        elif self.limit and not limit:
-            self._hub.barriers.remove(self.account_batch)
+        if limit:
+            self._hub.barriers.add(BARRIER_CLIENT_MEMORY, self.account_batch)
+        else:
+            self._hub.barriers.remove(BARRIER_CLIENT_MEMORY)
         self.limit = self._hub.limits.client_memory = limit
         self._hub.output_limits.configure()
         if limit:

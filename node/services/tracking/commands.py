@@ -24,6 +24,7 @@ from sentrio.node.engine.tracker import (
     Tracker,
 )
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError, SetReply
+from sentrio.node.server.barriers import BARRIER_INVALIDATIONS
 from sentrio.node.services.clients.commands import FLAGS
 from sentrio.node.services.tracking.invalidations import Invalidations
 
@@ -121,7 +122,6 @@ class Tracking(Component):
         self._config = server.config
         self.invalidations = Invalidations(self.engine)
         self._trackers = 0  # connected clients with a tracker
-        self._broadcasts = False  # the hub has the barrier that tells the followers of prefixes
         self.engine.on_read = self.invalidations.note_read
         self.engine.keyspace.on_stale = self.invalidations.note_change
         self._config.on_change("tracking-table-max-keys", self._configure)
@@ -190,9 +190,7 @@ class Tracking(Component):
             for text in options.prefixes or [b""]:
                 tracker.prefixes[text] = None
                 self.invalidations.prefixes.follow(text, tracker)
-            if not self._broadcasts:
-                self._broadcasts = True
-                self._hub.barriers.append(self.invalidations.broadcast)
+            self._hub.barriers.add(BARRIER_INVALIDATIONS, self.invalidations.broadcast)
 
     def _stop(self, session: Session, tracker: Tracker) -> None:
         """End tracking.
@@ -213,10 +211,8 @@ class Tracking(Component):
         invalidations = self.invalidations
         invalidations.evict()
         self.engine.census.tracked = invalidations.keys.memory
-        # Not when the last client leaves, because the hub may be running its barriers then.
-        if self._broadcasts and not len(invalidations.prefixes):
-            self._broadcasts = False
-            self._hub.barriers.remove(invalidations.broadcast)
+        if not len(invalidations.prefixes):
+            self._hub.barriers.remove(BARRIER_INVALIDATIONS)
         clock = self.engine.clock
         until = clock.monotonic_ns() + SLICE_NS
         while invalidations.rounds or not invalidations.keys.is_tidy:

@@ -51,8 +51,7 @@ class ClusterNode(LocalServer):
         """Execute a command that returns OK. Return the number of flushes before the reply."""
         before = self.counts.flushes
         assert self.connect()(*words) == OK
-        for barrier in self.server.hub.barriers:
-            barrier()
+        self.server.hub.barriers.run()
         return self.counts.flushes - before
 
     def close(self) -> None:

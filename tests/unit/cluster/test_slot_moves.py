@@ -355,8 +355,7 @@ def test_a_hand_over_waits_for_no_timer(tmp_path: Path) -> None:
     for word in ("ACK", "SNAPSHOT-EOF", "PAUSED", "FAILOVER-GRANTED"):
         source.send("CLUSTER", "SYNCSLOTS", word)
     assert not link.queue
-    for barrier in node.server.hub.barriers:
-        barrier()
+    node.server.hub.barriers.run()
     claim = decode(link.queue[0])
     assert slot_bits(claim.slots) >> LAST & 1
     saved = parse_state((tmp_path / "nodes.conf").read_bytes(), 0)

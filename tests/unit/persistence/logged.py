@@ -75,8 +75,7 @@ class LoggedNode:
         """Execute requests as one batch, run all barriers, and return the replies."""
         client = client or self.client
         replies: list[object] = [client(*request.split()) for request in requests]
-        for barrier in self.server.hub.barriers:
-            barrier()
+        self.server.hub.barriers.run()
         return replies
 
     def settle(self) -> None:
