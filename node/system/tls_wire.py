@@ -6,9 +6,6 @@ take one system call each, however many records TLS makes of them.
 
 OpenSSL's buffers in memory never shrink. So they get one record's worth at a time, and an idle
 connection keeps no more than that, however large its requests and replies were.
-
-This module imports `ssl`, which takes two megabytes. So only servers and tools that use TLS import
-it.
 """
 
 from __future__ import annotations

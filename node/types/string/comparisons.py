@@ -38,7 +38,8 @@ def digest(value: bytes | bytearray) -> bytes:
     """Return the 64-bit XXH3 hash of ``value`` in hexadecimal digits."""
     import xxhash  # few servers need the library
 
-    return xxhash.xxh3_64_hexdigest(value).encode()
+    digits: str = xxhash.xxh3_64_hexdigest(value)
+    return digits.encode()
 
 
 def satisfies(value: bytes | bytearray | None, flags: int, operand: bytes) -> bool:
