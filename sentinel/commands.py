@@ -127,7 +127,7 @@ class SentinelCommands(Component):
         return (Section("Sentinel", self._collect),)
 
     def installed(self) -> None:
-        self.engine.commands[b"publish"].handler = self._publish
+        self.engine.table.commands[b"publish"].handler = self._publish
 
     async def run(self) -> None:
         async with trio.open_nursery() as self._nursery:

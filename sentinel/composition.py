@@ -71,7 +71,7 @@ class Restriction(Component):
     """Removes all commands that a sentinel does not serve."""
 
     def installed(self) -> None:
-        for name in list(self.engine.commands):
+        for name in list(self.engine.table.commands):
             if name not in COMMANDS:
                 self.engine.table.rename(name, b"")
 

@@ -20,7 +20,7 @@ from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.routing import Router
 from sentrio.node.engine.component import Component, find_component
-from sentrio.node.engine.engine import STAGE_ROUTE
+from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.migration.migration import Migration
 from sentrio.node.scripting.scripts import Scripts
 from sentrio.node.services.clients.connection import Connections
@@ -63,7 +63,7 @@ def install_mode(server: Server, components: Sequence[Component]) -> list[Compon
 
         further.append(install_router(server, cluster.state, router.guard))
     else:
-        engine.add_guard(STAGE_ROUTE, router.guard)
+        engine.guards.add(STAGE_ROUTE, router.guard)
     cluster.redirect_waiting = router.redirect_waiting
     find_component(components, Connections).mode = b"cluster"
     information = find_component(components, Information)

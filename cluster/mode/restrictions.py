@@ -31,13 +31,13 @@ NO_SWAP: Final = b"ERR SWAPDB is not allowed in cluster mode"
 
 def restrict_commands(engine: Engine) -> None:
     """Make commands refuse requests that reach beyond one slot, or beyond the only database."""
-    engine.commands[b"swapdb"].handler = _refuse(NO_SWAP)
+    engine.table.commands[b"swapdb"].handler = _refuse(NO_SWAP)
     if len(engine.keyspace.databases) == 1:
-        engine.commands[b"move"].handler = _refuse(NO_MOVE)
-        _check_first(engine.commands[b"select"], _check_select)
-        _check_first(engine.commands[b"copy"], _check_copy)
+        engine.table.commands[b"move"].handler = _refuse(NO_MOVE)
+        _check_first(engine.table.commands[b"select"], _check_select)
+        _check_first(engine.table.commands[b"copy"], _check_copy)
     for name in (b"sort", b"sort_ro"):
-        _check_first(engine.commands[name], _check_sort)
+        _check_first(engine.table.commands[name], _check_sort)
 
 
 def _refuse(text: bytes) -> Handler:

@@ -116,7 +116,7 @@ class Router:
             return None
         if kind == TRANSACTION:
             return self._route_transaction(session, command, asking)
-        flags = self._engine.get_flags(command, argv)
+        flags = self._engine.table.find_flags(command, argv)
         return self._route(session, kind, flags, [(command, argv)], asking)
 
     def _route_transaction(self, session: Session, command: Command, asking: bool) -> Reply:
@@ -132,7 +132,7 @@ class Router:
         session.discard_transaction()
         note_refusal(session, refusal)
         command.rejected += 1
-        self._engine.count_error(refusal.text)
+        self._engine.statistics.count_error(refusal.text)
         # Encoded here, because EXEC would wrap an error in its own words (EXECABORT).
         return Encoded(encode_error(refusal.text))
 

@@ -92,8 +92,8 @@ class SlotContents:
                     db.delete_all(keys, announce)
                     left -= len(keys)
                     if not left:
-                        self._engine.settle_background()
+                        self._engine.propagation.settle_background()
                         await trio.lowlevel.checkpoint()
                         await wait_for_script(self._engine)
                         left = PORTION
-        self._engine.settle_background()
+        self._engine.propagation.settle_background()

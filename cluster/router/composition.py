@@ -12,7 +12,7 @@ from sentrio.cluster.router.relay import Relay
 from sentrio.node.composition import FAMILIES
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component, find_component
-from sentrio.node.engine.engine import STAGE_ROUTE
+from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.migration import migration
 from sentrio.node.persistence import aof, snapshots
 from sentrio.node.replication import acknowledgements, failover, master_side, replication
@@ -100,7 +100,7 @@ def compose(
         relay = Relay(server, entries)
         door = relay.logins.door = Door(relay.dispatcher, find_component(components, Connections))
         relay.directory.on_lock = door.follow_nodes
-        server.engine.add_guard(STAGE_ROUTE, relay.guard.admit)
+        server.engine.guards.add(STAGE_ROUTE, relay.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, relay)
         greet = server.hub.on_accept

@@ -16,9 +16,9 @@ from sentrio.cluster.mode.routing import CHANNELS, CROSS_SLOT, FIRST, NO_KEYS, f
 from sentrio.cluster.router.dispatcher import Dispatcher
 from sentrio.cluster.router.precedence import claim_keys
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool, Request, Sender, Target
+from sentrio.node.engine.admission import SUBSCRIBED_ALLOWED, UNQUEUED
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, READONLY, Command
-from sentrio.node.engine.engine import SUBSCRIBED_ALLOWED, UNQUEUED
 from sentrio.node.engine.session import GATE_MULTI, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.router.relay import Relay
-from sentrio.node.engine.engine import STAGE_ROUTE, Guard
+from sentrio.node.engine.guards import STAGE_ROUTE, Guard
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.state import State
@@ -48,7 +48,7 @@ def install_router(server: Server, state: State, route: Guard) -> Relay:
         return greet(connection)
 
     server.hub.on_accept = accept
-    server.engine.add_guard(STAGE_ROUTE, relay.guard.admit)
+    server.engine.guards.add(STAGE_ROUTE, relay.guard.admit)
     return relay
 
 

@@ -103,8 +103,11 @@ class Sender(Promises):
         if size <= LARGE_REPLY:
             return True
         session = self.session
-        if not session.killed and 0 < session.engine.get_reply_limit(session) <= size:
-            session.engine.on_oversized_reply(session)
+        if (
+            not session.killed
+            and 0 < session.engine.output_limits.find_client_limit(session) <= size
+        ):
+            session.engine.output_limits.refuse(session)
             self.connection.wake()
         return not session.killed
 

@@ -94,7 +94,7 @@ def most_items(ctx: Session) -> int:
     A reply with that many is refused, however short they are (`Engine.find_reply_limit`). So a
     command may stop there.
     """
-    limit = ctx.engine.find_reply_limit(ctx)
+    limit = ctx.engine.output_limits.find_reply_limit(ctx)
     return limit // SHORTEST_ITEM + 1 if limit else MAX_INTEGER
 
 

@@ -238,7 +238,7 @@ class Blocking:
         self.cancel(wait)
         engine = self.engine
         size = engine.reply(wait.session, reply)
-        if size > engine.metered_reply or wait.size > engine.meter.large_request // 8:
+        if size > engine.meter.large_reply or wait.size > engine.meter.large_request // 8:
             engine.meter.report_wait(wait, size)
         if wait.session.wake is not None:
             wait.session.wake()
@@ -247,7 +247,7 @@ class Blocking:
         """End the wait with ``reply`` without running the command again, and count the call."""
         if type(reply) is Error:
             wait.command.failed += 1
-            self.engine.count_error(reply.text)
+            self.engine.statistics.count_error(reply.text)
         self.conclude(wait, reply)
 
     def conclude(self, wait: Wait, reply: Reply) -> None:
@@ -329,8 +329,8 @@ class Blocking:
         wait.command.nanoseconds += wait.spent
         wait.command.histogram[wait.spent.bit_length()] += 1
         engine.statistics.executed += 1
-        if wait.spent > engine.slow_ns:
-            engine.report_slow(wait.session, wait.command, wait.argv, wait.spent, reply)
+        if wait.spent > engine.observers.slow_ns:
+            engine.observers.report_slow(wait.session, wait.command, wait.argv, wait.spent, reply)
 
     def serve(self) -> None:
         """Serve the waits on new keys, until serving them creates no more keys."""

@@ -17,17 +17,25 @@ class CommandTable:
     lookup     the same by lower-case and by upper-case name
     """
 
-    __slots__ = ("commands", "lookup", "_renamed")
+    __slots__ = ("commands", "lookup", "flag_readers", "_renamed")
 
     def __init__(self) -> None:
         self.commands: dict[bytes, Command] = {}
         self.lookup: dict[bytes, Command] = {}
+        # For commands whose flags depend on their arguments, by original name: functions that
+        # return the flags of a request. A script declares its own.
+        self.flag_readers: dict[bytes, Callable[[Command, list[bytes]], int]] = {}
         self._renamed: dict[bytes, Command] = {}  # by their original names
 
     def install(self, group: Group, owner: object | None = None) -> None:
         """Add a group's commands. With ``owner``, bind the handlers to it as methods."""
         for spec in group.specs:
             self._install(spec, owner)
+
+    def find_flags(self, command: Command, argv: list[bytes]) -> int:
+        """Return the flags of a well-formed request."""
+        read = self.flag_readers.get(command.name)
+        return command.flags if read is None else read(command, argv)
 
     def _install(self, spec: Spec, owner: object | None) -> None:
         function = spec.function

@@ -39,8 +39,8 @@ WAITING: Final = 16 * 1024
 EXEC_SIZE: Final = 14  # of the request EXEC
 HEAD: Final = 16  # more than the bytes that RESP adds to a string below 1 GB
 
-# Stands for a reply that exceeds `Engine.find_reply_limit`. A handler may return it instead of
-# completing such a reply. It disconnects a client; only a proxy gets it as an error.
+# Stands for a reply that exceeds `OutputLimits.find_reply_limit`. A handler may return it instead
+# of completing such a reply. It disconnects a client; only a proxy gets it as an error.
 OVERSIZED: Final = Error(
     b"ERR The command was executed, but its reply exceeds the node's client-output-buffer-limit "
     b"or maxmemory-clients"
@@ -61,6 +61,7 @@ class Meter:
         "on_exec",
         "spent_ns",
         "large_request",
+        "large_reply",
         "on_large_request",
         "on_large_reply",
     )
@@ -68,11 +69,15 @@ class Meter:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._observers: list[MeterObserver] = []
-        self.on_exec: Callable[[Session], None] = ignore_exec  # called after EXEC, too
+        self.on_exec: list[
+            Callable[[Session], None]
+        ] = []  # called after EXEC while all is measured
         self.spent_ns = 0  # what the observers have taken
-        self.large_request = NEVER  # the limit for requests; that for replies is the engine's
-        self.on_large_request: LargeObserver = _ignore
-        self.on_large_reply: LargeObserver = _ignore
+        # The sizes in bytes above which a request or a reply is large.
+        self.large_request = NEVER
+        self.large_reply = NEVER
+        self.on_large_request: list[LargeObserver] = []
+        self.on_large_reply: list[LargeObserver] = []
 
     # Every command.
 
@@ -84,13 +89,14 @@ class Meter:
             self._observers.append(observer)
         else:
             self._observers.remove(observer)
-        self._engine.observe_slow(self._measure, 0 if self._observers else None)
+        self._engine.observers.observe_slow(self._measure, 0 if self._observers else None)
 
     def _measure(
         self, session: Session, command: Command, argv: list[bytes], taken: int, reply: Reply
     ) -> None:
         if command.flags & SKIP_SLOWLOG:  # EXEC, whose commands have been measured
-            self.on_exec(session)
+            for notify in self.on_exec:
+                notify(session)
             return
         request = 0
         size = 0
@@ -125,9 +131,9 @@ class Meter:
         """Tell the observers about a command whose request or reply may be large."""
         if session.blocked is None:
             if request > self.large_request:
-                self.on_large_request(session, command, argv, request)
-            if reply > self._engine.metered_reply:
-                self.on_large_reply(session, command, argv, reply)
+                _notify(self.on_large_request, session, command, argv, request)
+            if reply > self.large_reply:
+                _notify(self.on_large_reply, session, command, argv, reply)
 
     def report_wait(self, wait: Wait, reply: int) -> None:
         """Do the same for a client that was blocked."""
@@ -140,16 +146,16 @@ class Meter:
         size = array_head_size(len(queue))
         for queued, reply in zip(queue, replies, strict=True):
             size += reply_size(reply, session.protocol)
-            if size > self._engine.metered_reply:
-                self.on_large_reply(session, queued.command, queued.argv, size)
+            if size > self.large_reply:
+                _notify(self.on_large_reply, session, queued.command, queued.argv, size)
 
     def report_nested(
         self, session: Session, command: Command, argv: list[bytes], reply: Reply
     ) -> None:
         """Tell the observers if the reply to a command that a script has called is large."""
         size = reply_size(reply, session.protocol)
-        if size > self._engine.metered_reply:
-            self.on_large_reply(session, command, argv, size)
+        if size > self.large_reply:
+            _notify(self.on_large_reply, session, command, argv, size)
 
 
 def request_size(argv: list[bytes]) -> int:
@@ -223,9 +229,8 @@ def is_oversized(reply: Reply, protocol: int, limit: int) -> bool:
     return limit <= estimate and limit <= reply_size(reply, protocol)
 
 
-def ignore_exec(session: Session) -> None:
-    """Do nothing."""
-
-
-def _ignore(session: Session, command: Command, argv: list[bytes], size: int) -> None:
-    return None
+def _notify(
+    observers: list[LargeObserver], session: Session, command: Command, argv: list[bytes], size: int
+) -> None:
+    for observer in observers:
+        observer(session, command, argv, size)

@@ -40,7 +40,7 @@ class Portion:
             promises.received += len(wire)
             promises.reply_size += len(wire)
             if promises.reply_size > LARGE_REPLY:
-                session.engine.on_large_reply(session)
+                session.engine.output_limits.weigh(session)
         self.missing -= 1
         promises.count -= 1
         if not promises.count:

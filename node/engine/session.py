@@ -47,7 +47,7 @@ REPLY_OFF: Final = 1
 REPLY_SKIP: Final = 2  # suppress the next reply
 REPLY_SKIP_NEXT: Final = 3  # suppress the next two: CLIENT REPLY SKIP itself has no reply either
 REPLY_NEVER: Final = 4  # for replicas, which would take a reply for a part of the stream
-REPLY_NOTED: Final = 5  # replies are not sent, but `Engine.on_import_error` gets errors
+REPLY_NOTED: Final = 5  # replies are not sent, but observers get the errors
 
 # Up to this size, in bytes, replies do not count towards the output limits
 # (PROTO_REPLY_CHUNK_BYTES).

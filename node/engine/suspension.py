@@ -16,7 +16,7 @@ place after the handler, by one of these means:
 - A task awaits :func:`sentrio.node.server.waiting.wait_for_script`.
 
 The handler, in turn, continues with the time and the other state that it was suspended with. A
-change that breaks the rule is reported as a bug (``Engine.settle_background``).
+change that breaks the rule is reported as a bug (``Propagation.settle_background``).
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.command import ALLOW_BUSY, Command
+from sentrio.node.engine.guards import STAGE_BUSY
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import SCRIPT_SUSPENDED
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError
@@ -57,7 +58,6 @@ class Suspension:
         "is_refusing",
         "on_suspend",
         "_deferred",
-        "_stage",
         "_inside",
         "_wait",
         "_running",
@@ -66,8 +66,7 @@ class Suspension:
         "_main",
     )
 
-    def __init__(self, engine: Engine, stage: int) -> None:
-        """``stage`` is that of the guard that protects a suspended handler."""
+    def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self.began_ns = 0  # when the handler began, in monotonic nanoseconds
         # The reply to other requests while a handler is suspended. Until `is_refusing` is set, they
@@ -78,7 +77,6 @@ class Suspension:
         self.on_suspend: list[Callable[[], object]] = []
         # The functions to call when the handler has ended, with their arguments, in order.
         self._deferred: dict[tuple[Callable[..., object], tuple[object, ...]], None] = {}
-        self._stage = stage
         self._inside = False  # the greenlet is running
         self._wait: Wait | None = None  # the suspended client's
         self._running: Command | None = None  # the command that its session was running
@@ -135,7 +133,7 @@ class Suspension:
         session.deferred = []
         self._wait = engine.blocking.wait(session, argv, 0, NO_REPLY)
         self._wait.unblockable = False
-        engine.add_guard(self._stage, self.guard)
+        engine.guards.add(STAGE_BUSY, self.guard)
         for notify in self.on_suspend:
             notify()
         return NO_REPLY
@@ -193,7 +191,7 @@ class Suspension:
             return
         self._wait = None
         self.is_refusing = False
-        engine.remove_guard(self.guard)
+        engine.guards.remove(self.guard)
         # A master that has been replaced meanwhile ends the wait with an error, as it ends all
         # others. It must not acknowledge writes that it is about to discard.
         wait.unblockable = True

@@ -40,7 +40,7 @@ import trio
 from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Command, Group, KeySpec, key
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.engine.engine import STAGE_MIGRATION
+from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED, REPLICA_ROLE, Database
@@ -412,7 +412,7 @@ class Migration(Component):
     def _begin(self, job: Job) -> None:
         """Start the task of a migration, and guard its keys."""
         if not self._jobs:
-            self.engine.add_guard(STAGE_MIGRATION, self.guard)
+            self.engine.guards.add(STAGE_MIGRATION, self.guard)
             self._hub.urgent.add(self)
         self._jobs[job] = None
         for name in job.shipment.keys:
@@ -460,12 +460,12 @@ class Migration(Component):
         else:
             moved = [] if job.order.copy else job.shipment.remove_moved()
             if moved:
-                engine.log_background(job.shipment.db, [b"DEL", *moved])
+                engine.propagation.log_background(job.shipment.db, [b"DEL", *moved])
         del self._jobs[job]
         for name in job.shipment.keys:
             self._under_way.pop(name, None)
         if not self._jobs:
-            engine.remove_guard(self.guard)
+            engine.guards.remove(self.guard)
             self._hub.urgent.discard(self)
         if job.wait is not None:
             engine.blocking.finish(job.wait, reply)

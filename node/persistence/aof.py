@@ -32,7 +32,7 @@ from sentrio.node.config import ConfigError
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.command_log import Reader
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.engine.engine import STAGE_DISK
+from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof_folder import AofFolder
@@ -144,7 +144,7 @@ class AppendOnlyFile(Component):
         self._follow(self._append_with_time if config.boolean("aof-timestamp-enabled") else reader)
 
     def _report_stall(self, event: bytes, taken: int) -> None:
-        self.engine.on_stall(event, taken)
+        self.engine.observers.report_stall(event, taken)
 
     def _measure_buffer(self) -> int:
         return self.writer.buffered
@@ -270,7 +270,7 @@ class AppendOnlyFile(Component):
         """Return a status that says whether the rewrite has started or is scheduled."""
         if self._child.kind == KIND_REWRITE:
             raise ReplyError(IN_PROGRESS)
-        if self._child.running or ctx.in_exec or not self.engine.copyable:
+        if self._child.running or ctx.in_exec or not self.engine.propagation.copyable:
             self.scheduled = True
             # An explicit request overrides the delay after failures.
             self.failures = 0
@@ -488,7 +488,7 @@ class AppendOnlyFile(Component):
                 "AOF was enabled but there is already another background operation. An AOF "
                 "background was scheduled to start when possible."
             )
-        elif not self.engine.copyable:
+        elif not self.engine.propagation.copyable:
             self.scheduled = True
             log.notice(
                 "AOF was enabled during a transaction, or while slots are being imported. An AOF "
@@ -541,9 +541,9 @@ class AppendOnlyFile(Component):
         Unlike in Redis, the data stay if there is no log.
         """
         writer = self.writer
-        if self.state == ON and not self.engine.in_unit:
+        if self.state == ON and not self.engine.propagation.in_unit:
             writer.flush(force=True)
-        if self.state == WAITING or self.engine.in_unit or writer.buffered:
+        if self.state == WAITING or self.engine.propagation.in_unit or writer.buffered:
             self._log.warning("DEBUG LOADAOF needs a complete AOF, outside of a transaction.")
             raise ReplyError(LOAD_FAILED)
         folder = self.folder
@@ -586,7 +586,7 @@ class AppendOnlyFile(Component):
         if self.writer.annotations.is_outdated:
             self.writer.annotate()
         self.keep_alive(now_ns)
-        if self._child.running or self._server.loading or not self.engine.copyable:
+        if self._child.running or self._server.loading or not self.engine.propagation.copyable:
             return
         if self.scheduled:
             if not self._must_wait(now_ns):
@@ -634,9 +634,9 @@ class AppendOnlyFile(Component):
     def _guard_writes(self) -> None:
         wanted = bool(self.writer.error)
         if wanted and not self._guarding:
-            self.engine.add_guard(STAGE_DISK, self.guard)
+            self.engine.guards.add(STAGE_DISK, self.guard)
         elif self._guarding and not wanted:
-            self.engine.remove_guard(self.guard)
+            self.engine.guards.remove(self.guard)
         self._guarding = wanted
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:

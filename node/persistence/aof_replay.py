@@ -60,7 +60,7 @@ class Replay:
         """Release the session. An open transaction is discarded."""
         engine = self._engine
         self._session.propagate_nothing()
-        engine.settle(self._session, [])
+        engine.propagation.settle(self._session, [])
 
     def run(self, requests: list[list[bytes]], ends: list[int]) -> None:
         """Execute requests; ``ends`` has the offset after each. Raises ReplayError."""
@@ -101,7 +101,7 @@ class Replay:
             if type(reply) is Error:
                 raise ReplyError(reply.text)
         except ReplyError as error:
-            engine.count_error(error.text)
+            engine.statistics.count_error(error.text)
             engine.log.warning(
                 "== CRITICAL == This server is sending an error to its AOF-loading-client: "
                 f"'-{error.text.decode(errors='replace')}' after processing the command "

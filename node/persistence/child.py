@@ -145,7 +145,7 @@ class Child(Component):
         self._started_ns = self._clock.monotonic_ns()
         self.fork_ns = self._started_ns - began
         self.forks += 1
-        self.engine.on_stall(b"fork", self.fork_ns)
+        self.engine.observers.report_stall(b"fork", self.fork_ns)
         self.kind = kind
         self.pid = pid
         self.cow = 0

@@ -18,7 +18,7 @@ import trio
 
 from sentrio.node.engine.command import LOADING, NO_ASYNC_LOADING, Command
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.engine import STAGE_LOADING
+from sentrio.node.engine.guards import STAGE_LOADING
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
@@ -103,13 +103,13 @@ class Loading(Component):
         self._server.async_loading = serving
         if not serving:
             self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
-        self.engine.add_guard(STAGE_LOADING, self.guard)
+        self.engine.guards.add(STAGE_LOADING, self.guard)
         self._server.hub.urgent.add(self)  # or it would wait for requests in each turn
         self.begin(0)
 
     def leave(self) -> None:
         """Stop refusing commands: the data is complete."""
-        self.engine.remove_guard(self.guard)
+        self.engine.guards.remove(self.guard)
         self._server.hub.urgent.discard(self)
         self.engine.keyspace.inhibit_expiry(LOADING_DATA, False)
         self._server.loading = False

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.engine.engine import STAGE_DISK
+from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.child import KIND_SNAPSHOT, Child, Exit
@@ -368,9 +368,9 @@ class Snapshots(Component):
     def _guard_writes(self) -> None:
         wanted = self._strict and bool(self._points) and not self.last_ok
         if wanted and not self._guarding:
-            self.engine.add_guard(STAGE_DISK, self.guard)
+            self.engine.guards.add(STAGE_DISK, self.guard)
         elif self._guarding and not wanted:
-            self.engine.remove_guard(self.guard)
+            self.engine.guards.remove(self.guard)
         self._guarding = wanted
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:

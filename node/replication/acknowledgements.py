@@ -12,7 +12,7 @@ from sentrio.node.engine.arguments import bounded_integer, integer, positive_int
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import WRITE, Command, Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.engine import STAGE_REPLICA
+from sentrio.node.engine.guards import STAGE_REPLICA
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.persistence.aof import OFF, ON
@@ -95,9 +95,9 @@ class Acknowledgements(Component):
         self._largest_lag = config.integer("min-replicas-max-lag") * 1000
         wanted = bool(self._least and self._largest_lag and not self._role.is_replica)
         if wanted and not self.guarding:
-            self.engine.add_guard(STAGE_REPLICA, self.guard)
+            self.engine.guards.add(STAGE_REPLICA, self.guard)
         elif self.guarding and not wanted:
-            self.engine.remove_guard(self.guard)
+            self.engine.guards.remove(self.guard)
         self.guarding = wanted
 
     # Writes are refused while there are too few replicas.
@@ -136,7 +136,7 @@ class Acknowledgements(Component):
         blocking = self.engine.blocking
         for wait, aim in list(self._aims.items()):
             if aim.local and log_file.state == OFF:
-                self.engine.count_error(NO_LOG)
+                self.engine.statistics.count_error(NO_LOG)
                 blocking.conclude(wait, Error(NO_LOG))
                 continue
             wait.timeout_reply = self._describe(aim)

@@ -18,8 +18,10 @@ from typing import Final
 from mypy_extensions import i64
 
 from sentrio.node.config import Config
+from sentrio.node.engine.admission import UNQUEUED
 from sentrio.node.engine.command import WRITE, Command, wrong_arity
-from sentrio.node.engine.engine import STAGE_DISK, UNQUEUED, Engine
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.session import Queued, Session
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.protocol.resp import Error
@@ -105,7 +107,7 @@ class Execution:
         engine = self._engine
         keyspace = engine.keyspace
         engine.begin_batch()
-        self._disk_fails = engine.is_guarded(STAGE_DISK)
+        self._disk_fails = engine.guards.has_stage(STAGE_DISK)
         keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
         count: i64 = 0
         try:

@@ -507,7 +507,7 @@ class MasterSide(Component):
             replica.lagging_since = now
         lags = replica.lagging_since and now - replica.lagging_since > self._soft_ms
         if lags or kept >= self._feed.limit:
-            self._hub.statistics.output_limit_cuts += 1
+            self.engine.statistics.output_limit_cuts += 1
             self._log.warning(
                 f"Client id={session.id} addr={session.address.decode(errors='replace')} "
                 f"omem={kept} scheduled to be closed ASAP for overcoming of output buffer limits."

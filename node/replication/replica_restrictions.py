@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import READONLY, STALE, WRITE, Command
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.engine.engine import STAGE_REPLICA
+from sentrio.node.engine.guards import STAGE_REPLICA
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import REPLICA_ROLE
@@ -76,15 +76,15 @@ class ReplicaRestrictions(Component):
         self._serves_stale = self._config.boolean("replica-serve-stale-data")
         self.engine.keyspace.inhibit_expiry(REPLICA_ROLE, replica)
         if replica and not self._guarding:
-            self.engine.add_guard(STAGE_REPLICA, self.guard)
+            self.engine.guards.add(STAGE_REPLICA, self.guard)
         elif self._guarding and not replica:
-            self.engine.remove_guard(self.guard)
+            self.engine.guards.remove(self.guard)
         self._guarding = replica
         writable = replica and not self._read_only
         if writable and not self._observing:
-            self.engine.add_observer(self.observe)
+            self.engine.observers.commands.append(self.observe)
         elif self._observing and not writable:
-            self.engine.remove_observer(self.observe)
+            self.engine.observers.commands.remove(self.observe)
         self._observing = writable
         if not replica:
             self._own.clear()  # a master expires all keys
@@ -120,7 +120,7 @@ class ReplicaRestrictions(Component):
             return error
         session.discard_transaction()
         command.rejected += 1
-        self.engine.count_error(error.text)
+        self.engine.statistics.count_error(error.text)
         return Encoded(encode_error(error.text))  # EXEC would wrap an error in EXECABORT
 
     # Writable replicas.

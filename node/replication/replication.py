@@ -229,14 +229,14 @@ class Replication(Component):
         Its writes are logged at its end, when they no longer become a part of the history.
         """
         engine = self.engine
-        has_written = engine.unit_size > 0
+        has_written = engine.propagation.unit_size > 0
         dirty = engine.keyspace.dirty
 
         def check() -> None:
             if has_written or engine.keyspace.dirty != dirty:
                 self.link.resumable = False
 
-        engine.call_after_unit(check)
+        engine.propagation.call_after_unit(check)
 
     def promote(self) -> None:
         """Become a master, with a new history that continues the previous one."""

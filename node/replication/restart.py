@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import LOADING, NO_MANDATORY_KEYS, STALE, Command
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.engine.engine import STAGE_REPLICA
+from sentrio.node.engine.guards import STAGE_REPLICA
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
@@ -135,9 +135,9 @@ class Restart(Component):
             return
         self.is_withholding = wanted
         if wanted:
-            self.engine.add_guard(STAGE_REPLICA, self.guard)
+            self.engine.guards.add(STAGE_REPLICA, self.guard)
         else:
-            self.engine.remove_guard(self.guard)
+            self.engine.guards.remove(self.guard)
         self.on_change()
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:

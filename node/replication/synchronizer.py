@@ -69,7 +69,7 @@ class Synchronizer:
                 self._refuse_to_attach()
         elif self._child.kind == KIND_SNAPSHOT:
             self._refuse_to_attach()
-        elif not self._engine.copyable:
+        elif not self._engine.propagation.copyable:
             log.notice("Slots are being imported. BGSAVE for replication delayed")
         elif self._child.running or sync is not None:
             log.notice(
@@ -92,7 +92,7 @@ class Synchronizer:
 
     def start_waiting(self) -> None:
         """Start a snapshot for the replicas in state WAITING, if it is time."""
-        if self._child.running or self._sync is not None or not self._engine.copyable:
+        if self._child.running or self._sync is not None or not self._engine.propagation.copyable:
             return
         waiting = self._find_waiting()
         if not waiting:

@@ -297,7 +297,8 @@ class Transfer:
             loader.leave()
         log.notice("MASTER <-> REPLICA sync: Discarding old DB in background")
         if keyspace.pending:
-            self._server.engine.settle_background()  # clients may be blocked on keys that exist now
+            # Clients may be blocked on keys that exist now.
+            self._server.engine.propagation.settle_background()
 
     async def _load_stream(self, reader: RdbReader, intake: Intake, found: bytes) -> None:
         """Load the snapshot as it arrives. Raises TransferError and PayloadError."""

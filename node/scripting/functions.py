@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sentrio.node.engine.arguments import help_reply, subcommand_error
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.engine import NEVER_NS
+from sentrio.node.engine.observers import NEVER_NS
 from sentrio.node.engine.session import Session
 from sentrio.node.lua.conversion import RAISING, REGISTERING, SILENT, CompileError, Value
 from sentrio.node.protocol import pattern as patterns
@@ -98,7 +98,8 @@ class Functions(Component):
         # The functions that the interpreter keeps for it: its text, and those given to
         # `register_function`, successfully or not.
         self._given: list[int] = []
-        self.engine.get_flags = self._read_flags
+        for name in (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro"):
+            self.engine.table.flag_readers[name] = self._read_flags
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -131,7 +132,7 @@ class Functions(Component):
         elif command.name.startswith(b"evalsha"):
             script = self._scripts.scripts.get(argv[1].lower())
             flags = None if script is None else script.flags
-        elif command.name.startswith(b"eval"):
+        else:
             with contextlib.suppress(ReplyError):
                 flags, _ = read_script_line(argv[1])
         if flags is None:

@@ -18,7 +18,7 @@ from sentrio.node.engine.command import (
     Group,
 )
 from sentrio.node.engine.command_log import FILE_ONLY, REPLICAS_ONLY
-from sentrio.node.engine.engine import STAGE_DISK, STAGE_REPLICA, STAGE_ROUTE
+from sentrio.node.engine.guards import STAGE_DISK, STAGE_REPLICA, STAGE_ROUTE
 from sentrio.node.engine.meter import HEAD, OVERSIZED, estimate_size
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
 from sentrio.node.lua.conversion import Failure, Value, make_error, make_reply, make_value
@@ -163,7 +163,7 @@ class Runner:
 
     def announce(self, caller: Session, argv: list[bytes]) -> None:
         """Show a request to MONITOR before the commands that its script calls."""
-        self.engine.announce(caller, _PLAIN, argv)
+        self.engine.observers.announce(caller, _PLAIN, argv)
 
     def start(
         self,
@@ -204,9 +204,9 @@ class Runner:
         began = engine.ended_ns
         self._pause_ns = machine.pause_at = began + FIRST_SLICE_NS
         machine.limit = self.memory_limit
-        is_alone = not engine.in_unit
+        is_alone = not engine.propagation.in_unit
         if is_alone:
-            engine.begin_unit()
+            engine.propagation.begin_unit()
         self.run = run
         if keys and self.find_slot is not None:
             run.slot = self.find_slot(keys[0])
@@ -216,7 +216,7 @@ class Runner:
             self.run = None
             client.caller = None
             if is_alone:
-                engine.end_unit()
+                engine.propagation.end_unit()
         if machine.used > self.memory_limit // 2:
             script.interpreter.collect()
         # The script's duration includes that of its commands.
@@ -228,7 +228,7 @@ class Runner:
     def _fail(self, caller: Session, text: bytes, is_counted: bool) -> Error:
         """Count a failed script, and return its error."""
         if not is_counted:
-            self.engine.count_error(text)
+            self.engine.statistics.count_error(text)
         assert caller.running is not None
         caller.running.failed += 1
         return Error(text)
@@ -236,7 +236,7 @@ class Runner:
     def make_reply(self, kind: bytes, content: Any) -> Reply:
         """Return a reply that a script has made, and count it if it is an error."""
         if kind == b"err":
-            self.engine.count_error(content)
+            self.engine.statistics.count_error(content)
         return make_reply(kind, content)
 
     def pause(self) -> bytes | None:
@@ -265,10 +265,10 @@ class Runner:
         """
         engine = self.engine
         check = script.check
-        if engine.gate and not caller.from_master:
+        if engine.guards.is_active and not caller.from_master:
             if engine.is_full and check.flags & DENYOOM:
                 return OOM
-            refusal = engine.ask_guards(STAGE_DISK, STAGE_REPLICA, caller, check, argv)
+            refusal = engine.guards.ask(STAGE_DISK, STAGE_REPLICA, caller, check, argv)
             if refusal is not None:
                 return _text(refusal)
         flags = script.flags
@@ -303,7 +303,7 @@ class Runner:
         client = self.client
         if flags & NOSCRIPT:
             return self._reject(command, b"ERR This Redis command is not allowed from script")
-        if engine.gate and not flags & STALE and self._is_stale(argv):
+        if engine.guards.is_active and not flags & STALE and self._is_stale(argv):
             return self._reject(command, b"ERR Can not execute the command on a stale replica")
         if client.gate & GATE_RESTRICTED:
             denial = engine.users.check(client, command, argv, b"lua")
@@ -314,7 +314,7 @@ class Runner:
             return self._reject(
                 command, b"ERR Write commands are not allowed from read-only scripts."
             )
-        if engine.gate:
+        if engine.guards.is_active:
             problem = self._check(run, command, argv)
             if problem is not None:
                 return self._reject(command, problem)
@@ -323,38 +323,38 @@ class Runner:
         if run.targets == TO_ALL:
             reply = engine.call(client, command, argv)
         else:
-            since = engine.unit_size
+            since = engine.propagation.unit_size
             reply = engine.call(client, command, argv)
             targets = (0 if run.targets & TO_FILE else REPLICAS_ONLY) | (
                 0 if run.targets & TO_REPLICAS else FILE_ONLY
             )
-            engine.redirect_unit(since, targets)
+            engine.propagation.redirect_unit(since, targets)
         if engine.ended_ns > self._pause_ns:
             self.pause()
         kind = type(reply)
         if kind is int:
             return reply
         if kind is bytes:
-            if len(reply) > engine.metered_reply - HEAD:
+            if len(reply) > engine.meter.large_reply - HEAD:
                 engine.meter.report_nested(client, command, argv, reply)
             return reply
         if kind is not Status and reply is not None:
             size = estimate_size(reply)
             if size > self.memory_limit or reply is OVERSIZED:
                 return self._reject(None, REPLY_TOO_LARGE)
-            if size > engine.metered_reply:
+            if size > engine.meter.large_reply:
                 engine.meter.report_nested(client, command, argv, reply)
         return make_value(reply, client.protocol)
 
     def _is_stale(self, argv: list[bytes]) -> bool:
         """Return whether only commands may run that need no current data."""
-        guards = self.engine.ask_guards
+        guards = self.engine.guards.ask
         return guards(STAGE_REPLICA, STAGE_REPLICA, self.client, _PLAIN, argv) is not None
 
     def _reject(self, command: Command | None, text: bytes) -> Value:
         if command is not None:
             command.rejected += 1
-        self.engine.count_error(text)
+        self.engine.statistics.count_error(text)
         return make_error(text)
 
     def _check(self, run: Run, command: Command, argv: list[bytes]) -> bytes | None:
@@ -367,7 +367,7 @@ class Runner:
         client = self.client
         if not run.written:
             first = STAGE_DISK if command.flags & WRITE else STAGE_REPLICA
-            refusal = engine.ask_guards(first, STAGE_REPLICA, client, command, argv)
+            refusal = engine.guards.ask(first, STAGE_REPLICA, client, command, argv)
             if refusal is not None:
                 return _text(refusal)
             if run.full and command.flags & DENYOOM and not client.from_master:
@@ -379,7 +379,7 @@ class Runner:
         if self.find_slot is None:
             return None
         client.asking = run.asking
-        refusal = engine.ask_guards(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
+        refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
         if refusal is not None:
             text = _text(refusal)
             for beginning, replacement in REROUTED:

@@ -123,7 +123,7 @@ class Scripts(Component):
         """Limit the memory of scripts to that of all data, or to a part of the machine's."""
         maxmemory = min(self._config.integer("maxmemory"), MAX_INTEGER)
         self.runner.memory_limit = max(maxmemory or total_memory() // 4, LEAST_MEMORY)
-        self.engine.script_reply_limit = self.runner.memory_limit
+        self.engine.output_limits.script_reply = self.runner.memory_limit
         self.runner.growth_limit = self.runner.memory_limit if maxmemory else 0
 
     def _finish(self, request: ShutdownRequest) -> None:

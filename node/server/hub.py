@@ -42,7 +42,6 @@ from sentrio.node.server.barriers import Barriers
 from sentrio.node.server.connection import Connection
 from sentrio.node.server.inlets import Inlets
 from sentrio.node.server.limits import Limits, Statistics
-from sentrio.node.server.output_limits import OutputLimits
 from sentrio.node.system.network import Network
 from sentrio.node.system.poller import READABLE, WRITABLE
 from sentrio.node.system.wire import SocketWire, Wire
@@ -82,7 +81,6 @@ class Hub:
         self.engine = engine
         self.limits = Limits()
         self.statistics = Statistics()
-        self.output_limits = OutputLimits(engine, self)
 
         # Connections.
         self.connections: dict[int, Connection] = {}  # by `Connection.fd`
@@ -776,7 +774,7 @@ class Hub:
         data = b"".join(out)
         session.out = []
         size = len(data)
-        if size > LARGE_REPLY and self.output_limits.is_flooded(session, size):
+        if size > LARGE_REPLY and self.engine.output_limits.is_flooded(session, size):
             self.drop(connection)
             return
         if connection.unsent:
@@ -808,7 +806,7 @@ class Hub:
         session.out = []
         session.is_bulky = False
         size = sum(len(part) for part in parts)
-        if self.output_limits.is_flooded(session, size):
+        if self.engine.output_limits.is_flooded(session, size):
             self.drop(connection)
             return
         sent = 0
@@ -872,7 +870,7 @@ class Hub:
 
     def check_output_limit(self, connection: Connection) -> None:
         """Disconnect a client that does not read its replies (client-output-buffer-limit)."""
-        if self.output_limits.is_exceeded(connection.session):
+        if self.engine.output_limits.is_exceeded(connection.session):
             self.drop(connection)
 
     # Ending.

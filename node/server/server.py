@@ -18,7 +18,8 @@ import trio
 from sentrio.node.config import Config, ConfigError
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, has_periodic_work
-from sentrio.node.engine.engine import STAGE_SHUTDOWN, Engine
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.guards import STAGE_SHUTDOWN
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import NO_REPLY, Reply
@@ -223,8 +224,7 @@ class Server:
             connection.parser.bulk_limit = limits.bulk_size
         limits.keep_alive = config.integer("tcp-keepalive")
         self.hub.poller.wait_busily(config.integer("busy-poll-us"))
-        limits.output = list(config.output_buffer_limits().values())
-        self.hub.output_limits.configure()
+        self.engine.output_limits.limit_buffers(list(config.output_buffer_limits().values()))
 
     # Listening.
 
@@ -442,7 +442,7 @@ class Server:
                         "information."
                     )
                     raise
-        self.engine.add_guard(STAGE_SHUTDOWN, _put_aside)
+        self.engine.guards.add(STAGE_SHUTDOWN, _put_aside)
         self.stop()
 
     async def _run_ticks(self) -> None:
@@ -520,7 +520,7 @@ class Server:
                     f"{traceback.format_exc()}"
                 )
             if engine.keyspace.pending:
-                engine.settle_background()
+                engine.propagation.settle_background()
 
     def _wake_timers(self) -> None:
         self._timers_changed.set()

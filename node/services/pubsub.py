@@ -112,7 +112,7 @@ class PubSub(Component):
         self.shard_channels: dict[bytes, Listeners] = {}
         self._config = server.config
         # Passes a PUBLISH or SPUBLISH on to replicas or to the other nodes of a cluster.
-        self.propagate: Callable[[list[bytes]], None] = self.engine.log_message
+        self.propagate: Callable[[list[bytes]], None] = self.engine.propagation.log_message
         # Called with a shard channel, a message and how many clients get it.
         self.on_shard_message: Callable[[bytes, bytes, int], None] = ignore_message
         self.engine.keyspace.on_event = self.notify

@@ -1,6 +1,6 @@
 """Transactions: MULTI queues commands, EXEC runs them as a unit, WATCH aborts EXEC after a change.
 
-The engine queues the commands of a client in MULTI (``Engine.admit``) and records whether it
+The engine queues the commands of a client in MULTI (``admission.py``) and records whether it
 rejected one. Each database knows which clients watch its keys and marks them when a key changes
 (``Database.watches``). Behaviour follows Redis's multi.c.
 """
@@ -155,10 +155,10 @@ class Transactions(Component):
         began = engine.ended_ns
         replies: list[Reply] = []
         protocol = ctx.protocol
-        limit = engine.find_reply_limit(ctx)
+        limit = engine.output_limits.find_reply_limit(ctx)
         size = 0
         ctx.in_exec = True
-        engine.begin_unit()
+        engine.propagation.begin_unit()
         try:
             for queued in queue:
                 if untouching:
@@ -181,7 +181,7 @@ class Transactions(Component):
                 replies.append(reply)
         finally:
             ctx.in_exec = False
-            engine.end_unit()
+            engine.propagation.end_unit()
         # The duration of EXEC includes that of its commands.
         engine.ended_ns = began
         return OVERSIZED if 0 < limit <= size else replies
@@ -194,7 +194,7 @@ class Transactions(Component):
             return None
         queued.command.rejected += 1
         text = CHANGED_RIGHTS + REASONS.get(denial.kind, b"no permission")
-        engine.count_error(text)
+        engine.statistics.count_error(text)
         return Error(text)
 
     def _run_scripts(self, ctx: Session, queue: list[Queued]) -> Reply:

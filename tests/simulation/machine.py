@@ -332,7 +332,7 @@ class Machine(Process):
                 self.log_file = part
                 part.end = self._end
         self.link = self.replication.link
-        engine.add_observer(self._observe)
+        engine.observers.commands.append(self._observe)
         return server
 
     def _make_child(self, server: Server) -> Child:

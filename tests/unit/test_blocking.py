@@ -548,11 +548,11 @@ def test_taken_up_the_command_passes_the_gate_again(
     def refuse(session: Session, command: Command, argv: list[bytes]) -> HandlerReply:
         return ErrorReply(b"OOM no") if command.name == b"blmove" else None
 
-    server.engine.add_guard(30, refuse)
+    server.engine.guards.add(30, refuse)
     pusher("RPUSH", "k", "a")
     assert client.read() == Error(b"OOM no")
     assert popper.read() == [b"k", b"a"]
-    assert server.engine.commands[b"blmove"].rejected == 1
+    assert server.engine.table.commands[b"blmove"].rejected == 1
 
 
 def test_short_of_memory(pusher: LocalClient, server: LocalServer) -> None:
@@ -635,7 +635,7 @@ def test_nothing_is_logged_of_waiting(server: LocalServer, pusher: LocalClient) 
 
 
 def test_a_call_is_counted_once_and_at_its_end(server: LocalServer, pusher: LocalClient) -> None:
-    command = server.engine.commands[b"blpop"]
+    command = server.engine.table.commands[b"blpop"]
     served = wait(server, "BLPOP", "k", 0)
     late = wait(server, "BLPOP", "k", 1)
     unblocked = wait(server, "BLPOP", "k", 0)

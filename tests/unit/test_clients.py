@@ -438,7 +438,7 @@ def test_writes_are_put_off(server: LocalServer) -> None:
     assert other.read() == OK
     assert b"blocked_clients:0\r\n" in bytes(client("INFO", "clients"))  # type: ignore[arg-type]
     assert client("EXISTS", "key") == 1
-    assert server.engine.gate == 0
+    assert not server.engine.guards.is_active
 
 
 def test_everything_is_put_off(server: LocalServer) -> None:
@@ -757,7 +757,7 @@ def test_reset(server: LocalServer) -> None:
     assert not session.watched.watches
     assert session.library_name == b"x"
     assert listing(client)[0]["flags"] == "N"
-    assert server.engine.gate == 0
+    assert not server.engine.guards.is_active
     client.send("CLIENT", "REPLY", "OFF")
     assert client("RESET") == Simple(b"RESET")
     assert client("PING") == PONG
@@ -849,7 +849,7 @@ def test_no_monitor_in_a_transaction(server: LocalServer) -> None:
     client("MULTI")
     client("MONITOR")
     assert client("EXEC") == [Error(b"ERR MONITOR isn't allowed for DENY BLOCKING client")]
-    assert server.engine.gate == 0
+    assert not server.engine.guards.is_active
 
 
 @pytest.mark.parametrize("end", ["RESET", "close"])
@@ -862,7 +862,7 @@ def test_the_last_monitor_costs_nothing_more(server: LocalServer, end: str) -> N
             client.close()
         else:
             client.send("RESET")
-    assert server.engine.gate == 0
+    assert not server.engine.guards.is_active
 
 
 def test_quoting() -> None:
@@ -878,7 +878,7 @@ def test_replies_together_reach_the_hard_limit() -> None:
     """Small ones do not: Redis keeps 16 kB of replies outside the account."""
     with LocalServer("--client-output-buffer-limit", "normal 100 0 0") as server:
         session = server.connect().session
-        limits = server.server.hub.output_limits
+        limits = server.server.engine.output_limits
         assert not limits.is_flooded(session, 16 * 1024)
         assert limits.is_flooded(session, 16 * 1024 + 1)
         assert server.connect()("CONFIG", "SET", "client-output-buffer-limit", "normal 20000 0 0")

@@ -13,7 +13,7 @@ import trio
 import trio.lowlevel
 
 from sentrio.node.engine.command import Command
-from sentrio.node.engine.engine import STAGE_ACL
+from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.server import Server
@@ -53,7 +53,7 @@ class Watch:
     def __init__(self, server: Server) -> None:
         self.statistics = server.engine.statistics
         self.at_ping = 0
-        server.engine.add_guard(STAGE_ACL, self.notice)
+        server.engine.guards.add(STAGE_ACL, self.notice)
 
     def notice(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         if command.name == b"ping":

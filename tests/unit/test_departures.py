@@ -17,7 +17,7 @@ import trio.lowlevel
 import trio.testing
 
 from sentrio.node.engine.command import WRITE, Command
-from sentrio.node.engine.engine import STAGE_MIGRATION
+from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.server import Server
@@ -51,10 +51,10 @@ class Desk:
 
     def hold_writes(self) -> None:
         """Postpone writes as the handover of a slot does, until :meth:`release_writes`."""
-        self.server.engine.add_guard(STAGE_MIGRATION, self._hold)
+        self.server.engine.guards.add(STAGE_MIGRATION, self._hold)
 
     def release_writes(self) -> None:
-        self.server.engine.remove_guard(self._hold)
+        self.server.engine.guards.remove(self._hold)
         self.server.engine.blocking.resume_postponed()
 
     def _hold(self, session: Session, command: Command, argv: list[bytes]) -> Reply:

@@ -181,7 +181,7 @@ def test_the_log_names_each_key_by_itself(server: LocalServer, lazy: str, comman
     fill(db, 3, 10)
     server.advance(1.0)
     run_slices(server, db, 2)
-    server.engine.settle_background()
+    server.engine.propagation.settle_background()
     wire = b"".join(logged)
     assert wire.count(command) == 3
     assert b"MULTI" not in wire

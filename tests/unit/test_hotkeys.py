@@ -80,12 +80,12 @@ def test_help(node: LocalServer) -> None:
 
 def test_nothing_is_measured_while_it_does_not_run(node: LocalServer) -> None:
     client = node.connect()
-    before = node.engine.slow_ns
+    before = node.engine.observers.slow_ns
     assert before > 0
     start(client)
-    assert node.engine.slow_ns < 0
+    assert node.engine.observers.slow_ns < 0
     client("HOTKEYS", "STOP")
-    assert node.engine.slow_ns == before
+    assert node.engine.observers.slow_ns == before
 
 
 @pytest.mark.parametrize(
@@ -175,7 +175,7 @@ def test_slots(member: LocalServer) -> None:
 def observe(node: LocalServer, costs: KeyCosts, words: str) -> None:
     """Add a command that took 100 µs and transferred 30 bytes."""
     argv = [word.encode() for word in words.split()]
-    command = node.engine.commands[argv[0].lower()]
+    command = node.engine.table.commands[argv[0].lower()]
     costs.observe(node.connect().session, command, argv, 100_900, 20, 10)
 
 

@@ -13,7 +13,7 @@ import trio
 import trio.lowlevel
 
 from sentrio.node.engine.command import Command
-from sentrio.node.engine.engine import STAGE_ACL
+from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_REPLICA, Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.connection import Connection
@@ -32,7 +32,7 @@ async def test_a_bug_costs_one_connection(tmp_path: Path) -> None:
     log = tmp_path / "log"
     with trio.fail_after(patience(30)):
         async with serving(log) as (server, port):
-            server.engine.add_guard(STAGE_ACL, fail)
+            server.engine.guards.add(STAGE_ACL, fail)
             async with (
                 await trio.open_tcp_stream("127.0.0.1", port) as other,
                 await trio.open_tcp_stream("127.0.0.1", port) as unlucky,
@@ -101,7 +101,7 @@ def test_pauses_while_other_tasks_are_idle(
                 hub.urgent.add(local)
             return None
 
-        local.engine.add_guard(STAGE_ACL, hurry)
+        local.engine.guards.add(STAGE_ACL, hurry)
         client, served = socket.socketpair()
         served.setblocking(False)
         hub.adopt(served, b"")
@@ -280,7 +280,7 @@ async def test_an_unauthenticated_client_piles_up_no_replies(tmp_path: Path) -> 
                 while True:
                     await stream.send_all(b"PING\r\n" * 1000)
             assert not server.engine.sessions
-            assert server.hub.statistics.output_limit_cuts == 1
+            assert server.engine.statistics.output_limit_cuts == 1
 
 
 async def test_a_client_with_too_many_requests_waiting_is_cut_off_once(tmp_path: Path) -> None:

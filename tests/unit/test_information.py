@@ -58,7 +58,7 @@ def refuse_a_client(server: LocalServer) -> None:
 
 def cut_clients(server: LocalServer) -> None:
     server.server.hub.statistics.query_limit_cuts += 1
-    server.server.hub.statistics.output_limit_cuts += 1
+    server.server.engine.statistics.output_limit_cuts += 1
     find_component(server.engine.components, ClientLimits).evicted += 1
 
 

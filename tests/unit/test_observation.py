@@ -163,8 +163,8 @@ def test_latency_monitor_is_off_at_first(make: Make) -> None:
 
 def test_eviction_that_takes_long_is_an_event(make: Make) -> None:
     node = make("--latency-monitor-threshold", "10")
-    node.engine.on_stall(b"eviction-cycle", 9_999_999)
-    node.engine.on_stall(b"eviction-cycle", 25_000_000)
+    node.engine.observers.report_stall(b"eviction-cycle", 9_999_999)
+    node.engine.observers.report_stall(b"eviction-cycle", 25_000_000)
     assert node.connect()("LATENCY", "LATEST") == [
         [b"eviction-cycle", int(node.clock.wall()), 25, 25]
     ]

@@ -117,7 +117,7 @@ class Writer:
 
     def check(self) -> None:
         """Replay the log as a replica and from a file, and the commands of a rewrite or a move."""
-        self.server.engine.settle_background()
+        self.server.engine.propagation.settle_background()
         rewritten: list[bytes] = []
         writer = KeyWriter(rewritten.append)
         for db in self.server.keyspace.databases:

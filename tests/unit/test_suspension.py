@@ -129,7 +129,7 @@ def test_change_that_breaks_the_rule_is_reported() -> None:
         server.connect()("SET", "k", "v")
         suspend(server, SPIN)
         server.keyspace.databases[0].evict(b"k")
-        server.engine.settle_background()
+        server.engine.propagation.settle_background()
         assert server.engine.statistics.unexpected == 1
         complete(server)
 

@@ -309,7 +309,7 @@ def test_time_stands_still_in_exec(server: LocalServer) -> None:
 
 def test_time_of_exec_includes_its_commands(server: LocalServer) -> None:
     client = server.connect()
-    ping = server.engine.commands[b"ping"]
+    ping = server.engine.table.commands[b"ping"]
     handler = ping.handler
 
     def slow(ctx: Session, argv: list[bytes]) -> object:
@@ -322,7 +322,7 @@ def test_time_of_exec_includes_its_commands(server: LocalServer) -> None:
     client("PING", "y")
     assert client("EXEC") == [b"x", b"y"]
     assert ping.nanoseconds == 10_000_000
-    assert server.engine.commands[b"exec"].nanoseconds == 10_000_000
+    assert server.engine.table.commands[b"exec"].nanoseconds == 10_000_000
 
 
 def test_memory_of_the_queue_is_counted(server: LocalServer) -> None:

@@ -16,7 +16,6 @@ from sentrio.cluster.mode.slot_stats import SlotStats
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import find_component
-from sentrio.node.engine.meter import ignore_exec
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS
@@ -78,13 +77,13 @@ class SlotStatsCommand(ClusterFamily):
         if self._stats is None:
             stats = SlotStats(self._router, self.engine.keyspace, lambda: self._replicas.online)
             self.engine.meter.observe(stats.observe, True)
-            self.engine.meter.on_exec = stats.end_transaction
+            self.engine.meter.on_exec.append(stats.end_transaction)
             self._pubsub.on_shard_message = stats.count_message
             log.attach(stats.count_stream, messages=True)
             self._stats = stats
         else:
             self.engine.meter.observe(self._stats.observe, False)
-            self.engine.meter.on_exec = ignore_exec
+            self.engine.meter.on_exec.remove(self._stats.end_transaction)
             self._pubsub.on_shard_message = ignore_message
             log.detach(self._stats.count_stream)
             self._stats = None

@@ -19,7 +19,7 @@ from sentrio.cluster.mode.slot_contents import PORTION
 from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, scan_options, subcommand_error
 from sentrio.node.engine.command import Command, Group, key
-from sentrio.node.engine.engine import STAGE_MIGRATION
+from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
@@ -214,7 +214,7 @@ class SlotCommands(ClusterFamily):
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
         wait.unblockable = False
         if not contents.emptied:
-            self.engine.add_guard(STAGE_MIGRATION, self.guard)
+            self.engine.guards.add(STAGE_MIGRATION, self.guard)
         contents.emptied.append(slot)
         self._nursery.start_soon(self._empty, slot, wait)
         return NO_REPLY
@@ -285,7 +285,7 @@ class SlotCommands(ClusterFamily):
         await contents.delete(1 << slot, lambda _: myself.is_master, announce=True)
         contents.emptied.remove(slot)
         if not contents.emptied:
-            self.engine.remove_guard(self.guard)
+            self.engine.guards.remove(self.guard)
         if wait.session.blocked is wait:
             self.engine.blocking.finish(wait, OK)
         self.engine.blocking.resume_postponed()

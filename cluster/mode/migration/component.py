@@ -105,7 +105,7 @@ class SlotMigration(Component, MovesOutside):
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
         self._was_loading = True
         self.exported_bytes = 0
-        self.engine.on_import_error = self._fail_import
+        self.engine.observers.import_errors.append(self._fail_import)
         self._config.on_change(
             ("cluster-slot-migration-log-max-len", "repl-timeout"), self._configure
         )

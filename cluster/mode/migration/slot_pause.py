@@ -6,7 +6,8 @@ from typing import Final
 
 from sentrio.cluster.mode.routing import Router
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command
-from sentrio.node.engine.engine import STAGE_PAUSE, Engine
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.guards import STAGE_PAUSE
 from sentrio.node.engine.session import GATE_OUTSIDE, Session
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
@@ -29,9 +30,9 @@ class SlotPause:
         before = self.slots
         self.slots = slots
         if slots and not before:
-            self._engine.add_guard(STAGE_PAUSE, self.guard)
+            self._engine.guards.add(STAGE_PAUSE, self.guard)
         elif before and not slots:
-            self._engine.remove_guard(self.guard)
+            self._engine.guards.remove(self.guard)
         if before & ~slots:
             self._engine.blocking.resume_postponed()
 

@@ -112,7 +112,7 @@ class AccessControl(Component):
         """Define the users. Raises ConfigFileError or CannotStart."""
         self._connections = find_component(self.engine.components, Connections)
         self._connections.on_wrong_password = self._note_wrong_password
-        self.users.commands = dict(self.engine.commands)
+        self.users.commands = dict(self.engine.table.commands)
         self._config.describe_users = self.describe_users
         statements = self._config.statements("user")
         if self._config.text("aclfile"):

@@ -91,7 +91,7 @@ class Introspection(Component):
         """Return what COMMAND INFO returns, for every command."""
         known = self._descriptions.get(ctx.protocol)
         if known is None:
-            everything = [describe(command) for command in self.engine.commands.values()]
+            everything = [describe(command) for command in self.engine.table.commands.values()]
             known = self._descriptions[ctx.protocol] = Encoded(encode(everything, ctx.protocol))
         return known
 
@@ -106,7 +106,7 @@ class Introspection(Component):
     )
     def count(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the number of commands, without subcommands."""
-        return len(self.engine.commands)
+        return len(self.engine.table.commands)
 
     @GROUP.command(
         "command|list",
@@ -187,7 +187,7 @@ class Introspection(Component):
             return self._document_all(named)
         known = self._documents.get(ctx.protocol)
         if known is None:
-            everything = self._document_all(list(self.engine.commands.values()))
+            everything = self._document_all(list(self.engine.table.commands.values()))
             known = self._documents[ctx.protocol] = Encoded(encode(everything, ctx.protocol))
         return known
 
@@ -245,7 +245,7 @@ class Introspection(Component):
     def _named(self, name: bytes) -> Command | None:
         """Return the command called ``name`` or ``container|name``, or None."""
         container, bar, subcommand = name.lower().partition(b"|")
-        command = self.engine.commands.get(container)
+        command = self.engine.table.commands.get(container)
         if command is None or not bar:
             return command
         return command.subcommands.get(subcommand) if command.subcommands is not None else None

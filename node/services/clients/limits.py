@@ -46,7 +46,7 @@ class ClientLimits(Component):
         self.limit = 0  # bytes, 0: none
         self._stuck = False  # usage exceeds the limit, but no client may be evicted
         self.evicted = 0
-        self._hub.output_limits.on_eviction = self._report_eviction
+        self.engine.output_limits.on_eviction.append(self._report_eviction)
         self._config.on_change(("timeout", "maxmemory-clients", "maxmemory"), self._configure)
         self._configure()
 
@@ -69,8 +69,8 @@ class ClientLimits(Component):
             self._hub.barriers.add(BARRIER_CLIENT_MEMORY, self.account_batch)
         else:
             self._hub.barriers.remove(BARRIER_CLIENT_MEMORY)
-        self.limit = self._hub.limits.client_memory = limit
-        self._hub.output_limits.configure()
+        self.limit = limit
+        self.engine.output_limits.limit_memory(limit)
         if limit:
             self._evict()
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.engine.engine import STAGE_PAUSE
+from sentrio.node.engine.guards import STAGE_PAUSE
 from sentrio.node.engine.session import GATE_OUTSIDE, Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
@@ -67,10 +67,10 @@ class Pause(Component):
         old_mode, old_until = self._pauses.get(purpose, (PAUSE_NONE, 0))
         self._pauses[purpose] = (max(old_mode, mode), max(old_until, until))
         if self.mode == PAUSE_NONE:
-            self.engine.add_guard(STAGE_PAUSE, self.guard)
+            self.engine.guards.add(STAGE_PAUSE, self.guard)
         self._combine()
         # The rest of a transaction still writes, so it must delete the expired keys that it meets.
-        self.engine.call_after_unit(self._hold_still)
+        self.engine.propagation.call_after_unit(self._hold_still)
 
     def _hold_still(self) -> None:
         self.engine.keyspace.inhibit_expiry(CLIENTS_PAUSED, self.mode != PAUSE_NONE)
@@ -95,7 +95,7 @@ class Pause(Component):
         mode = self.mode
         self._combine()
         if self.mode == PAUSE_NONE:
-            self.engine.remove_guard(self.guard)
+            self.engine.guards.remove(self.guard)
             self._hold_still()
         if self.mode < mode:
             self.engine.blocking.resume_postponed()
@@ -127,10 +127,10 @@ class Pause(Component):
         return NO_REPLY
 
     def _may_write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
-        flags = self.engine.get_flags(command, argv)
+        flags = self.engine.table.find_flags(command, argv)
         if command.name == b"exec":
             for queued in session.queue or ():
-                flags |= self.engine.get_flags(queued.command, queued.argv)
+                flags |= self.engine.table.find_flags(queued.command, queued.argv)
         return flags & (WRITE | MAY_REPLICATE) != 0
 
     @GROUP.command(

@@ -175,7 +175,7 @@ class Debugging(Component):
         self._server = server
         self._allowed = server.config.text("enable-debug-command")  # yes, local or no
         if self._allowed != "yes":
-            server.engine.protection = self._protect
+            server.engine.guards.protective.append(self._protect)
         self._help_lines = list(HELP)
         self._leaked: list[bytes] = []
         # By name: the least and most arguments (including DEBUG and the name), and the handler.
@@ -384,7 +384,7 @@ class Debugging(Component):
     # Data.
 
     def _replicate(self, ctx: Session, argv: list[bytes]) -> Reply:
-        self.engine.log_message(argv[2:])
+        self.engine.propagation.log_message(argv[2:])
         return OK
 
     def _skip_checksums(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -284,7 +284,10 @@ class CoreFigures:
             ("unexpected_error_replies", engine.statistics.unexpected),
             ("rejected_connections", traffic.refused),
             ("client_query_buffer_limit_disconnections", traffic.query_limit_cuts),
-            ("client_output_buffer_limit_disconnections", traffic.output_limit_cuts),
+            (
+                "client_output_buffer_limit_disconnections",
+                self._engine.statistics.output_limit_cuts,
+            ),
         ]
 
     def collect_rates(self) -> Fields:

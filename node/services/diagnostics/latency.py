@@ -97,13 +97,13 @@ class Latency(Component):
         self._config = server.config
         self.events: dict[bytes, Event] = {}
         self._threshold = 0  # milliseconds, 0: monitoring is disabled
-        server.engine.on_stall = self.add
+        server.engine.observers.stalls.append(self.add)
         server.config.on_change("latency-monitor-threshold", self._configure)
         self._configure()
 
     def _configure(self) -> None:
         self._threshold = self._config.integer("latency-monitor-threshold")
-        self.engine.observe_slow(
+        self.engine.observers.observe_slow(
             self._add_command, self._threshold * 1_000_000 if self._threshold else None
         )
 
@@ -258,7 +258,7 @@ class Latency(Component):
         found: list[Command] = []
         for name in names:
             container, bar, subcommand = name.lower().partition(b"|")
-            command = self.engine.commands.get(container)
+            command = self.engine.table.commands.get(container)
             if command is None:
                 continue
             subcommands = command.subcommands or {}

@@ -65,7 +65,7 @@ class Monitor(Component):
             session.set_gate(GATE_OUTSIDE, False)
             del self.sessions[session]
             if not self.sessions:
-                self.engine.remove_observer(self.observe)
+                self.engine.observers.commands.remove(self.observe)
 
     def observe(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Send a command to all monitors."""
@@ -102,7 +102,7 @@ class Monitor(Component):
         if ctx.monitor:
             return NO_REPLY
         if not self.sessions:
-            self.engine.add_observer(self.observe)
+            self.engine.observers.commands.append(self.observe)
         self.sessions[ctx] = None
         ctx.monitor = True
         ctx.set_gate(GATE_OUTSIDE, True)

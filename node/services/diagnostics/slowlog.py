@@ -124,6 +124,8 @@ class SlowLog(Component):
         self.requests = Log()
         self.replies = Log()
         server.config.on_change(DIRECTIVES, self._configure)
+        self.engine.meter.on_large_request.append(self._add_large_request)
+        self.engine.meter.on_large_reply.append(self._add_large_reply)
         self._configure()
 
     def _configure(self) -> None:
@@ -139,19 +141,19 @@ class SlowLog(Component):
         for log in (self.slow, self.requests, self.replies):
             log.max_arguments = config.integer("slowlog-entry-max-argc")
             log.max_bytes = config.integer("slowlog-entry-max-string-len")
-        engine.observe_slow(self._add_slow, None if self.slow.least < 0 else self.slow.least * 1000)
+        engine.observers.observe_slow(
+            self._add_slow, None if self.slow.least < 0 else self.slow.least * 1000
+        )
         # Only low limits require to measure every command.
         measures_requests = 0 <= self.requests.least < LEAST_REQUEST
         measures_replies = 0 <= self.replies.least < LEAST_REPLY
         meter.observe(self._add_request, measures_requests)
         meter.observe(self._add_reply, measures_replies)
-        meter.on_large_request = self._add_large_request
-        meter.on_large_reply = self._add_large_reply
-        meter.large_request = engine.metered_reply = NEVER
+        meter.large_request = meter.large_reply = NEVER
         if self.requests.least >= 0 and not measures_requests:
             meter.large_request = self.requests.least - 1
         if self.replies.least >= 0 and not measures_replies:
-            engine.metered_reply = self.replies.least - 1
+            meter.large_reply = self.replies.least - 1
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)

@@ -158,8 +158,8 @@ class Expiration(Component):
         if db.perishing is not None:
             more = self.expire_fields(db, start + SLICE_NS) or more
         if engine.keyspace.pending:
-            engine.settle_background()
-        engine.on_stall(b"expire-cycle", engine.clock.monotonic_ns() - start)
+            engine.propagation.settle_background()
+        engine.observers.report_stall(b"expire-cycle", engine.clock.monotonic_ns() - start)
         return more
 
     def expire_fields(self, db: Database, until: int) -> bool:

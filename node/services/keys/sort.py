@@ -211,7 +211,7 @@ def _select(ctx: Session, name: bytes, options: Options) -> list[bytes]:
 
 def _look_up(ctx: Session, elements: list[bytes], options: Options) -> Reply:
     """Return the values of all GET patterns for each element, or OVERSIZED."""
-    limit = ctx.engine.find_reply_limit(ctx)
+    limit = ctx.engine.output_limits.find_reply_limit(ctx)
     values: list[Reply] = []
     size = 0
     for element in elements:

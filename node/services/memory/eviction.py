@@ -20,7 +20,8 @@ import trio
 
 from sentrio.node.engine.command import DENYOOM, Command
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.engine.engine import STAGE_MEMORY, Engine
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.guards import STAGE_MEMORY
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import REPLICA_ROLE, Database
@@ -128,9 +129,9 @@ class Eviction(Component):
         else:
             self._time_limit = 1 << 62
         if self.limit and not self._guarding:
-            self.engine.add_guard(STAGE_MEMORY, self.guard)
+            self.engine.guards.add(STAGE_MEMORY, self.guard)
         elif not self.limit and self._guarding:
-            self.engine.remove_guard(self.guard)
+            self.engine.guards.remove(self.guard)
             self.engine.is_full = False
             self._end_excess()
         self._guarding = self.limit > 0
@@ -260,8 +261,8 @@ class Eviction(Component):
                     result = UNFINISHED
                 break
         if evicted:
-            engine.settle_background()
-            engine.on_stall(b"eviction-cycle", clock.monotonic_ns() - start)
+            engine.propagation.settle_background()
+            engine.observers.report_stall(b"eviction-cycle", clock.monotonic_ns() - start)
         return result
 
     # The choice of keys.

@@ -122,7 +122,7 @@ class Tracking(Component):
         self._config = server.config
         self.invalidations = Invalidations(self.engine)
         self._trackers = 0  # connected clients with a tracker
-        self.engine.on_read = self.invalidations.note_read
+        self.engine.observers.reads.append(self.invalidations.note_read)
         self.engine.keyspace.on_stale = self.invalidations.note_change
         self._config.on_change("tracking-table-max-keys", self._configure)
         self._configure()

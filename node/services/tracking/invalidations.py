@@ -1,6 +1,6 @@
 """Client-side caching: notes what clients read, and tells them when it changes.
 
-The engine reports what clients read (``Engine.on_read``), and the keyspace reports each change
+The engine reports what clients read (``observers.reads``), and the keyspace reports each change
 (``Keyspace.on_stale``), as long as any client tracks keys. A client is told once about a key, and
 again only after it has read the key again. Clients that follow prefixes are told about each change,
 but in one message for all commands of a batch.

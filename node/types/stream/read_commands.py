@@ -172,7 +172,9 @@ class _Answer:
 
     def __init__(self, ctx: Session, order: _Order) -> None:
         self._protocol = ctx.protocol
-        self._max_size = ctx.engine.find_reply_limit(ctx)  # a request may repeat a key many times
+        self._max_size = ctx.engine.output_limits.find_reply_limit(
+            ctx
+        )  # a request may repeat a key many times
         self._order = order
         self._count = 0  # streams
         self._found = 0  # entries

@@ -290,7 +290,7 @@ def test_failing_owners_and_health(node: ClusterNode) -> None:
 def test_what_is_usual_is_decided_without_looking_up_positions(
     node: ClusterNode, name: str, kind: int
 ) -> None:
-    assert find_kind(node.engine.commands[name.encode()]) == kind
+    assert find_kind(node.engine.table.commands[name.encode()]) == kind
 
 
 @pytest.mark.parametrize(

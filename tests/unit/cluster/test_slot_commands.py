@@ -14,6 +14,7 @@ from sentrio.cluster.machine.slots import key_slot, slot_tag
 from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.cluster.mode.slot_contents import PORTION
 from sentrio.node.engine.component import find_component
+from sentrio.node.engine.guards import STAGE_MIGRATION
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.unit.cluster.test_routing import MINE, ClusterNode, moved
 from tests.wire import NULL_ARRAY, NULL_BULK, OK, Error
@@ -212,7 +213,7 @@ def test_a_large_slot_is_flushed_while_others_are_served(
     assert reader.read() == NULL_BULK
     assert writer.read() == [OK]
     assert node.keyspace.count == 1
-    assert not node.engine.is_guarded(65)
+    assert not node.engine.guards.has_stage(STAGE_MIGRATION)
 
 
 @pytest.mark.parametrize(

@@ -113,7 +113,7 @@ def test_messages(node: ClusterNode, client: LocalClient) -> None:
 def test_what_is_measured(node: ClusterNode, client: LocalClient) -> None:
     """Nothing is measured, and costs time, that is not enabled."""
     engine = node.engine
-    assert engine.slow_ns < 0
+    assert engine.observers.slow_ns < 0
     assert tuple(stats(client)) == METRICS
     for words, chosen in (
         ("cpu", METRICS[:1] + METRICS[2:3]),
@@ -124,7 +124,7 @@ def test_what_is_measured(node: ClusterNode, client: LocalClient) -> None:
         assert client("CONFIG", "SET", "cluster-slot-stats-enabled", words) == OK
         client("SET", KEY, "value")
         assert tuple(stats(client)) == chosen
-        assert (engine.slow_ns < 0) == ("cpu" in words or "net" in words)
+        assert (engine.observers.slow_ns < 0) == ("cpu" in words or "net" in words)
     assert client("CLUSTER", "SLOT-STATS", "ORDERBY", "cpu-usec") == Error(
         b"ERR Unrecognized sort metric for ORDERBY."
     )

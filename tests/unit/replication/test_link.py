@@ -20,7 +20,7 @@ import trio.testing
 
 from sentrio.node.composition import compose
 from sentrio.node.config import make_config
-from sentrio.node.engine.engine import STAGE_DISK
+from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.replication.link import Link
@@ -623,7 +623,7 @@ async def test_a_disk_that_fails(
         master = await network.accept()
         await synchronize(master, 1, 0)
         await wait_until(lambda: replica.link.connected)
-        replica.engine.add_guard(STAGE_DISK, lambda session, command, argv: None)
+        replica.engine.guards.add(STAGE_DISK, lambda session, command, argv: None)
         ping = encode_request([b"PING"])
         await master.say(ping)
         await wait_until(lambda: replica.offset == len(ping))

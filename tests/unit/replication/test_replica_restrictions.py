@@ -125,7 +125,7 @@ def test_watchers_and_waiters_of_data_that_are_replaced(server: LocalServer) -> 
         client("MULTI")
         client("PING")
         assert client("EXEC") == result
-    server.engine.settle_background()
+    server.engine.propagation.settle_background()
     assert waiting.read() == [b"list", b"a"]
     while not keyspace.trash.drain(1000):
         pass

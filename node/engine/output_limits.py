@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import is_shared
 from sentrio.node.engine.session import (
     CLASS_NORMAL,
@@ -23,44 +22,53 @@ from sentrio.node.engine.session import (
 )
 
 if TYPE_CHECKING:
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.engine.engine import Engine
 
 # The hard limit of a client that has not authenticated, in bytes
 # (REPLY_BUFFER_SIZE_UNAUTHENTICATED_CLIENT).
 UNAUTHENTICATED_OUTPUT: Final = 1024
-# With more bytes of unsent replies, a proxy's requests wait (`engine/proxies.py`).
+# With more bytes of unsent replies, a proxy's requests wait (:mod:`.proxies`).
 CONGESTION: Final = 1024 * 1024
-
-
-def _ignore_eviction(session: Session) -> None:
-    return None
 
 
 class OutputLimits:
     """Decides which clients have too much output, and reports them."""
 
-    __slots__ = ("on_eviction", "_engine", "_hub")
+    __slots__ = (
+        "script_reply",
+        "on_eviction",
+        "_engine",
+        "_by_class",
+        "_client_memory",
+        "_limits_normal",
+    )
 
-    def __init__(self, engine: Engine, hub: Hub) -> None:
-        self._engine = engine
-        self._hub = hub
-        engine.on_large_reply = self.weigh
-        engine.on_oversized_reply = self.refuse
-        engine.get_reply_limit = self.find_reply_limit
+    def __init__(self, engine: Engine) -> None:
+        self.script_reply = 0  # bytes of a reply to a command that a script calls; 0: no limit
         # Called with a client that is disconnected because one reply exceeds maxmemory-clients.
-        self.on_eviction: Callable[[Session], None] = _ignore_eviction
+        self.on_eviction: list[Callable[[Session], None]] = []
+        self._engine = engine
+        # By client class: (hard limit in bytes, soft limit in bytes, seconds). 0: no limit.
+        self._by_class: list[tuple[int, int, int]] = [(0, 0, 0)] * 3
+        self._client_memory = 0  # bytes of all clients' buffers (maxmemory-clients); 0: no limit
+        self._limits_normal = False  # one of the two limits a reply to a client of CLASS_NORMAL
 
-    def configure(self) -> None:
-        """Tell the engine whether to measure replies, after the hub's limits have changed."""
-        limits = self._hub.limits
-        self._engine.limits_replies = bool(limits.output[CLASS_NORMAL][0] or limits.client_memory)
+    def limit_buffers(self, by_class: list[tuple[int, int, int]]) -> None:
+        """Apply client-output-buffer-limit."""
+        self._by_class = by_class
+        self.limit_memory(self._client_memory)
+
+    def limit_memory(self, size: int) -> None:
+        """Apply maxmemory-clients, in bytes. 0: no limit."""
+        self._client_memory = size
+        self._limits_normal = bool(self._by_class[CLASS_NORMAL][0] or size)
 
     def _find(self, session: Session) -> tuple[int, int, int]:
         """Return the hard limit, the soft limit, and the seconds that apply to a client."""
         kind = session.client_class
         if kind == CLASS_NORMAL and session.gate & GATE_SUBSCRIBED:
             kind = CLASS_PUBSUB
-        hard, soft, seconds = self._hub.limits.output[kind]
+        hard, soft, seconds = self._by_class[kind]
         if session.gate & GATE_UNAUTHENTICATED:
             hard = UNAUTHENTICATED_OUTPUT
         return hard, soft, seconds
@@ -70,22 +78,31 @@ class OutputLimits:
         return 0 if session.wake is None else self._find(session)[0]
 
     def find_reply_limit(self, session: Session) -> int:
+        """Return the size in bytes from which a reply is refused. 0: no limit."""
+        if session.caller is not None:
+            return self.script_reply
+        if self._limits_normal or session.gate & GATE_SUBSCRIBED:
+            return self.find_client_limit(session)
+        return 0
+
+    def find_client_limit(self, session: Session) -> int:
         """Return the size in bytes from which one reply disconnects a client. 0: no limit."""
         if session.wake is None or session.client_class == CLASS_REPLICA:
             return 0
         hard = self._find(session)[0]
-        memory = 0 if session.no_evict else self._hub.limits.client_memory
+        memory = 0 if session.no_evict else self._client_memory
         if hard and not 0 < memory < hard:
             return max(hard, LARGE_REPLY + 1)
         return memory
 
     def refuse(self, session: Session) -> None:
         """Disconnect a client instead of sending a reply that reaches its limit."""
-        limit = self.find_reply_limit(session)
+        limit = self.find_client_limit(session)
         if 0 < self.find_hard(session) <= limit:
             self._report(session, limit)
         else:
-            self.on_eviction(session)
+            for notify in self.on_eviction:
+                notify(session)
         session.out = []
         session.killed = True
 
@@ -143,7 +160,7 @@ class OutputLimits:
         return exceeded
 
     def _report(self, session: Session, size: int) -> None:
-        self._hub.statistics.output_limit_cuts += 1
+        self._engine.statistics.output_limit_cuts += 1
         self._engine.log.warning(
             f"Client id={session.id} addr={session.address.decode(errors='replace')} "
             f"omem={size} scheduled to be closed ASAP for overcoming of output buffer limits."

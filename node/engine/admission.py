@@ -1,0 +1,147 @@
+"""Decides whether a well-formed request may run now.
+
+The checks are made in the order of Redis's ``processCommand``: authentication, the user's rights,
+the guards of components (:mod:`.guards`), then the restrictions of subscribers, monitors and
+replicas. Inside MULTI, a request that passes them all is queued.
+
+Most requests skip all this. It is necessary only if ``Session.gate`` is not 0, a guard is
+installed, or the command is protected.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.command import (
+    MAY_REPLICATE,
+    NO_AUTH,
+    NO_MULTI,
+    PROTECTED,
+    READONLY,
+    WRITE,
+    Command,
+)
+from sentrio.node.engine.proxies import check_stopped, note_refusal
+from sentrio.node.engine.session import (
+    GATE_CACHING,
+    GATE_MULTI,
+    GATE_OUTSIDE,
+    GATE_RESTRICTED,
+    GATE_STOPPED,
+    GATE_SUBSCRIBED,
+    GATE_UNAUTHENTICATED,
+    Queued,
+    Session,
+)
+from sentrio.node.protocol.resp import (
+    NO_REPLY,
+    QUEUED,
+    Error,
+    Reply,
+)
+
+SUBSCRIBED_ALLOWED: Final = frozenset(
+    (
+        b"subscribe",
+        b"unsubscribe",
+        b"psubscribe",
+        b"punsubscribe",
+        b"ssubscribe",
+        b"sunsubscribe",
+        b"ping",
+        b"quit",
+        b"reset",
+    )
+)
+# Commands that run at once inside MULTI.
+UNQUEUED: Final = frozenset((b"exec", b"discard", b"multi", b"watch", b"quit", b"reset"))
+
+
+def is_plainly_permitted(session: Session, command: Command, argv: list[bytes]) -> bool:
+    """Return whether a user with limited rights may obviously execute a request."""
+    if session.gate != GATE_RESTRICTED or command.flags & PROTECTED:
+        return False
+    return session.user.permits(command, argv)
+
+
+def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
+    """Check whether a well-formed request may run now. Return None if so.
+
+    Otherwise return the reply: an error, QUEUED inside MULTI, or NO_REPLY if a guard has
+    postponed the request.
+    """
+    engine = session.engine
+    gate = session.gate
+    flags = command.flags
+    if flags & PROTECTED:
+        for guard in engine.guards.protective:
+            refusal = guard(session, command, argv)
+            if refusal is not None:
+                return refuse(session, command, refusal)
+    if gate:
+        if gate & GATE_MULTI and flags & NO_MULTI:
+            return refuse(session, command, Error(b"ERR Command not allowed inside a transaction"))
+        if gate & GATE_UNAUTHENTICATED and not session.authenticated and not flags & NO_AUTH:
+            return refuse(session, command, Error(b"NOAUTH Authentication required."))
+        if gate & GATE_RESTRICTED:
+            context = b"toplevel" if session.queue is None else b"multi"
+            denial = engine.users.check(session, command, argv, context)
+            if denial is not None:
+                text = b"NOPERM " + denial.explain(session.user.name)
+                return refuse(session, command, Error(text))
+    asking = session.asking
+    for guard in engine.guards.ordered:
+        refusal = guard(session, command, argv)
+        if refusal is not None:
+            if refusal is NO_REPLY:
+                if session.blocked is not None:
+                    session.asking = asking  # a postponed request is routed again
+                return refusal
+            return refuse(session, command, refusal)
+    if not gate:
+        return None
+    if gate & GATE_STOPPED:
+        refusal = check_stopped(command, argv)
+        if refusal is not None:
+            return refuse(session, command, refusal)
+    if gate & GATE_SUBSCRIBED and session.protocol == 2 and command.name not in SUBSCRIBED_ALLOWED:
+        return refuse(
+            session,
+            command,
+            Error(
+                b"ERR Can't execute '%b': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / "
+                b"QUIT / RESET are allowed in this context" % command.name
+            ),
+        )
+    if gate & GATE_OUTSIDE and flags & (READONLY | WRITE | MAY_REPLICATE):
+        return refuse(session, command, Error(b"ERR Replica can't interact with the keyspace"))
+    if gate & GATE_MULTI and session.queue is not None and command.name not in UNQUEUED:
+        session.queue.append(Queued(command, argv))
+        session.queue_memory += sum(map(len, argv)) + 64 * len(argv)
+        session.queue_flags |= flags
+        return QUEUED
+    return None
+
+
+def refuse(session: Session, command: Command | None, refusal: Reply) -> Reply:
+    """Count a request that was refused before it ran. Return the reply.
+
+    If the client is in MULTI, its EXEC will fail. If EXEC itself is refused, the transaction is
+    discarded.
+    """
+    if type(refusal) is Error:
+        note_refusal(session, refusal)
+    if command is not None:
+        command.rejected += 1
+        if command.name == b"exec" and type(refusal) is Error:
+            session.discard_transaction()
+            refusal = Error(
+                b"EXECABORT Transaction discarded because of: " + refusal.text.removeprefix(b"ERR ")
+            )
+    if type(refusal) is Error:
+        session.engine.statistics.count_error(refusal.text)
+    if session.queue is not None:
+        session.queue_failed = True
+    elif session.gate & GATE_CACHING:
+        session.end_caching(command)
+    return refusal

@@ -1,0 +1,84 @@
+"""Guards: checks that components put before all commands, for as long as they need them.
+
+A guard may refuse or postpone a request: while data is being loaded, memory is full, or the key
+belongs to another node. Most servers have none most of the time, and then pay for none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.node.engine.command import (
+    Command,
+)
+from sentrio.node.engine.session import (
+    Session,
+)
+from sentrio.node.protocol.resp import (
+    Reply,
+)
+
+# The order in which guards are called. It is that of the checks in Redis's processCommand.
+STAGE_SHUTDOWN: Final = 0
+STAGE_ACL: Final = 10
+STAGE_ROUTE: Final = 20
+STAGE_MEMORY: Final = 30
+STAGE_DISK: Final = 40
+STAGE_REPLICA: Final = 50
+STAGE_LOADING: Final = 60
+STAGE_BUSY: Final = 62
+STAGE_MIGRATION: Final = 65
+STAGE_PAUSE: Final = 70
+
+# A check that runs before a command. It returns None if the command may run. Otherwise it returns
+# the reply: an error, or NO_REPLY if the guard has postponed the request or drops it.
+Guard = Callable[[Session, Command, list[bytes]], Reply]
+
+
+class Guards:
+    """The guards of an engine, in the order of their stages.
+
+    Example::
+
+        engine.guards.add(STAGE_PAUSE, self.guard)  # when the pause begins
+        engine.guards.remove(self.guard)  # when it ends
+    """
+
+    __slots__ = ("is_active", "ordered", "protective", "_staged")
+
+    def __init__(self) -> None:
+        self.is_active = False  # true if and only if `ordered` has any guard
+        # Both lists are replaced, never changed: a guard may remove itself while they are iterated.
+        self.ordered: list[Guard] = []
+        self._staged: list[tuple[int, Guard]] = []  # the same guards, with their stages
+        # Called before all others, and only for PROTECTED commands such as DEBUG.
+        self.protective: list[Guard] = []
+
+    def add(self, stage: int, guard: Guard) -> None:
+        """Call ``guard`` before every command, after the other guards of its stage."""
+        self._replace(sorted([*self._staged, (stage, guard)], key=lambda entry: entry[0]))
+
+    def remove(self, guard: Guard) -> None:
+        """Stop calling ``guard``, if it is installed."""
+        self._replace([entry for entry in self._staged if entry[1] != guard])
+
+    def _replace(self, staged: list[tuple[int, Guard]]) -> None:
+        self._staged = staged
+        self.ordered = [guard for _, guard in staged]
+        self.is_active = bool(staged)
+
+    def has_stage(self, stage: int) -> bool:
+        """Return whether a guard is installed at this stage."""
+        return any(guarded == stage for guarded, _ in self._staged)
+
+    def ask(
+        self, first: int, last: int, session: Session, command: Command, argv: list[bytes]
+    ) -> Reply:
+        """Return the first refusal by the guards from stage ``first`` to ``last``, or None."""
+        for stage, guard in self._staged:
+            if first <= stage <= last:
+                refusal = guard(session, command, argv)
+                if refusal is not None:
+                    return refusal
+        return None

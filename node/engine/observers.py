@@ -1,0 +1,77 @@
+"""Observers: components that are told what the engine executes, and cannot change it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.node.engine.command import (
+    Command,
+)
+from sentrio.node.engine.session import (
+    Session,
+)
+from sentrio.node.protocol.resp import (
+    NO_REPLY,
+    Error,
+    Reply,
+)
+
+NEVER_NS: Final = 1 << 62  # a duration that no command reaches
+
+# Called with each command after its handler has run.
+CommandObserver = Callable[[Session, Command, list[bytes]], None]
+
+# Called with each slow command, its duration in nanoseconds, and its reply.
+SlowObserver = Callable[[Session, Command, list[bytes], int, Reply], None]
+
+
+class EngineObservers:
+    """The observers of an engine. Components add themselves to the lists, and may leave them."""
+
+    __slots__ = ("commands", "reads", "import_errors", "stalls", "slow_ns", "_slow")
+
+    def __init__(self) -> None:
+        self.commands: list[CommandObserver] = []  # get every command (MONITOR)
+        # Get each read-only command of sessions with GATE_READS (client-side caching).
+        self.reads: list[CommandObserver] = []
+        # Get each error that a command of a session with GATE_IMPORT causes.
+        self.import_errors: list[Callable[[Session, Error], None]] = []
+        self.stalls: list[Callable[[bytes, int], None]] = []  # see :meth:`report_stall`
+        # Observers of slow commands (slow log, latency monitor), with their thresholds.
+        self._slow: dict[SlowObserver, int] = {}
+        self.slow_ns = NEVER_NS  # the lowest of these thresholds, minus 1
+
+    def announce(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        """Show a request to the observers of all commands."""
+        for observer in self.commands:
+            observer(session, command, argv)
+
+    def report_stall(self, event: bytes, taken_ns: int) -> None:
+        """Report that something other than a command has blocked the server, such as a fork.
+
+        ``event`` is its name in LATENCY LATEST.
+        """
+        for observer in self.stalls:
+            observer(event, taken_ns)
+
+    def observe_slow(self, observer: SlowObserver, threshold_ns: int | None) -> None:
+        """Call ``observer`` for commands that take at least ``threshold_ns``. None: never."""
+        if threshold_ns is None:
+            self._slow.pop(observer, None)
+        else:
+            self._slow[observer] = threshold_ns
+        self.slow_ns = min(self._slow.values(), default=NEVER_NS) - 1
+
+    def report_slow(
+        self, session: Session, command: Command, argv: list[bytes], taken: int, reply: Reply
+    ) -> None:
+        """Tell the observers of slow commands that one has taken ``taken`` nanoseconds."""
+        if session.blocked is not None:
+            if reply is NO_REPLY:
+                return  # the command has not ended yet
+            if session.resumed:
+                taken += session.blocked.spent
+        for observer, threshold in self._slow.items():
+            if taken >= threshold:
+                observer(session, command, argv, taken, reply)

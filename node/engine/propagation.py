@@ -1,0 +1,194 @@
+"""What follows a change of the data: it is logged, and clients that wait for it are served.
+
+The command log (:mod:`.command_log`) gets each command that has changed the data, or the effects
+that the command names in its place (``Session.propagate``). Deletions of expired and evicted keys
+precede the command that caused them. The changes of a transaction or a script form a *unit*, which
+is logged as a whole when it ends. Behaviour follows ``propagatePendingCommands`` in Redis.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from sentrio.node.engine.command import (
+    TOUCHES_ARBITRARY_KEYS,
+)
+from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY, CommandLog
+from sentrio.node.engine.session import (
+    Session,
+)
+from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.keyspace import Keyspace
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.engine import Engine
+
+
+class Propagation:
+    """The changes of one keyspace on their way to the command log.
+
+    Whoever changes the data calls :meth:`settle` or :meth:`settle_background` before anything else
+    runs. ``Keyspace.pending`` is set for as long as that call is due.
+    """
+
+    __slots__ = (
+        "_engine",
+        "_keyspace",
+        "_log",
+        "_dirty_seen",
+        "_deletions",
+        "_unit",
+        "_after_unit",
+    )
+
+    def __init__(self, engine: Engine, keyspace: Keyspace, log: CommandLog) -> None:
+        self._engine = engine
+        self._keyspace = keyspace
+        self._log = log
+        self._dirty_seen = 0  # ``keyspace.dirty`` when changes were last settled
+        # Changes to log before the running command, as (database index, request): deletions of
+        # expired and evicted keys, and messages. Empty between two commands.
+        self._deletions: list[tuple[int, list[bytes]]] = []
+        # The changes of the running transaction, which are logged together at its end. None: no
+        # transaction is running.
+        self._unit: list[tuple[int, list[bytes]]] | None = None
+        self._after_unit: list[Callable[[], None]] = []  # to be called when they have been logged
+        keyspace.on_automatic_deletion = self._log_deletion
+
+    def settle(self, session: Session, argv: list[bytes]) -> None:
+        """Log the changes of the running command, then serve clients blocked on new keys.
+
+        Within a transaction, changes are collected, and :meth:`end_unit` does the rest.
+        """
+        keyspace = self._keyspace
+        keyspace.pending = False
+        if self._unit is None and not self._log.readers:
+            self._dirty_seen = keyspace.dirty
+            session.effects = None
+            if keyspace.ready:
+                self._engine.blocking.serve()
+            return
+        if self._unit is None and session.effects is None and not self._deletions:
+            if keyspace.dirty != self._dirty_seen:
+                self._dirty_seen = keyspace.dirty
+                self._log.append_one(session.db.index, argv)
+            if keyspace.ready:
+                self._engine.blocking.serve()
+            return
+        changes = self._deletions
+        self._deletions = []
+        # A command may be logged although it has changed nothing (FLUSHALL without data).
+        if keyspace.dirty != self._dirty_seen or session.effects:
+            self._dirty_seen = keyspace.dirty
+            if self._log.readers:
+                effects = session.effects
+                db = session.db.index
+                if effects is None:
+                    changes.append((db, argv))
+                else:
+                    changes.extend([(db, effect) for effect in effects])
+        session.effects = None
+        if self._unit is not None:
+            self._unit.extend(changes)
+            return
+        if changes:
+            # The expired keys that SCAN and RANDOMKEY delete do not form a transaction.
+            command = session.running
+            together = command is None or not command.flags & TOUCHES_ARBITRARY_KEYS
+            self._log.append(changes, together=together)
+        if keyspace.ready:
+            self._engine.blocking.serve()
+
+    def settle_background(self) -> None:
+        """Log the changes of background work (expiry, eviction), then serve blocked clients."""
+        if self._keyspace.pending and self._engine.suspension.is_active:
+            self._engine.statistics.unexpected += 1
+            stack = "".join(traceback.format_stack())
+            self._engine.log.warning(
+                f"Unexpected change of the data while a script is suspended:\n{stack}"
+            )
+        self._keyspace.pending = False
+        changes = self._deletions
+        self._deletions = []
+        if self._unit is not None:
+            self._unit.extend(changes)  # they follow the transaction's changes
+            return
+        self._log.append(changes, together=False)
+        if self._keyspace.ready:
+            self._engine.blocking.serve()
+
+    def log_background(self, db: Database, argv: list[bytes]) -> None:
+        """Log a change that was made while no command was running, as the request ``argv``."""
+        self._dirty_seen = self._keyspace.dirty
+        if self._log.readers:
+            self._deletions.append((db.index, argv))
+        self.settle_background()
+
+    def log_message(self, argv: list[bytes]) -> None:
+        """Send a request to replicas although it changes no data (PUBLISH)."""
+        if self._log.message_readers:
+            self._deletions.append((MESSAGE, argv))
+            self._keyspace.pending = True
+
+    # Units: transactions and scripts.
+
+    def begin_unit(self) -> None:
+        """Collect changes from now on, to log them as a transaction (EXEC)."""
+        assert self._unit is None
+        self._unit = []
+
+    @property
+    def in_unit(self) -> bool:
+        """True while changes are collected for a transaction or a script."""
+        return self._unit is not None
+
+    @property
+    def copyable(self) -> bool:
+        """True if the data may be copied for a replica or a new log, which then follow the changes.
+
+        Not within a transaction, or while slots are being imported.
+        """
+        return self._unit is None and not self._keyspace.is_concealing
+
+    @property
+    def unit_size(self) -> int:
+        """The number of changes that the transaction has made so far."""
+        return 0 if self._unit is None else len(self._unit)
+
+    def redirect_unit(self, since: int, to: int) -> None:
+        """Log the transaction's changes after the first ``since`` only for some readers.
+
+        ``to`` is REPLICAS_ONLY, FILE_ONLY, or both, which means for no reader.
+        """
+        unit = self._unit
+        assert unit is not None
+        changes = unit[since:]
+        del unit[since:]
+        if to != REPLICAS_ONLY | FILE_ONLY:
+            unit.extend([(db if db == MESSAGE else db | to, argv) for db, argv in changes])
+
+    def call_after_unit(self, function: Callable[[], None]) -> None:
+        """Call a function when the running transaction has ended, or now if there is none."""
+        if self._unit is None:
+            function()
+        else:
+            self._after_unit.append(function)
+
+    def end_unit(self) -> None:
+        """Log the changes since :meth:`begin_unit`, then serve clients blocked on new keys."""
+        changes = self._unit
+        self._unit = None
+        if changes:
+            self._log.append(changes)
+        while self._after_unit:
+            self._after_unit.pop(0)()
+        if self._keyspace.ready:
+            # The time has stood still since the beginning. Keys that have expired end no wait.
+            self._engine.refresh()
+            self._engine.blocking.serve()
+
+    def _log_deletion(self, db: Database, request: list[bytes]) -> None:
+        if self._log.readers:
+            self._deletions.append((db.index, request))

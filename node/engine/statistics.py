@@ -1,0 +1,39 @@
+"""The engine's counters, which INFO reports."""
+
+from __future__ import annotations
+
+from typing import Final
+
+# Scripts can invent error codes, so their number is limited.
+MAX_ERROR_CODES: Final = 128
+
+
+class EngineStatistics:
+    """Counters that CONFIG RESETSTAT clears."""
+
+    __slots__ = (
+        "executed",
+        "spent_ns",
+        "errors",
+        "error_counts",
+        "unexpected",
+        "output_limit_cuts",
+    )
+
+    def __init__(self) -> None:
+        self.executed = 0  # commands that have ended; one that blocks counts when its wait ends
+        self.spent_ns = 0  # the duration of all handlers, in nanoseconds
+        self.errors = 0  # error replies
+        self.error_counts: dict[bytes, int] = {}  # the same by code, up to MAX_ERROR_CODES
+        self.unexpected = 0  # errors that are bugs, or errors of a replica in its master's stream
+        self.output_limit_cuts = 0  # clients disconnected by client-output-buffer-limit
+
+    def count_error(self, text: bytes) -> None:
+        """Count an error reply by its code (INFO errorstats)."""
+        self.errors += 1
+        # Without a space soon, there is no code.
+        end = text.find(b" ", 0, 32)
+        code = b"ERR" if end < 0 else text[:end]
+        counts = self.error_counts
+        if code in counts or len(counts) < MAX_ERROR_CODES:
+            counts[code] = counts.get(code, 0) + 1
