@@ -56,6 +56,7 @@ CORE = [
     "sentrio/node/engine/information.py",
     "sentrio/node/engine/meter.py",
     "sentrio/node/engine/observers.py",
+    "sentrio/node/engine/options.py",
     "sentrio/node/engine/output_limits.py",
     "sentrio/node/engine/promises.py",
     "sentrio/node/engine/propagation.py",

@@ -19,7 +19,7 @@ from zlib import crc32
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.encoded import read_items, read_number, write_items
 from sentrio.cluster.router.upstream import Callback, Group
-from sentrio.node.engine.arguments import scan_cursor
+from sentrio.node.engine.options import scan_cursor
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError, encode
 

@@ -6,14 +6,12 @@ All functions raise ReplyError with the text of Redis 7.2 (``object.c``'s ``getâ
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import Value
-from sentrio.node.protocol import pattern
 from sentrio.node.protocol.long_double import INFINITE, parse_long_double
 from sentrio.node.protocol.number import (
     MAX_INTEGER,
@@ -34,6 +32,7 @@ NOT_POSITIVE: Final = b"ERR value is out of range, must be positive"
 OUT_OF_RANGE: Final = b"ERR index out of range"
 NO_SUCH_KEY: Final = b"ERR no such key"
 TOO_LONG: Final = b"ERR string exceeds maximum allowed size (proto-max-bulk-len)"
+TOO_MANY_KEYS: Final = b"ERR Number of keys can't be greater than number of args"
 
 # Handlers overwrite secret arguments with this, so that SLOWLOG and MONITOR do not show them.
 REDACTED: Final = b"(redacted)"
@@ -81,6 +80,16 @@ def positive_integer(argument: bytes, error: bytes = NOT_POSITIVE) -> int:
     if number is None or number < 0:
         raise ReplyError(error)
     return number
+
+
+def key_count(argument: bytes) -> int:
+    """Return the ``numkeys`` of a command that needs at least one key."""
+    return bounded_integer(argument, 1, error=b"ERR numkeys should be greater than 0")
+
+
+def pop_count(argument: bytes) -> int:
+    """Return how many elements LMPOP and similar commands take, at least one."""
+    return bounded_integer(argument, 1, error=b"ERR count should be greater than 0")
 
 
 # The reply is built in memory before it is sent, so repetitions need a limit.
@@ -184,92 +193,6 @@ def find_untouched(db: Database, key: bytes) -> Value | None:
     return value
 
 
-# SCAN and similar commands.
-
-# The numbers that strtoul accepts, without leading white space, which Redis refuses.
-_CURSOR: Final = re.compile(rb"([+-]?)([0-9]+)")
-_ULONG_MAX: Final = (1 << 64) - 1
-
-
-_SCAN_FLAGS: Final = {
-    b"novalues": b"ERR NOVALUES option can only be used in HSCAN",
-    b"noscores": b"ERR NOSCORES option can only be used in ZSCAN",
-}
-
-
-class ScanOptions:
-    """The options of SCAN, HSCAN, SSCAN and ZSCAN.
-
-    ``match`` is made from ``pattern``, and None if everything matches. ``kind`` is the argument of
-    SCAN's TYPE in lower case. ``names_only`` is true after NOVALUES or NOSCORES.
-    """
-
-    __slots__ = ("pattern", "match", "count", "kind", "names_only")
-
-    def __init__(self) -> None:
-        self.pattern = b"*"
-        self.match: pattern.Matcher | None = None
-        self.count = 10
-        self.kind: bytes | None = None
-        self.names_only = False
-
-
-def scan_cursor(argument: bytes) -> int:
-    """Return the cursor of a scan.
-
-    Like Redis, call this before the key is looked up, and ``scan_options`` afterwards.
-    """
-    text = argument.partition(b"\0")[0]
-    if not text:
-        return 0
-    match = _CURSOR.fullmatch(text)
-    if match is not None and len(text) <= 4096:
-        number = int(match.group(2))
-        if number <= _ULONG_MAX:
-            return -number & _ULONG_MAX if match.group(1) == b"-" else number
-    raise ReplyError(b"ERR invalid cursor")
-
-
-def scan_options(
-    argv: Sequence[bytes], start: int, *, takes_type: bool = False, flag: bytes = b""
-) -> ScanOptions:
-    """Return the options MATCH, COUNT and, with ``takes_type``, TYPE from ``argv[start]`` on.
-
-    ``flag`` is the command's word for names only, in lower case: `novalues` or `noscores`.
-    """
-    options = ScanOptions()
-    at = start
-    while at < len(argv):
-        name = argv[at].lower()
-        at += 1
-        if name in _SCAN_FLAGS:
-            if name != flag:
-                raise ReplyError(_SCAN_FLAGS[name])
-            options.names_only = True
-            continue
-        if at == len(argv):
-            raise ReplyError(SYNTAX_ERROR)
-        argument = argv[at]
-        at += 1
-        if name == b"count":
-            options.count = integer(argument)
-            if options.count < 1:
-                raise ReplyError(SYNTAX_ERROR)
-        elif name == b"match":
-            options.pattern = argument
-            options.match = None if argument == b"*" else pattern.compile(argument)
-        elif name == b"type" and takes_type:
-            options.kind = argument.lower()
-        else:
-            raise ReplyError(SYNTAX_ERROR)
-    return options
-
-
-def scan_reply(cursor: int, items: list[Reply]) -> Reply:
-    """Return the reply of a scan: the next cursor (0 at the end) and the elements found."""
-    return [b"%d" % cursor, items]
-
-
 # Errors.
 
 
@@ -278,15 +201,27 @@ def cut_word(word: bytes) -> bytes:
     return word.partition(b"\0")[0]
 
 
-# HELP.
+def command_name(ctx: Session) -> bytes:
+    """Return the name of the running command as errors show it, such as ``client|list``."""
+    command = ctx.running
+    assert command is not None
+    return command.name
+
+
+def arity_error(name: bytes) -> ReplyError:
+    """Return the error for a number of arguments that the declared arity permits, but is wrong."""
+    return ReplyError(b"ERR wrong number of arguments for '%b' command" % name)
 
 
 def subcommand_error(argv: Sequence[bytes]) -> ReplyError:
     """Return the error for a subcommand that is unknown or has the wrong number of arguments."""
     return ReplyError(
         b"ERR unknown subcommand or wrong number of arguments for '%b'. Try %b HELP."
-        % (argv[1].partition(b"\0")[0][:128], argv[0].upper())
+        % (cut_word(argv[1])[:128], argv[0].upper())
     )
+
+
+# HELP.
 
 
 def help_reply(name: str, lines: Sequence[str]) -> Reply:

@@ -17,9 +17,11 @@ from sentrio.cluster.machine.slots import key_slot, pattern_slot, slot_tag
 from sentrio.cluster.mode.commands.family import ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.mode.slot_contents import PORTION
 from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
-from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, scan_options, subcommand_error
+from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, subcommand_error
 from sentrio.node.engine.command import Command, Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.guards import STAGE_MIGRATION
+from sentrio.node.engine.options import scan_options
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
@@ -295,14 +297,15 @@ def _take_slot(argv: list[bytes]) -> tuple[list[bytes], int | None]:
     """Return the arguments of CLUSTERSCAN without the option SLOT, and its value."""
     words = argv[:2]
     slot: int | None = None
-    for at in range(2, len(argv), 2):
-        if argv[at].lower() != b"slot" or at + 1 == len(argv):
-            words += argv[at : at + 2]
+    args = ArgumentCursor(argv, 2)
+    while args.remaining() >= 2:
+        if not args.accept(b"slot"):
+            words += args.take_many(2)
         elif slot is not None:
             raise ReplyError(b"ERR SLOT option can only be specified once")
         else:
-            slot = parse_slot(argv[at + 1])
-    return words, slot
+            slot = parse_slot(args.take())
+    return words + args.take_rest(), slot
 
 
 def _begin(slot: int) -> bytes:

@@ -13,16 +13,14 @@ from sentrio.node.engine.arguments import (
     INT_MIN,
     NO_SUCH_KEY,
     SYNTAX_ERROR,
-    ScanOptions,
     bounded_integer,
     find_untouched,
     help_reply,
     most_items,
-    scan_cursor,
-    scan_options,
-    scan_reply,
 )
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.options import ScanOptions, scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, KEYS_PER_BATCH, Database
 from sentrio.node.keyspace.key_table import Value
@@ -287,17 +285,15 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
     new = argv[2]
     db = target = ctx.db
     replace = False
-    at = 3
-    while at < len(argv):
-        option = argv[at].upper()
-        if option == b"REPLACE":
+    args = ArgumentCursor(argv, 3)
+    while args.remaining():
+        option = args.take_keyword()
+        if option == b"replace":
             replace = True
-        elif option == b"DB" and at + 1 < len(argv):
-            at += 1
-            target = _database(ctx, argv[at])
+        elif option == b"db":
+            target = _database(ctx, args.take())
         else:
             raise ReplyError(SYNTAX_ERROR)
-        at += 1
     if target is db and name == new:
         raise ReplyError(SAME_OBJECT)
     value = db.find(name)

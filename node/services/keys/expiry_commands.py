@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import find_untouched, integer
+from sentrio.node.engine.arguments import cut_word, find_untouched, integer
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.options import expiry_error
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
@@ -23,19 +25,17 @@ XX: Final = 1 << 1
 GT: Final = 1 << 2
 LT: Final = 1 << 3
 
-_CONDITIONS: Final[dict[bytes, int]] = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT}
+_CONDITIONS: Final = {b"nx": NX, b"xx": XX, b"gt": GT, b"lt": LT}
 
 _CONDITION_SYNTAX: Final = "[NX | XX | GT | LT]@7.0.0"
 _CONDITION_HISTORY: Final = [("7.0.0", "New options `NX`, `XX`, `GT` and `LT`.")]
 
 
 def _parse_conditions(argv: list[bytes]) -> int:
-    flags = 0
-    for word in argv[3:]:
-        flag = _CONDITIONS.get(word.upper())
-        if flag is None:
-            raise ReplyError(b"ERR Unsupported option %b" % word.partition(b"\0")[0])
-        flags |= flag
+    args = ArgumentCursor(argv, 3)
+    flags = args.take_flags(_CONDITIONS)
+    if args.remaining():
+        raise ReplyError(b"ERR Unsupported option %b" % cut_word(args.take()))
     if flags & NX and flags & (XX | GT | LT):
         raise ReplyError(b"ERR NX and XX, GT or LT options at the same time are not compatible")
     if flags & GT and flags & LT:
@@ -48,9 +48,7 @@ def _expire(ctx: Session, argv: list[bytes], base: int, scale: int) -> Reply:
     flags = _parse_conditions(argv) if len(argv) > 3 else 0
     deadline = integer(argv[2]) * scale
     if not MIN_INTEGER <= deadline <= MAX_INTEGER - base:
-        command = ctx.running
-        assert command is not None
-        raise ReplyError(b"ERR invalid expire time in '%b' command" % command.name)
+        raise expiry_error(ctx)
     deadline += base
     name = argv[1]
     db = ctx.db

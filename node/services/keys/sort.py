@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE
 from sentrio.node.engine.command import Group, key, keys_unknown
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED, reply_size
+from sentrio.node.engine.options import take_limit
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_LIST, Database
 from sentrio.node.protocol.number import LEADING_SPACE, parse_float
@@ -86,38 +88,28 @@ class Options:
 
 def _parse(ctx: Session, argv: list[bytes], *, stores: bool) -> Options:
     options = Options()
-    at = 2
-    argc = len(argv)
-    while at < argc:
-        word = argv[at].upper()
-        left = argc - at - 1
-        if word == b"ASC":
-            options.descending = False
-        elif word == b"DESC":
-            options.descending = True
-        elif word == b"ALPHA":
+    args = ArgumentCursor(argv, 2)
+    while args.remaining():
+        option = args.take_keyword()
+        if option in (b"asc", b"desc"):
+            options.descending = option == b"desc"
+        elif option == b"alpha":
             options.alpha = True
-        elif word == b"LIMIT" and left >= 2:
-            options.offset = integer(argv[at + 1])
-            options.count = integer(argv[at + 2])
-            at += 2
-        elif word == b"STORE" and left >= 1 and stores:
-            options.store = argv[at + 1]
-            at += 1
-        elif word == b"BY" and left >= 1:
-            options.by = Reference(argv[at + 1])
+        elif option == b"limit":
+            options.offset, options.count = take_limit(args)
+        elif option == b"store" and stores:
+            options.store = args.take()
+        elif option == b"by":
+            options.by = Reference(args.take())
             options.unsorted = options.unsorted or options.by.constant
             if not options.by.constant and not _may_follow(ctx, argv):
                 raise ReplyError(DENIED % b"BY")
-            at += 1
-        elif word == b"GET" and left >= 1:
-            options.get.append(Reference(argv[at + 1]))
+        elif option == b"get":
+            options.get.append(Reference(args.take()))
             if not _may_follow(ctx, argv):
                 raise ReplyError(DENIED % b"GET")
-            at += 1
         else:
             raise ReplyError(SYNTAX_ERROR)
-        at += 1
     return options
 
 
@@ -253,16 +245,15 @@ def _find_keys(argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
     """Return the key to sort, and the key of the last STORE."""
     found: list[tuple[int, tuple[str, ...]]] = [(1, ("RO", "access"))]
     store = 0
-    at = 2
-    while at < len(argv):
-        word = argv[at].upper()
-        if word == b"LIMIT":
-            at += 2
-        elif word in (b"GET", b"BY"):
-            at += 1
-        elif word == b"STORE" and at + 1 < len(argv):
-            store = at + 1
-        at += 1
+    args = ArgumentCursor(list(argv), 2)
+    while args.remaining():
+        option = args.take_keyword()
+        if option == b"limit":
+            args.skip(2)
+        elif option in (b"get", b"by"):
+            args.skip()
+        elif option == b"store" and args.remaining():
+            store = args.position
     if store:
         found.append((store, ("OW", "update")))
     return found

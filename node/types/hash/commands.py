@@ -7,17 +7,14 @@ from typing import Final
 
 from sentrio.node.engine.arguments import (
     NOT_A_FLOAT,
-    SYNTAX_ERROR,
     WRONG_TYPE,
+    arity_error,
     find_typed,
     find_typed_for_write,
     integer,
-    random_count,
-    scan_cursor,
-    scan_options,
-    scan_reply,
 )
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.options import parse_random_pairs, scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
 from sentrio.node.protocol.long_double import INFINITE, add, format_long_double, parse_long_double
@@ -89,7 +86,7 @@ def _hide_due(db: Database, name: bytes, value: Hash) -> Hash:
 def hset(ctx: Session, argv: list[bytes]) -> Reply:
     count = len(argv)
     if count & 1:
-        raise ReplyError(b"ERR wrong number of arguments for 'hset' command")
+        raise arity_error(b"hset")
     db = ctx.db
     name = argv[1]
     value = db.find_for_write(name)
@@ -133,7 +130,7 @@ def hset(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def hmset(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) & 1:
-        raise ReplyError(b"ERR wrong number of arguments for 'hmset' command")
+        raise arity_error(b"hmset")
     hset(ctx, argv)
     return OK
 
@@ -494,11 +491,7 @@ def hrandfield(ctx: Session, argv: list[bytes]) -> Reply:
         if value is not None:
             value = _hide_due(db, argv[1], value)
         return None if value is None or not len(value.fields) else value.random_field(rng)
-    count = random_count(ctx, argv[2])
-    if len(argv) > 4 or (len(argv) == 4 and argv[3].lower() != b"withvalues"):
-        raise ReplyError(SYNTAX_ERROR)
-    if len(argv) == 4 and count > MAX_INTEGER // 2:
-        raise ReplyError(b"ERR value is out of range")
+    count, with_values = parse_random_pairs(ctx, argv, b"withvalues")
     value = find_typed(db, argv[1], Hash)
     if value is None or count == 0:
         return []
@@ -511,7 +504,7 @@ def hrandfield(ctx: Session, argv: list[bytes]) -> Reply:
         fields = value.fields.names(ALL)
     else:
         fields = value.sample_fields(rng, count)
-    if len(argv) == 3:
+    if not with_values:
         return fields
     if ctx.protocol == 2:
         return _with_values(value, fields)

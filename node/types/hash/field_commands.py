@@ -9,11 +9,22 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, find_typed, find_typed_for_write, integer
+from sentrio.node.engine.arguments import (
+    INT_MAX,
+    SYNTAX_ERROR,
+    arity_error,
+    bounded_integer,
+    command_name,
+    cut_word,
+    find_typed,
+    find_typed_for_write,
+    integer,
+)
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.options import EX, EXAT, EXPIRY_UNITS, PX, PXAT, expiry_error, to_deadline
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
-from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.types.hash.commands import settle_fields
 from sentrio.node.types.hash.value import LATEST, Hash
@@ -26,22 +37,12 @@ TWICE: Final = b"ERR FIELDS keyword specified multiple times"
 TOO_FEW: Final = b"ERR wrong number of arguments"
 NO_TIME: Final = b"ERR missing expire time"
 
-MOST_FIELDS: Final = (1 << 31) - 1
-
 # Replies for a field.
 MISSING: Final = -2
 LASTING: Final = -1  # it does not expire
 REFUSED: Final = 0  # the condition is not met
 CHANGED: Final = 1
 DELETED: Final = 2  # the time is in the past
-
-# Milliseconds in the unit of an option, and whether it counts from now.
-_TIMES: Final = {
-    b"EX": (1000, True),
-    b"PX": (1, True),
-    b"EXAT": (1000, False),
-    b"PXAT": (1, False),
-}
 
 _FIELDS: Final = " FIELDS fields=<numfields:integer field:string [field:string ...]>"
 _TIME: Final = "EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds"
@@ -78,19 +79,19 @@ class Form:
 _HEXPIRE: Final = Form(
     3,
     1,
-    (b"NX", b"XX", b"GT", b"LT"),
+    (b"nx", b"xx", b"gt", b"lt"),
     b"ERR Multiple condition flags specified",
     b"",
     b"ERR Parameter `numFields` should be greater than 0",
     b"ERR FIELDS requires at least numfields and one field argument",
 )
-_HGETEX: Final = Form(2, 1, (), b"", b"PERSIST")
+_HGETEX: Final = Form(2, 1, (), b"", b"persist")
 _HSETEX: Final = Form(
     2,
     2,
-    (b"FNX", b"FXX"),
+    (b"fnx", b"fxx"),
     b"ERR Only one of FXX or FNX arguments can be specified",
-    b"KEEPTTL",
+    b"keepttl",
 )
 
 
@@ -113,88 +114,71 @@ class _Options:
         self.deadline: int | None = None
         self.words: list[bytes] = []
         clashes = False
-        at = form.start
-        while at < len(argv):
-            option = argv[at].upper()
-            if option == b"FIELDS":
+        args = ArgumentCursor(argv, form.start)
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"fields":
                 if self.words:
                     raise ReplyError(TWICE)
-                self.words = _take_words(ctx, argv, at + 1, form)
-                at += len(self.words) + 1
+                self.words = _take_words(ctx, args, form)
             elif option in form.conditions:
                 # HEXPIRE permits the same condition twice, and complains last.
                 if self.condition and form is not _HEXPIRE:
                     raise ReplyError(form.clash)
                 clashes |= self.condition not in (b"", option)
                 self.condition = option
-            elif form is _HSETEX and option in (b"NX", b"XX"):
+            elif form is _HSETEX and option in (b"nx", b"xx"):
                 if self.existence not in (b"", option):
                     raise ReplyError(SYNTAX_ERROR)
                 self.existence = option
-            elif form.lasting and (option == form.lasting or option in _TIMES):
+            elif form.lasting and (option == form.lasting or option in EXPIRY_UNITS):
                 if self.lasts or self.deadline is not None:
                     raise ReplyError(
                         b"ERR Only one of EX, PX, EXAT, PXAT or %b arguments can be specified"
-                        % form.lasting
+                        % form.lasting.upper()
                     )
                 if option == form.lasting:
                     self.lasts = True
                 else:
-                    at += 1
-                    if at == len(argv):
-                        raise ReplyError(NO_TIME)
-                    scale, relative = _TIMES[option]
-                    self.deadline = _read_time(ctx, argv[at], scale, relative)
+                    self.deadline = _read_time(ctx, args.take(NO_TIME), EXPIRY_UNITS[option])
             else:
-                raise ReplyError(b"ERR unknown argument: %b" % argv[at].partition(b"\0")[0])
-            at += 1
+                raise ReplyError(b"ERR unknown argument: %b" % cut_word(args.previous()))
         if not self.words:
             raise ReplyError(NO_FIELDS)
         if clashes:
             raise ReplyError(form.clash)
 
 
-def _take_words(ctx: Session, argv: list[bytes], at: int, form: Form) -> list[bytes]:
-    """Return as many words as the number ``argv[at]`` demands."""
-    if at == len(argv):
-        command = ctx.running
-        assert command is not None
-        raise ReplyError(b"ERR wrong number of arguments for '%b' command" % command.name)
-    if at + 1 == len(argv):
+def _take_words(ctx: Session, args: ArgumentCursor, form: Form) -> list[bytes]:
+    """Take the number of fields, and the words of that many."""
+    if not args.remaining():
+        raise arity_error(command_name(ctx))
+    if args.remaining() == 1:
         raise ReplyError(form.no_field)
-    count = parse_integer(argv[at])
-    if count is None or not 0 < count <= MOST_FIELDS:
-        raise ReplyError(form.bad_count)
-    words = argv[at + 1 : at + 1 + count * form.width]
-    if len(words) < count * form.width:
-        raise ReplyError(TOO_FEW)
-    return words
+    count = bounded_integer(args.take(), 1, INT_MAX, form.bad_count)
+    return args.take_many(count * form.width, TOO_FEW)
 
 
 def _list_fields(argv: list[bytes]) -> list[bytes]:
     """Return the fields of a command without options: all that follows FIELDS and their number."""
     if argv[2].upper() != b"FIELDS":
         raise ReplyError(b"ERR Mandatory argument FIELDS is missing or not at the right position")
-    count = parse_integer(argv[3])
-    if count is None or count <= 0:
-        raise ReplyError(b"ERR Number of fields must be a positive integer")
+    count = bounded_integer(argv[3], 1, error=b"ERR Number of fields must be a positive integer")
     if count != len(argv) - 4:
         raise ReplyError(b"ERR The `numfields` parameter must match the number of arguments")
     return argv[4:]
 
 
-def _read_time(ctx: Session, text: bytes, scale: int, relative: bool) -> int:
-    """Return a deadline in Unix milliseconds. Its unit is ``scale`` milliseconds."""
+def _read_time(ctx: Session, text: bytes, unit: int) -> int:
+    """Return a deadline in Unix milliseconds. ``unit`` is EX, PX, EXAT or PXAT."""
     amount = integer(text)
     if amount < 0:
         raise ReplyError(b"ERR invalid expire time, must be >= 0")
-    deadline = amount * scale + (ctx.now if relative else 0)
+    deadline = to_deadline(amount, unit, ctx.now)
     if deadline > LATEST:
         if not ctx.db.keyspace.expiring:
             return LATEST  # from a log of Valkey, which has no such limit
-        command = ctx.running
-        assert command is not None
-        raise ReplyError(b"ERR invalid expire time in '%b' command" % command.name)
+        raise expiry_error(ctx)
     return deadline
 
 
@@ -229,20 +213,20 @@ def _log_deadline(
 
 def _is_met(condition: bytes, current: int | None, deadline: int) -> bool:
     """Return whether a field may get a new deadline. One without counts as later than any."""
-    if condition == b"NX":
+    if condition == b"nx":
         return current is None
-    if condition == b"XX":
+    if condition == b"xx":
         return current is not None
-    if condition == b"GT":
+    if condition == b"gt":
         return current is not None and deadline > current
     return current is None or deadline < current
 
 
-def _expire(ctx: Session, argv: list[bytes], scale: int, relative: bool) -> Reply:
+def _expire(ctx: Session, argv: list[bytes], unit: int) -> Reply:
     db = ctx.db
     name = argv[1]
     value = find_typed_for_write(db, name, Hash)
-    deadline = _read_time(ctx, argv[2], scale, relative)
+    deadline = _read_time(ctx, argv[2], unit)
     options = _Options(ctx, argv, _HEXPIRE)
     fields = options.words
     condition = options.condition
@@ -268,7 +252,7 @@ def _expire(ctx: Session, argv: list[bytes], scale: int, relative: bool) -> Repl
         _delete(ctx, name, value, affected, len(affected))
     elif affected:
         _note(db, name, value, b"hexpire", len(affected))
-        _log_deadline(ctx, name, deadline, [condition] if condition else [], affected)
+        _log_deadline(ctx, name, deadline, [condition.upper()] if condition else [], affected)
     return replies
 
 
@@ -286,7 +270,7 @@ _CONDITION: Final = " [NX | XX | GT | LT]"
     syntax="key seconds" + _CONDITION + _FIELDS,
 )
 def expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
-    return _expire(ctx, argv, 1000, True)
+    return _expire(ctx, argv, EX)
 
 
 @GROUP.command(
@@ -300,7 +284,7 @@ def expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key milliseconds" + _CONDITION + _FIELDS,
 )
 def expire_fields_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
-    return _expire(ctx, argv, 1, True)
+    return _expire(ctx, argv, PX)
 
 
 @GROUP.command(
@@ -314,7 +298,7 @@ def expire_fields_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key unix-time-seconds" + _CONDITION + _FIELDS,
 )
 def expire_fields_at(ctx: Session, argv: list[bytes]) -> Reply:
-    return _expire(ctx, argv, 1000, False)
+    return _expire(ctx, argv, EXAT)
 
 
 @GROUP.command(
@@ -328,7 +312,7 @@ def expire_fields_at(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key unix-time-milliseconds" + _CONDITION + _FIELDS,
 )
 def expire_fields_at_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
-    return _expire(ctx, argv, 1, False)
+    return _expire(ctx, argv, PXAT)
 
 
 @GROUP.command(
@@ -526,11 +510,11 @@ def set_fields_and_expire(ctx: Session, argv: list[bytes]) -> Reply:
         value = settle_fields(db, name, value, fields, writing=True)
         if not len(value):
             value = None
-    if options.existence and (value is None) != (options.existence == b"NX"):
+    if options.existence and (value is None) != (options.existence == b"nx"):
         return 0
     if options.condition:
         present = [value is not None and field in value.fields for field in fields]
-        if any(present) if options.condition == b"FNX" else not all(present):
+        if any(present) if options.condition == b"fnx" else not all(present):
             return 0
     new = value is None
     if value is None:

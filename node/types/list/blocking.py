@@ -11,16 +11,17 @@ from typing import Final
 
 from sentrio.node.engine.arguments import find_typed_for_write, timeout_ms
 from sentrio.node.engine.command import Group, key, keys_counted
+from sentrio.node.engine.options import parse_multi_pop
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_LIST
 from sentrio.node.protocol.resp import NULL_ARRAY, Reply
 from sentrio.node.types.list.commands import (
+    ENDS,
     HOW_MANY,
     Batch,
     move,
     move_several,
     parse_end,
-    parse_pop,
     pop_first,
 )
 from sentrio.node.types.list.value import List
@@ -90,7 +91,7 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], left: bool) -> Reply:
     syntax="timeout:double numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
 )
 def blmpop(ctx: Session, argv: list[bytes]) -> Reply:
-    keys, left, count = parse_pop(argv, 2)
+    keys, left, count = parse_multi_pop(argv, 2, ENDS)
     timeout = timeout_ms(argv[1], ctx.now)
     reply = pop_first(ctx, keys, left, count)
     if reply is not None:

@@ -14,13 +14,18 @@ from sentrio.node.engine.arguments import (
     OUT_OF_RANGE,
     SYNTAX_ERROR,
     WRONG_TYPE,
+    arity_error,
     bounded_integer,
+    command_name,
     find_typed,
     find_typed_for_write,
     integer,
+    pop_count,
     positive_integer,
 )
 from sentrio.node.engine.command import Group, key, keys_counted
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.options import parse_multi_pop
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_LIST, Database
 from sentrio.node.protocol.number import MAX_INTEGER
@@ -28,6 +33,9 @@ from sentrio.node.protocol.resp import NULL_ARRAY, OK, Encoded, Reply, ReplyErro
 from sentrio.node.types.list.value import List
 
 GROUP: Final = Group("list")
+
+# Whether an end is the left one.
+ENDS: Final = {b"left": True, b"right": False}
 
 
 # Adding.
@@ -275,21 +283,20 @@ def lpos(ctx: Session, argv: list[bytes]) -> Reply:
     rank = 1
     count = -1
     most = 0
-    for at in range(3, len(argv), 2):
-        option = argv[at].lower()
-        if at + 1 == len(argv):
-            raise ReplyError(SYNTAX_ERROR)
+    args = ArgumentCursor(argv, 3)
+    while args.remaining():
+        option = args.take_keyword()
         if option == b"rank":
-            rank = bounded_integer(argv[at + 1], -MAX_INTEGER)
+            rank = bounded_integer(args.take(), -MAX_INTEGER)
             if rank == 0:
                 raise ReplyError(
                     b"ERR RANK can't be zero: use 1 to start from the first match, "
                     b"2 from the second ... or use negative to start from the end of the list"
                 )
         elif option == b"count":
-            count = positive_integer(argv[at + 1], b"ERR COUNT can't be negative")
+            count = positive_integer(args.take(), b"ERR COUNT can't be negative")
         elif option == b"maxlen":
-            most = positive_integer(argv[at + 1], b"ERR MAXLEN can't be negative")
+            most = positive_integer(args.take(), b"ERR MAXLEN can't be negative")
         else:
             raise ReplyError(SYNTAX_ERROR)
     value = find_typed(ctx.db, argv[1], List)
@@ -351,8 +358,7 @@ def _pop(ctx: Session, name: bytes, left: bool) -> Reply:
 def _pop_several(ctx: Session, argv: list[bytes], left: bool) -> Reply:
     """Execute LPOP or RPOP with a count."""
     if len(argv) > 3:
-        name = b"lpop" if left else b"rpop"
-        raise ReplyError(b"ERR wrong number of arguments for '%b' command" % name)
+        raise arity_error(command_name(ctx))
     count = positive_integer(argv[2])
     value = find_typed_for_write(ctx.db, argv[1], List)
     if value is None:
@@ -373,37 +379,17 @@ def _pop_several(ctx: Session, argv: list[bytes], left: bool) -> Reply:
     syntax="numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
 )
 def lmpop(ctx: Session, argv: list[bytes]) -> Reply:
-    keys, left, count = parse_pop(argv, 1)
+    keys, left, count = parse_multi_pop(argv, 1, ENDS)
     reply = pop_first(ctx, keys, left, count)
     return NULL_ARRAY if reply is None else reply
 
 
 def parse_end(argument: bytes) -> bool:
     """Return True for LEFT and False for RIGHT."""
-    word = argument.lower()
-    if word == b"left":
-        return True
-    if word == b"right":
-        return False
-    raise ReplyError(SYNTAX_ERROR)
-
-
-def parse_pop(argv: list[bytes], at: int) -> tuple[list[bytes], bool, int]:
-    """Return the keys, whether to pop from the left, and the count of LMPOP or BLMPOP.
-
-    ``at`` is the index of the number of keys.
-    """
-    number = bounded_integer(argv[at], 1, error=b"ERR numkeys should be greater than 0")
-    where = at + number + 1
-    if where >= len(argv):
+    left = ENDS.get(argument.lower())
+    if left is None:
         raise ReplyError(SYNTAX_ERROR)
-    left = parse_end(argv[where])
-    count = 0
-    for option in range(where + 1, len(argv), 2):
-        if count or option + 1 == len(argv) or argv[option].lower() != b"count":
-            raise ReplyError(SYNTAX_ERROR)
-        count = bounded_integer(argv[option + 1], 1, error=b"ERR count should be greater than 0")
-    return argv[at + 1 : where], left, count or 1
+    return left
 
 
 def take(db: Database, name: bytes, value: List, left: bool, count: int) -> list[bytes]:
@@ -579,21 +565,12 @@ class Batch:
         self.count = 1
         self.exact = False  # move all or nothing
         self.one_by_one = True  # push each element as soon as it is popped; or keep their order
-        if len(argv) == options:
-            return
-        if len(argv) != options + 3:
-            raise ReplyError(SYNTAX_ERROR)
-        selector = argv[options].lower()
-        if selector != b"count" and selector != b"exactly":
-            raise ReplyError(SYNTAX_ERROR)
-        self.exact = selector == b"exactly"
-        self.count = bounded_integer(
-            argv[options + 1], 1, error=b"ERR count should be greater than 0"
-        )
-        ordering = argv[options + 2].lower()
-        if ordering != b"obo" and ordering != b"bulk":
-            raise ReplyError(SYNTAX_ERROR)
-        self.one_by_one = ordering == b"obo"
+        args = ArgumentCursor(argv, options)
+        if args.remaining() == 3:
+            self.exact = args.take_choice({b"count": False, b"exactly": True})
+            self.count = pop_count(args.take())
+            self.one_by_one = args.take_choice({b"obo": True, b"bulk": False})
+        args.expect_end()
 
 
 def move_several(db: Database, batch: Batch) -> list[bytes] | None:

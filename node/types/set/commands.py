@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import (
     SYNTAX_ERROR,
+    TOO_MANY_KEYS,
     WRONG_TYPE,
-    bounded_integer,
     find_typed,
     find_typed_for_write,
+    key_count,
     positive_integer,
     random_count,
-    scan_cursor,
-    scan_options,
-    scan_reply,
 )
 from sentrio.node.engine.command import Group, key, keys_counted
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.options import scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_SET
 from sentrio.node.protocol.resp import Reply, ReplyError, SetReply
@@ -414,23 +414,19 @@ def _parse_cardinality(argv: list[bytes], estimates: bool) -> tuple[list[bytes],
 
     Only with ``estimates`` does the command have the option APPROX.
     """
-    count = bounded_integer(argv[1], 1, error=b"ERR numkeys should be greater than 0")
-    if count > len(argv) - 2:
-        raise ReplyError(b"ERR Number of keys can't be greater than number of args")
+    args = ArgumentCursor(argv, 1)
+    names = args.take_many(key_count(args.take()), TOO_MANY_KEYS)
     limit = 0
     approximate = False
-    at = 2 + count
-    while at < len(argv):
-        option = argv[at].lower()
+    while args.remaining():
+        option = args.take_keyword()
         if option == b"approx" and estimates:
             approximate = True
-            at += 1
-            continue
-        if option != b"limit" or at + 1 == len(argv):
+        elif option == b"limit":
+            limit = positive_integer(args.take(), b"ERR LIMIT can't be negative")
+        else:
             raise ReplyError(SYNTAX_ERROR)
-        limit = positive_integer(argv[at + 1], b"ERR LIMIT can't be negative")
-        at += 2
-    return argv[2 : 2 + count], limit or maxsize, approximate
+    return names, limit or maxsize, approximate
 
 
 @GROUP.command(

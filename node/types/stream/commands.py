@@ -15,11 +15,13 @@ from sentrio.node.engine.arguments import (
     NO_SUCH_KEY,
     SYNTAX_ERROR,
     WRONG_TYPE,
+    arity_error,
     find_typed,
     find_typed_for_write,
     integer,
 )
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
 from sentrio.node.protocol.resp import (
@@ -164,45 +166,39 @@ class _Trimming:
         self.producer = b""
         self.mark = b""
         self._references: References | None = None
-        argc = len(argv)
-        at = 2
-        while at < argc:
-            option = argv[at].lower()
-            more = at + 1 < argc
-            if option == b"maxlen" and more:
-                at = self._find_threshold(argv, at)
-                self.most = integer(argv[at])
+        self.at = len(argv)
+        args = ArgumentCursor(argv, 2)
+        while args.remaining():
+            option = args.take_keyword()
+            left = args.remaining()
+            if option == b"maxlen" and left:
+                self.most = integer(self._take_threshold(args))
                 if self.most < 0:
                     raise ReplyError(b"ERR The MAXLEN argument must be >= 0.")
-            elif option == b"minid" and more:
-                at = self._find_threshold(argv, at)
-                self.before = stream_id(argv[at])
-            elif option == b"limit" and more:
-                at += 1
-                self.limit = integer(argv[at])
+            elif option == b"minid" and left:
+                self.before = stream_id(self._take_threshold(args))
+            elif option == b"limit" and left:
+                self.limit = integer(args.take())
                 if self.limit < 0:
                     raise ReplyError(b"ERR The LIMIT argument must be >= 0.")
             elif option == b"nomkstream" and adds:
                 self.create = False
             elif option in POLICIES and not self.policy:
                 self.policy = option
-            elif option == b"idmpauto" and more and adds:
-                at += 1
-                self._set_producer(argv[at], b"IDMPAUTO")
-            elif option == b"idmp" and at + 2 < argc and adds:
-                self._set_producer(argv[at + 1], b"IDMP")
-                at += 2
-                self.mark = argv[at]
+            elif option == b"idmpauto" and left and adds:
+                self._set_producer(args.take(), b"IDMPAUTO")
+            elif option == b"idmp" and left >= 2 and adds:
+                self._set_producer(args.take(), b"IDMP")
+                self.mark = args.take()
                 if not self.mark:
                     raise ReplyError(b"ERR syntax error, IDMP requires a non-empty idempotent ID")
             elif adds:
+                self.at = args.position - 1
                 break
             else:
                 raise ReplyError(SYNTAX_ERROR)
-            at += 1
-        self.at = at
-        if adds and at < argc and argv[at] != b"*":
-            self._parse_id(argv[at])
+        if self.at < len(argv) and argv[self.at] != b"*":
+            self._parse_id(argv[self.at])
             if self.producer and not ctx.obeys:
                 raise ReplyError(
                     b"ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
@@ -226,18 +222,16 @@ class _Trimming:
         else:
             self.id = stream_id(argument)
 
-    def _find_threshold(self, argv: list[bytes], at: int) -> int:
-        """Return the index of the threshold after MAXLEN or MINID."""
+    def _take_threshold(self, args: ArgumentCursor) -> bytes:
+        """Take the threshold after MAXLEN or MINID, and the ``~`` or ``=`` before it."""
         if self.where:
             raise ReplyError(
                 b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
             )
-        at += 1
-        if at + 1 < len(argv) and argv[at] in (b"~", b"="):
-            self.exact = argv[at] == b"="
-            at += 1
-        self.where = at
-        return at
+        if args.remaining() >= 2 and args.peek() in (b"~", b"="):
+            self.exact = args.take() == b"="
+        self.where = args.position
+        return args.take()
 
     def _check_limit(self, ctx: Session, adds: bool) -> None:
         if self.limit > 0 and not self.where:
@@ -340,7 +334,7 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
         at = trimming.at
     words = argv[at + 1 :]
     if not words or len(words) % 2:
-        raise ReplyError(b"ERR wrong number of arguments for 'xadd' command")
+        raise arity_error(b"xadd")
     if given == 0 and not partial:
         raise ReplyError(b"ERR The ID specified in XADD must be greater than 0-0")
     db = ctx.db
@@ -542,16 +536,15 @@ def xsetid(ctx: Session, argv: list[bytes]) -> Reply:
     last = stream_id(argv[2])
     added = -1
     deleted = 0
-    for at in range(3, len(argv), 2):
-        option = argv[at].lower()
-        if at + 1 == len(argv):
-            raise ReplyError(SYNTAX_ERROR)
+    args = ArgumentCursor(argv, 3)
+    while args.remaining():
+        option = args.take_keyword()
         if option == b"entriesadded":
-            added = integer(argv[at + 1])
+            added = integer(args.take())
             if added < 0:
                 raise ReplyError(b"ERR entries_added must be positive")
         elif option == b"maxdeletedid":
-            deleted = stream_id(argv[at + 1])
+            deleted = stream_id(args.take())
             if last < deleted:
                 raise ReplyError(
                     b"ERR The ID specified in XSETID is smaller than the provided "
@@ -637,10 +630,11 @@ def xrevrange(ctx: Session, argv: list[bytes]) -> Reply:
 
 def _read_range(ctx: Session, argv: list[bytes], start: int, end: int, reverse: bool) -> Reply:
     count = UNLIMITED
-    for at in range(4, len(argv), 2):
-        if argv[at].lower() != b"count" or at + 1 == len(argv):
-            raise ReplyError(SYNTAX_ERROR)
-        count = max(integer(argv[at + 1]), 0)
+    if len(argv) > 4:
+        args = ArgumentCursor(argv, 4)
+        while args.remaining():
+            args.expect(b"count")
+            count = max(integer(args.take()), 0)
     value = find_typed(ctx.db, argv[1], Stream)
     if value is None:
         return []

@@ -8,8 +8,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, find_typed_for_write, positive_integer
+from sentrio.node.engine.arguments import (
+    SYNTAX_ERROR,
+    bounded_integer,
+    find_typed_for_write,
+)
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
 from sentrio.node.protocol.resp import Reply, ReplyError
@@ -30,24 +35,22 @@ _SYNTAX: Final = (
 )
 
 
-def _parse(argv: list[bytes], at: int) -> tuple[bytes, list[bytes]]:
-    """Return the policy and the IDs, from the argument ``at`` on."""
+def _parse(argv: list[bytes], start: int) -> tuple[bytes, list[bytes]]:
+    """Return the policy and the IDs, from ``argv[start]`` on."""
     policy = b""
     ids: list[bytes] = []
-    while at < len(argv):
-        option = argv[at].lower()
-        at += 1
+    args = ArgumentCursor(argv, start)
+    while args.remaining():
+        option = args.take_keyword()
         if option in POLICIES and not policy:
             policy = option
-        elif option == b"ids" and at < len(argv):
-            error = b"ERR Number of IDs must be a positive integer"
-            count = positive_integer(argv[at], error)
-            if not count:
-                raise ReplyError(error)
-            ids = argv[at + 1 : at + 1 + count]
-            if len(ids) < count:
-                raise ReplyError(b"ERR The `numids` parameter must match the number of arguments")
-            at += 1 + count
+        elif option == b"ids":
+            count = bounded_integer(
+                args.take(), 1, error=b"ERR Number of IDs must be a positive integer"
+            )
+            ids = args.take_many(
+                count, b"ERR The `numids` parameter must match the number of arguments"
+            )
         else:
             raise ReplyError(SYNTAX_ERROR)
     if not ids:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.engine.arguments import (
+    INT_MAX,
     SYNTAX_ERROR,
     WRONG_TYPE,
+    bounded_integer,
     cut_word,
     find_typed,
     find_typed_for_write,
@@ -15,6 +17,7 @@ from sentrio.node.engine.arguments import (
     subcommand_error,
 )
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
 from sentrio.node.keyspace.key_table import Value
@@ -45,7 +48,6 @@ CLAIMED: Final = 100  # XAUTOCLAIM's default
 # Greater counts would overflow in Redis.
 MOST_CLAIMED: Final = MAX_INTEGER // 16
 
-MOST_IDS: Final = (1 << 31) - 1
 NUMBER_OF_IDS: Final = b"ERR numids must be a positive integer"
 
 
@@ -95,19 +97,17 @@ def _parse_options(argv: list[bytes], creates: bool) -> tuple[bool, int]:
     """Return whether MKSTREAM is given, and the argument of ENTRIESREAD."""
     create = False
     read = UNKNOWN
-    at = 5
-    while at < len(argv):
-        option = argv[at].lower()
+    args = ArgumentCursor(argv, 5)
+    while args.remaining():
+        option = args.take_keyword()
         if option == b"mkstream" and creates:
             create = True
-        elif option == b"entriesread" and at + 1 < len(argv):
-            at += 1
-            read = integer(argv[at])
+        elif option == b"entriesread" and args.remaining():
+            read = integer(args.take())
             if read < UNKNOWN:
                 raise ReplyError(b"ERR value for ENTRIESREAD must be positive or -1")
         else:
             raise subcommand_error(argv)
-        at += 1
     return create, read
 
 
@@ -328,29 +328,20 @@ class _Release:
         if self.mode not in (b"silent", b"fail", b"fatal"):
             raise ReplyError(b"ERR mode must be SILENT, FAIL, or FATAL")
         words: list[bytes] = []
-        argc = len(argv)
-        at = 4
-        while at < argc:
-            option = argv[at].lower()
-            more = argc - at - 1
-            at += 1
-            if option == b"ids" and more:
-                number = integer(argv[at], NUMBER_OF_IDS)
-                if not 0 < number <= MOST_IDS:
-                    raise ReplyError(NUMBER_OF_IDS)
-                words = argv[at + 1 : at + 1 + number]
-                if len(words) < number:
-                    raise ReplyError(b"ERR number of IDs doesn't match numids")
-                at += 1 + number
-            elif option == b"retrycount" and more:
-                self.count = integer(argv[at])
+        args = ArgumentCursor(argv, 4)
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"ids" and args.remaining():
+                number = bounded_integer(args.take(), 1, INT_MAX, NUMBER_OF_IDS)
+                words = args.take_many(number, b"ERR number of IDs doesn't match numids")
+            elif option == b"retrycount" and args.remaining():
+                self.count = integer(args.take())
                 if self.count < 0:
                     raise ReplyError(b"ERR Invalid RETRYCOUNT value, must be >= 0")
-                at += 1
             elif option == b"force":
                 self.force = True
             else:
-                raise ReplyError(b"ERR Unrecognized XNACK option '%b'" % cut_word(argv[at - 1]))
+                raise ReplyError(b"ERR Unrecognized XNACK option '%b'" % cut_word(args.previous()))
         if not words:
             raise ReplyError(b"ERR syntax error, expected IDS keyword")
         self.ids = [stream_id(word) for word in words]
@@ -418,25 +409,20 @@ def xnack(ctx: Session, argv: list[bytes]) -> Reply:
     tips=["nondeterministic_output"],
 )
 def xpending(ctx: Session, argv: list[bytes]) -> Reply:
-    argc = len(argv)
-    if argc == 3:
+    if len(argv) == 3:
         return _sum_up(find_group(ctx, argv[1], argv[2])[1])
-    if not 6 <= argc <= 9:
+    if not 6 <= len(argv) <= 9:
         raise ReplyError(SYNTAX_ERROR)
-    idle = 0
-    at = 3
-    if argv[3].lower() == b"idle":
-        idle = integer(argv[4])
-        if argc < 8:
-            raise ReplyError(SYNTAX_ERROR)
-        at = 5
-    count = integer(argv[at + 2])
-    start = range_start(argv[at])
-    end = range_end(argv[at + 1])
+    args = ArgumentCursor(argv, 3)
+    idle = integer(args.take()) if args.accept(b"idle") else 0
+    first, last, limit = args.take_many(3)
+    count = integer(limit)
+    start = range_start(first)
+    end = range_end(last)
     _, group = find_group(ctx, argv[1], argv[2])
     pending = group.pending
-    if at + 3 < argc:
-        consumer = group.consumers.get(argv[at + 3])
+    if args.remaining():
+        consumer = group.consumers.get(args.take())
         if consumer is None:
             return []
         pending = consumer.pending
@@ -487,35 +473,29 @@ class _Claim:
         self.force = False
         self.brief = False
         self.last = 0
-        argc = len(argv)
-        at = 5
-        while at < argc:
-            identifier = parse_id(argv[at], 0)
+        args = ArgumentCursor(argv, 5)
+        while args.remaining():
+            identifier = parse_id(args.peek(), 0)
             if identifier is None:
                 break
             self.ids.append(identifier)
-            at += 1
-        while at < argc:
-            option = argv[at].lower()
-            at += 1
+            args.skip()
+        while args.remaining():
+            option = args.take_keyword()
             if option == b"force":
                 self.force = True
             elif option == b"justid":
                 self.brief = True
-            elif at < argc and option == b"idle":
-                self.time = now - self._number(argv[at], b"IDLE")
-                at += 1
-            elif at < argc and option == b"time":
-                self.time = self._number(argv[at], b"TIME")
-                at += 1
-            elif at < argc and option == b"retrycount":
-                self.count = self._number(argv[at], b"RETRYCOUNT")
-                at += 1
-            elif at < argc and option == b"lastid":
-                self.last = stream_id(argv[at])
-                at += 1
+            elif option == b"idle" and args.remaining():
+                self.time = now - self._number(args.take(), b"IDLE")
+            elif option == b"time" and args.remaining():
+                self.time = self._number(args.take(), b"TIME")
+            elif option == b"retrycount" and args.remaining():
+                self.count = self._number(args.take(), b"RETRYCOUNT")
+            elif option == b"lastid" and args.remaining():
+                self.last = stream_id(args.take())
             else:
-                raise ReplyError(b"ERR Unrecognized XCLAIM option '%b'" % cut_word(argv[at - 1]))
+                raise ReplyError(b"ERR Unrecognized XCLAIM option '%b'" % cut_word(args.previous()))
         if self.time < 0 or (self.time > now and not ctx.obeys):
             # A client's clock may differ a little from ours, which is no error.
             self.time = now
@@ -618,20 +598,15 @@ def xautoclaim(ctx: Session, argv: list[bytes]) -> Reply:
     start = range_start(argv[5])
     count = CLAIMED
     brief = False
-    at = 6
-    while at < len(argv):
-        option = argv[at].lower()
-        if option == b"count" and at + 1 < len(argv):
-            at += 1
-            error = b"ERR COUNT must be > 0"
-            count = integer(argv[at], error)
-            if not 0 < count <= MOST_CLAIMED:
-                raise ReplyError(error)
+    args = ArgumentCursor(argv, 6)
+    while args.remaining():
+        option = args.take_keyword()
+        if option == b"count":
+            count = bounded_integer(args.take(), 1, MOST_CLAIMED, b"ERR COUNT must be > 0")
         elif option == b"justid":
             brief = True
         else:
             raise ReplyError(SYNTAX_ERROR)
-        at += 1
     value, group = check_group(content, name, argv[2])
     ctx.propagate_nothing()
     is_new = argv[3] not in group.consumers

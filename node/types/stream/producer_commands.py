@@ -7,13 +7,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import (
-    NO_SUCH_KEY,
-    SYNTAX_ERROR,
-    find_typed_for_write,
-    integer,
-)
+from sentrio.node.engine.arguments import NO_SUCH_KEY, SYNTAX_ERROR, find_typed_for_write, integer
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 from sentrio.node.types.stream.commands import log_producer_limits, stream_id
@@ -44,14 +40,14 @@ def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
     """Set the limits. The stream forgets all idempotent IDs if they change."""
     value = _find_stream(ctx, argv[1])
     duration = most = 0
-    for at in range(2, len(argv), 2):
-        option = argv[at].lower()
-        if at + 1 == len(argv):
-            raise ReplyError(SYNTAX_ERROR)
+    args = ArgumentCursor(argv, 2)
+    while args.remaining():
+        option = args.take_keyword()
+        argument = args.take()
         if option == b"idmp-duration":
             if duration:
                 raise ReplyError(b"ERR IDMP-DURATION specified multiple times")
-            duration = integer(argv[at + 1])
+            duration = integer(argument)
             if not 0 < duration <= LONGEST_DURATION:
                 raise ReplyError(
                     b"ERR IDMP-DURATION must be between 1 and %d seconds" % LONGEST_DURATION
@@ -59,7 +55,7 @@ def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
         elif option == b"idmp-maxsize":
             if most:
                 raise ReplyError(b"ERR IDMP-MAXSIZE specified multiple times")
-            most = integer(argv[at + 1])
+            most = integer(argument)
             if not 0 < most <= MOST_REMEMBERED:
                 raise ReplyError(
                     b"ERR IDMP-MAXSIZE must be between 1 and %d entries" % MOST_REMEMBERED

@@ -14,6 +14,7 @@ from librt.strings import BytesWriter
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_word, find_typed, integer
 from sentrio.node.engine.command import Group, KeySpec
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
@@ -81,35 +82,31 @@ class _Order:
         self.at = 0
         self.keys: list[bytes] = []
         has_group = False
-        argc = len(argv)
-        at = 1
-        while at < argc:
-            option = argv[at].lower()
-            more = argc - at - 1
-            if option == b"block" and more:
-                at += 1
-                self.timeout = _parse_timeout(argv[at], now)
-            elif option == b"count" and more:
-                at += 1
-                count = integer(argv[at])
+        args = ArgumentCursor(argv, 1)
+        while args.remaining():
+            option = args.take_keyword()
+            more = args.remaining()
+            if option == b"block":
+                self.timeout = _parse_timeout(args.take(), now)
+            elif option == b"count":
+                count = integer(args.take())
                 self.count = count if count > 0 else UNLIMITED
-            elif option == b"streams" and more:
+            elif option == b"streams":
                 if more % 2:
                     raise ReplyError(
                         b"ERR Unbalanced '%b' list of streams: for each stream key an ID%b must "
                         b"be specified."
                         % (argv[0].lower(), b" or '>'" if grouped else b", '+', or '$'")
                     )
-                self.at = at + 1 + more // 2
-                self.keys = argv[at + 1 : self.at]
+                self.keys = args.take_many(more // 2)
+                self.at = args.position
                 break
             elif option == b"group" and more >= 2:
                 if not grouped:
                     raise _refuse(b"GROUP")
-                self.group = argv[at + 1]
-                self.consumer = argv[at + 2]
+                self.group = args.take()
+                self.consumer = args.take()
                 has_group = True
-                at += 2
             elif option == b"noack":
                 if not grouped:
                     raise _refuse(b"NOACK")
@@ -117,17 +114,13 @@ class _Order:
             elif option == b"claim" and more:
                 if not grouped:
                     raise _refuse(b"CLAIM")
-                at += 1
-                self.idle = _parse_idle(argv[at])
-            elif option == b"maxcount" and more:
-                at += 1
-                self.most = _parse_limit(argv[at], b"MAXCOUNT")
-            elif option == b"maxsize" and more:
-                at += 1
-                self.size = _parse_limit(argv[at], b"MAXSIZE")
+                self.idle = _parse_idle(args.take())
+            elif option == b"maxcount":
+                self.most = _parse_limit(args.take(), b"MAXCOUNT")
+            elif option == b"maxsize":
+                self.size = _parse_limit(args.take(), b"MAXSIZE")
             else:
                 raise ReplyError(SYNTAX_ERROR)
-            at += 1
         if not self.keys:
             raise ReplyError(SYNTAX_ERROR)
         if grouped and not has_group:

@@ -10,6 +10,7 @@ from typing import Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
 from sentrio.node.protocol.number import parse_integer
@@ -51,7 +52,7 @@ BAD_TYPE: Final = (
 WRAP: Final = 0
 SATURATE: Final = 1
 FAIL: Final = 2
-OVERFLOWS: Final = {b"WRAP": WRAP, b"SAT": SATURATE, b"FAIL": FAIL}
+OVERFLOWS: Final = {b"wrap": WRAP, b"sat": SATURATE, b"fail": FAIL}
 
 
 @GROUP.command(
@@ -175,26 +176,19 @@ def _read_offset(ctx: Session, word: bytes, bits: int) -> int:
 def _read_fields(ctx: Session, argv: list[bytes], read_only: bool) -> list[Field]:
     fields: list[Field] = []
     overflow = WRAP
-    at = 2
-    while at < len(argv):
-        word = argv[at].upper()
-        left = len(argv) - at - 1
-        if word == b"OVERFLOW" and left >= 1:
-            chosen = OVERFLOWS.get(argv[at + 1].upper())
-            if chosen is None:
-                raise ReplyError(b"ERR Invalid OVERFLOW type specified")
-            overflow = chosen
-            at += 2
-            continue
-        if not (word == b"GET" and left >= 2) and not (word in (b"SET", b"INCRBY") and left >= 3):
+    args = ArgumentCursor(argv, 2)
+    while args.remaining():
+        operation = args.take_keyword()
+        reads = operation == b"get"
+        if operation == b"overflow":
+            overflow = args.take_choice(OVERFLOWS, b"ERR Invalid OVERFLOW type specified")
+        elif operation in (b"get", b"set", b"incrby") and args.remaining() >= (2 if reads else 3):
+            signed, bits = _read_type(args.take())
+            offset = _read_offset(ctx, args.take(), bits)
+            value = None if reads else integer(args.take())
+            fields.append(Field(signed, bits, offset, value, operation == b"incrby", overflow))
+        else:
             raise ReplyError(SYNTAX_ERROR)
-        signed, bits = _read_type(argv[at + 1])
-        offset = _read_offset(ctx, argv[at + 2], bits)
-        value = None
-        if word != b"GET":
-            value = integer(argv[at + 3])
-        fields.append(Field(signed, bits, offset, value, word == b"INCRBY", overflow))
-        at += 3 if value is None else 4
     if read_only and any(field.value is not None for field in fields):
         raise ReplyError(b"ERR BITFIELD_RO only supports the GET subcommand")
     return fields
@@ -252,12 +246,13 @@ def _find_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
 
     See ``bitfieldGetKeys``.
     """
-    at = 2
-    while at < len(argv):
-        operation = argv[at].upper()
-        at += 3 if operation == b"GET" else 2
-        if operation not in (b"GET", b"OVERFLOW") or at > len(argv):
+    args = ArgumentCursor(list(argv), 2)
+    while args.remaining():
+        operation = args.take_keyword()
+        operands = 2 if operation == b"get" else 1
+        if operation not in (b"get", b"overflow") or args.remaining() < operands:
             return ("RW", "access", "update")
+        args.skip(operands)
     return ("RO", "access")
 
 

@@ -9,6 +9,8 @@ from typing import Final
 
 from sentrio.node.engine.arguments import NOT_A_FLOAT, NOT_AN_INTEGER, SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.options import EXPIRY_UNITS, parse_deadline
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
 from sentrio.node.protocol.long_double import (
@@ -23,32 +25,12 @@ from sentrio.node.protocol.long_double import (
 )
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
 from sentrio.node.protocol.resp import Constant, Reply, ReplyError
-from sentrio.node.types.string.commands import EX, EXAT, PX, PXAT, read_deadline
 from sentrio.node.types.string.value import find_string_for_write
 
 GROUP: Final = Group("string")
 
 NO_INTEGER: Final = b"ERR Increment is not an integer or out of range"
 NO_FLOAT: Final = b"ERR Increment is not a valid float"
-
-# Options that exclude each other share a group.
-_EXPIRY: Final = b"expiry"
-_INCREMENT: Final = b"increment"
-_GROUPS: Final[dict[bytes, bytes]] = {
-    b"BYINT": _INCREMENT,
-    b"BYFLOAT": _INCREMENT,
-    b"EX": _EXPIRY,
-    b"PX": _EXPIRY,
-    b"EXAT": _EXPIRY,
-    b"PXAT": _EXPIRY,
-    b"PERSIST": _EXPIRY,
-    b"LBOUND": b"LBOUND",
-    b"UBOUND": b"UBOUND",
-    b"SATURATE": b"SATURATE",
-    b"ENX": b"ENX",
-}
-_WITHOUT_ARGUMENT: Final = frozenset((b"PERSIST", b"SATURATE", b"ENX"))
-_EXPIRY_FLAGS: Final[dict[bytes, int]] = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
 
 
 class _Result:
@@ -61,34 +43,58 @@ class _Result:
         self.reply = reply
 
 
-def _parse(argv: list[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
-    """Return the option that was given of each group, and its argument."""
-    found: dict[bytes, tuple[bytes, bytes]] = {}
-    at = 2
-    while at < len(argv):
-        option = argv[at].upper()
-        group = _GROUPS.get(option)
-        if group is None or group in found:
-            raise ReplyError(SYNTAX_ERROR)
-        argument = b""
-        if option not in _WITHOUT_ARGUMENT:
-            at += 1
-            if at == len(argv):
+class _Options:
+    """The options of INCREX, none of which may be repeated.
+
+    increment     the argument of BYINT or BYFLOAT, or None
+    low, high     the arguments of LBOUND and UBOUND, or None
+    deadline      the new expiry in Unix milliseconds, or None
+    keeps_expiry  ENX: the deadline is only for a key that has none
+    """
+
+    __slots__ = (
+        *("by_float", "deadline", "high", "increment", "keeps_expiry", "low", "persist"),
+        "saturate",
+    )
+
+    def __init__(self, ctx: Session, argv: list[bytes]) -> None:
+        self.increment: bytes | None = None
+        self.low: bytes | None = None
+        self.high: bytes | None = None
+        self.by_float = self.saturate = self.persist = self.keeps_expiry = False
+        unit = 0
+        time = b""
+        args = ArgumentCursor(argv, 2)
+        while args.remaining():
+            option = args.take_keyword()
+            if option in (b"byint", b"byfloat") and self.increment is None:
+                self.increment = args.take()
+                self.by_float = option == b"byfloat"
+                # Like Redis, complain about an increment before any later option.
+                if self.by_float:
+                    _read_increment(self.increment)
+                else:
+                    integer(self.increment, NO_INTEGER)
+            elif option in EXPIRY_UNITS and not unit and not self.persist:
+                unit = EXPIRY_UNITS[option]
+                time = args.take()
+            elif option == b"persist" and not unit and not self.persist:
+                self.persist = True
+            elif option == b"lbound" and self.low is None:
+                self.low = args.take()
+            elif option == b"ubound" and self.high is None:
+                self.high = args.take()
+            elif option == b"saturate" and not self.saturate:
+                self.saturate = True
+            elif option == b"enx" and not self.keeps_expiry:
+                self.keeps_expiry = True
+            else:
                 raise ReplyError(SYNTAX_ERROR)
-            argument = argv[at]
-            # Like Redis, complain about an increment before any later option.
-            if option == b"BYINT":
-                integer(argument, NO_INTEGER)
-            elif option == b"BYFLOAT":
-                _read_increment(argument)
-        found[group] = option, argument
-        at += 1
-    if b"ENX" in found:
-        if _EXPIRY not in found:
-            raise ReplyError(b"ERR ENX flag requires an expiration")
-        if found[_EXPIRY][0] == b"PERSIST":
-            raise ReplyError(SYNTAX_ERROR)
-    return found
+        if self.keeps_expiry and not unit:
+            raise ReplyError(
+                SYNTAX_ERROR if self.persist else b"ERR ENX flag requires an expiration"
+            )
+        self.deadline = parse_deadline(ctx, time, unit) if unit else None
 
 
 def _read_integers(increment: bytes, low: bytes | None, high: bytes | None) -> tuple[int, int, int]:
@@ -190,28 +196,22 @@ def _increment_float(
     "EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
 )
 def increment_within_bounds(ctx: Session, argv: list[bytes]) -> Reply:
-    options = _parse(argv)
-    expiry, time = options.get(_EXPIRY, (b"", b""))
-    deadline = None
-    if expiry and expiry != b"PERSIST":
-        deadline = read_deadline(ctx, _EXPIRY_FLAGS[expiry], time)
-    mode, increment = options.get(_INCREMENT, (b"BYINT", b"1"))
-    low = options[b"LBOUND"][1] if b"LBOUND" in options else None
-    high = options[b"UBOUND"][1] if b"UBOUND" in options else None
-    saturate = b"SATURATE" in options
+    options = _Options(ctx, argv)
+    increment = options.increment or b"1"
+    deadline = options.deadline
     name = argv[1]
     db = ctx.db
     # Redis checks the numbers before it looks at the key.
-    if mode == b"BYFLOAT":
-        floats = _read_floats(increment, low, high)
+    if options.by_float:
+        floats = _read_floats(increment, options.low, options.high)
         value = find_string_for_write(db, name)
         old = None if value is None else bytes(value[: MAX_TEXT + 1])
-        result = _increment_float(old, *floats, saturate)
+        result = _increment_float(old, *floats, options.saturate)
     else:
-        integers = _read_integers(increment, low, high)
+        integers = _read_integers(increment, options.low, options.high)
         value = find_string_for_write(db, name)
         old = None if value is None else bytes(value[: MAX_TEXT + 1])
-        result = _increment_integer(old, *integers, saturate)
+        result = _increment_integer(old, *integers, options.saturate)
     text = result.text
     if text is None:
         return result.reply
@@ -219,13 +219,13 @@ def increment_within_bounds(ctx: Session, argv: list[bytes]) -> Reply:
         db.put(name, text)
     else:
         db.replace(name, text)
-    event = b"incrbyfloat" if mode == b"BYFLOAT" else b"incrby"
+    event = b"incrbyfloat" if options.by_float else b"incrby"
     db.changed(name, None, EVENT_STRING, event)
-    if deadline is not None and (b"ENX" not in options or db.deadline(name) is None):
+    if deadline is not None and (not options.keeps_expiry or db.deadline(name) is None):
         db.set_deadline(name, deadline)
         db.notify(EVENT_GENERIC, b"expire", name)
         ctx.propagate(b"SET", name, text, b"PXAT", b"%d" % deadline)
-    elif expiry == b"PERSIST":
+    elif options.persist:
         if db.persist(name):
             db.notify(EVENT_GENERIC, b"persist", name)
         ctx.propagate(b"SET", name, text)

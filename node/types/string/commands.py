@@ -16,10 +16,13 @@ from sentrio.node.engine.arguments import (
     SYNTAX_ERROR,
     TOO_LONG,
     WRONG_TYPE,
+    arity_error,
     bounded_integer,
     integer,
 )
 from sentrio.node.engine.command import Group, KeySpec, key
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.options import EX, EXAT, EXPIRY, EXPIRY_UNITS, PX, PXAT, parse_deadline
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
 from sentrio.node.keyspace.key_table import object_memory
@@ -39,40 +42,28 @@ SMALLEST_BULK_LIMIT: Final = 1024 * 1024
 # Strings are extended with zeros in portions, which avoids a second large string.
 _PORTION: Final = 1024 * 1024
 
-# Options of SET, MSETEX and GETEX.
-NX: Final = 1 << 0
-XX: Final = 1 << 1
-GET: Final = 1 << 2
-KEEPTTL: Final = 1 << 3
-PERSIST: Final = 1 << 4
-EX: Final = 1 << 5
-PX: Final = 1 << 6
-EXAT: Final = 1 << 7
-PXAT: Final = 1 << 8
-_TIMES: Final = EX | PX | EXAT | PXAT
-_WITH_ARGUMENT: Final = _TIMES | COMPARISON
+# Options of SET, MSETEX and GETEX, as bits beside those of EXPIRY and COMPARISON.
+NX: Final = 1 << 4
+XX: Final = 1 << 5
+GET: Final = 1 << 6
+KEEPTTL: Final = 1 << 7
+PERSIST: Final = 1 << 8
 
 # Each option's bit, and the bits of earlier options that exclude it.
 _SET_OPTIONS: Final[dict[bytes, tuple[int, int]]] = {
-    b"NX": (NX, XX | COMPARISON),
-    b"XX": (XX, NX | COMPARISON),
+    b"nx": (NX, XX | COMPARISON),
+    b"xx": (XX, NX | COMPARISON),
     **{word: (bit, NX | XX | COMPARISON) for word, bit in COMPARISONS.items()},
-    b"GET": (GET, 0),
-    b"KEEPTTL": (KEEPTTL, _TIMES),
-    b"EX": (EX, KEEPTTL | _TIMES & ~EX),
-    b"PX": (PX, KEEPTTL | _TIMES & ~PX),
-    b"EXAT": (EXAT, KEEPTTL | _TIMES & ~EXAT),
-    b"PXAT": (PXAT, KEEPTTL | _TIMES & ~PXAT),
+    b"get": (GET, 0),
+    b"keepttl": (KEEPTTL, EXPIRY),
+    **{word: (bit, KEEPTTL | EXPIRY & ~bit) for word, bit in EXPIRY_UNITS.items()},
 }
 _MSETEX_OPTIONS: Final[dict[bytes, tuple[int, int]]] = {
     word: bits for word, bits in _SET_OPTIONS.items() if not bits[0] & (GET | COMPARISON)
 }
 _GETEX_OPTIONS: Final[dict[bytes, tuple[int, int]]] = {
-    b"PERSIST": (PERSIST, _TIMES),
-    b"EX": (EX, PERSIST | _TIMES & ~EX),
-    b"PX": (PX, PERSIST | _TIMES & ~PX),
-    b"EXAT": (EXAT, PERSIST | _TIMES & ~EXAT),
-    b"PXAT": (PXAT, PERSIST | _TIMES & ~PXAT),
+    b"persist": (PERSIST, EXPIRY),
+    **{word: (bit, PERSIST | EXPIRY & ~bit) for word, bit in EXPIRY_UNITS.items()},
 }
 
 
@@ -145,8 +136,8 @@ def set_value(ctx: Session, argv: list[bytes]) -> Reply:
 
 def _set_key_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
     """Return the key's flags: SET reads its key only to return it (GET) or to compare it."""
-    options = {word.upper() for word in argv[3:]}
-    if b"GET" in options:
+    options = {word.lower() for word in argv[3:]}
+    if b"get" in options:
         return ("RW", "access", "update")
     return ("OW" if options.isdisjoint(COMPARISONS) else "RW", "update")
 
@@ -158,47 +149,22 @@ def _parse_options(
 
     These are the time of the expiry option, and what the value is compared with.
     """
+    if start == len(argv):
+        return 0, None, None
     flags = 0
     time = None
     operand = None
-    at = start
-    argc = len(argv)
-    while at < argc:
-        option = options.get(argv[at].upper())
-        if option is None or flags & option[1]:
+    args = ArgumentCursor(argv, start)
+    while args.remaining():
+        bit, excluded_by = args.take_choice(options)
+        if flags & excluded_by:
             raise ReplyError(SYNTAX_ERROR)
-        flags |= option[0]
-        if option[0] & _WITH_ARGUMENT:
-            at += 1
-            if at == argc:
-                raise ReplyError(SYNTAX_ERROR)
-            if option[0] & _TIMES:
-                time = argv[at]
-            else:
-                operand = argv[at]
-        at += 1
+        flags |= bit
+        if bit & EXPIRY:
+            time = args.take()
+        elif bit & COMPARISON:
+            operand = args.take()
     return flags, time, operand
-
-
-def read_deadline(ctx: Session, flags: int, argument: bytes) -> int:
-    """Return the deadline in Unix milliseconds for an expiry option."""
-    time = integer(argument)
-    in_seconds = flags & (EX | EXAT)
-    if time <= 0 or (in_seconds and time > MAX_INTEGER // 1000):
-        raise _invalid_expiry(ctx)
-    if in_seconds:
-        time *= 1000
-    if flags & (EX | PX):
-        time += ctx.now
-        if time > MAX_INTEGER:
-            raise _invalid_expiry(ctx)
-    return time
-
-
-def _invalid_expiry(ctx: Session) -> ReplyError:
-    command = ctx.running
-    assert command is not None
-    return ReplyError(b"ERR invalid expire time in '%b' command" % command.name)
 
 
 def _set(
@@ -214,7 +180,7 @@ def _set(
 ) -> Reply:
     """Execute SET or one of its older variants, and reply ``done`` or ``refused``."""
     db = ctx.db
-    deadline = None if time is None else read_deadline(ctx, flags, time)
+    deadline = None if time is None else parse_deadline(ctx, time, flags)
     if flags & GET:
         done = find_string(db, name)
         if type(done) is bytearray:
@@ -382,7 +348,7 @@ def get_and_expire(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return None
     if time is not None:
-        deadline = read_deadline(ctx, flags, time)
+        deadline = parse_deadline(ctx, time, flags)
         if flags & (EXAT | PXAT) and deadline <= ctx.now and db.keyspace.expiring:
             db.delete(name)
             db.changed(name, None, EVENT_GENERIC, b"del")
@@ -440,7 +406,7 @@ def get_many(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def set_many(ctx: Session, argv: list[bytes]) -> Reply:
     if not len(argv) & 1:
-        raise ReplyError(b"ERR wrong number of arguments for 'mset' command")
+        raise arity_error(b"mset")
     ctx.db.put_many(argv, EVENT_STRING, b"set")
     return OK
 
@@ -457,10 +423,10 @@ def set_many(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def set_many_if_missing(ctx: Session, argv: list[bytes]) -> Reply:
     if not len(argv) & 1:
-        raise ReplyError(b"ERR wrong number of arguments for 'msetnx' command")
+        raise arity_error(b"msetnx")
     db = ctx.db
-    for at in range(1, len(argv), 2):
-        if db.find_for_write(argv[at]) is not None:
+    for name in argv[1::2]:
+        if db.find_for_write(name) is not None:
             return 0
     ctx.db.put_many(argv, EVENT_STRING, b"set")
     return 1
@@ -484,7 +450,7 @@ def set_many_with_options(ctx: Session, argv: list[bytes]) -> Reply:
     if end > len(argv):
         raise ReplyError(b"ERR wrong number of key-value pairs")
     flags, time, _ = _parse_options(argv, end, _MSETEX_OPTIONS)
-    deadline = None if time is None else read_deadline(ctx, flags, time)
+    deadline = None if time is None else parse_deadline(ctx, time, flags)
     db = ctx.db
     if flags & (NX | XX):
         for at in range(2, end, 2):
@@ -803,21 +769,19 @@ def find_common(ctx: Session, argv: list[bytes]) -> Reply:
     a, b = strings
     with_indexes = only_length = with_lengths = False
     least = 0
-    at = 3
-    while at < len(argv):
-        option = argv[at].upper()
-        if option == b"IDX":
+    args = ArgumentCursor(argv, 3)
+    while args.remaining():
+        option = args.take_keyword()
+        if option == b"idx":
             with_indexes = True
-        elif option == b"LEN":
+        elif option == b"len":
             only_length = True
-        elif option == b"WITHMATCHLEN":
+        elif option == b"withmatchlen":
             with_lengths = True
-        elif option == b"MINMATCHLEN" and at + 1 < len(argv):
-            at += 1
-            least = integer(argv[at])
+        elif option == b"minmatchlen":
+            least = integer(args.take())
         else:
             raise ReplyError(SYNTAX_ERROR)
-        at += 1
     if with_indexes and only_length:
         raise ReplyError(b"ERR If you want both the length and indexes, please just use IDX.")
     # The size of the table that Redis would fill. The same limit bounds the work here.

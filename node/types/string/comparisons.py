@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
@@ -25,10 +26,10 @@ IFDNE: Final = 1 << 12
 COMPARISON: Final = IFEQ | IFNE | IFDEQ | IFDNE
 
 COMPARISONS: Final[dict[bytes, int]] = {
-    b"IFEQ": IFEQ,
-    b"IFNE": IFNE,
-    b"IFDEQ": IFDEQ,
-    b"IFDNE": IFDNE,
+    b"ifeq": IFEQ,
+    b"ifne": IFNE,
+    b"ifdeq": IFDEQ,
+    b"ifdne": IFDNE,
 }
 
 DIGEST_LENGTH: Final = 16
@@ -100,7 +101,7 @@ def _delex_key_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
 )
 def delete_conditionally(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) != 2 and len(argv) != 4:
-        raise ReplyError(b"ERR wrong number of arguments for 'delex' command")
+        raise arity_error(b"delex")
     name = argv[1]
     value = ctx.db.find_for_write(name)
     if value is None:
@@ -108,7 +109,7 @@ def delete_conditionally(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) == 4:
         if type(value) is not bytes and type(value) is not bytearray:
             raise ReplyError(b"ERR Key should be of string type if conditions are specified")
-        comparison = COMPARISONS.get(argv[2].upper())
+        comparison = COMPARISONS.get(argv[2].lower())
         if comparison is None:
             raise ReplyError(b"ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
         if not satisfies(value, comparison, argv[3]):

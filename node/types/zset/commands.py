@@ -13,19 +13,25 @@ from sentrio.node.engine.arguments import (
     NOT_A_FLOAT,
     SYNTAX_ERROR,
     WRONG_TYPE,
+    arity_error,
+    command_name,
     find_typed,
     find_typed_for_write,
     floating,
     integer,
-    random_count,
+)
+from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.options import (
+    parse_random_pairs,
     scan_cursor,
     scan_options,
     scan_reply,
+    take_limit,
 )
-from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_ZSET
-from sentrio.node.protocol.number import MAX_INTEGER, format_double, parse_bound, parse_float
+from sentrio.node.protocol.number import format_double, parse_bound, parse_float
 from sentrio.node.protocol.resp import NULL_ARRAY, Encoded, Reply, ReplyError
 from sentrio.node.types.zset.member_range import Bound
 from sentrio.node.types.zset.ranking import MOVED, Entry
@@ -146,15 +152,9 @@ def _add_several(ctx: Session, argv: list[bytes]) -> Reply:
 
 def _add_with_options(ctx: Session, argv: list[bytes], first: int) -> Reply:
     """Execute ZADD with at least one option; ``first`` is the option in argument 2."""
-    options = first
-    at = 3
-    while at < len(argv):
-        option = _ADD_OPTIONS.get(argv[at].lower())
-        if option is None:
-            break
-        options |= option
-        at += 1
-    count = len(argv) - at
+    args = ArgumentCursor(argv, 3)
+    options = first | args.take_flags(_ADD_OPTIONS)
+    count = args.remaining()
     if count == 0 or count % 2:
         raise ReplyError(SYNTAX_ERROR)
     if options & _NX and options & _XX:
@@ -163,6 +163,7 @@ def _add_with_options(ctx: Session, argv: list[bytes], first: int) -> Reply:
         raise ReplyError(b"ERR GT, LT, and/or NX options at the same time are not compatible")
     if options & _INCR and count > 2:
         raise ReplyError(b"ERR INCR option supports a single increment-element pair")
+    at = args.position
     scores = list(map(floating, argv[at::2]))
     return _apply(ctx, argv[1], argv[at + 1 :: 2], scores, options)
 
@@ -326,8 +327,7 @@ def _rank(ctx: Session, argv: list[bytes], reverse: bool) -> Reply:
     with_score = False
     if len(argv) > 3:
         if len(argv) > 4:
-            command = b"zrevrank" if reverse else b"zrank"
-            raise ReplyError(b"ERR wrong number of arguments for '%b' command" % command)
+            raise arity_error(command_name(ctx))
         if argv[3].lower() != b"withscore":
             raise ReplyError(SYNTAX_ERROR)
         with_score = True
@@ -419,12 +419,7 @@ def zrandmember(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) == 2:
         value = find_typed(db, argv[1], SortedSet)
         return None if value is None else value.random_member(rng)
-    count = random_count(ctx, argv[2])
-    with_scores = len(argv) == 4 and argv[3].lower() == b"withscores"
-    if len(argv) > 4 or (len(argv) == 4 and not with_scores):
-        raise ReplyError(SYNTAX_ERROR)
-    if with_scores and count > MAX_INTEGER // 2:
-        raise ReplyError(b"ERR value is out of range")
+    count, with_scores = parse_random_pairs(ctx, argv, b"withscores")
     value = find_typed(db, argv[1], SortedSet)
     if value is None or count == 0:
         return []
@@ -572,23 +567,23 @@ def read_member_bound(text: bytes) -> tuple[int, Bound]:
 
 
 def _read_options(
-    argv: list[bytes], at: int, by: int | None, reverse: bool | None, store: bool
+    argv: list[bytes], start: int, by: int | None, reverse: bool | None, store: bool
 ) -> Selection:
-    """Parse the options of ZRANGE and its variants, from ``argv[at]`` on.
+    """Parse the options of ZRANGE and its variants, from ``argv[start]`` on.
 
     ``by`` and ``reverse`` are None if the options determine them.
     """
     selection = Selection(by or BY_RANK, bool(reverse))
+    if start == len(argv):
+        return selection
     chosen = by is not None
-    argc = len(argv)
-    while at < argc:
-        option = argv[at].lower()
+    args = ArgumentCursor(argv, start)
+    while args.remaining():
+        option = args.take_keyword()
         if option == b"withscores" and not store:
             selection.with_scores = True
-        elif option == b"limit" and at + 2 < argc:
-            selection.offset = integer(argv[at + 1])
-            selection.count = integer(argv[at + 2])
-            at += 2
+        elif option == b"limit":
+            selection.offset, selection.count = take_limit(args)
         elif option == b"rev" and reverse is None and not selection.reverse:
             selection.reverse = True
         elif option in (b"bylex", b"byscore") and not chosen:
@@ -596,7 +591,6 @@ def _read_options(
             chosen = True
         else:
             raise ReplyError(SYNTAX_ERROR)
-        at += 1
     if selection.by == BY_RANK:
         if selection.count != -1:
             raise ReplyError(

@@ -5,15 +5,10 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
-from sentrio.node.engine.arguments import (
-    SYNTAX_ERROR,
-    find_typed,
-    floating,
-    integer,
-)
+from sentrio.node.engine.arguments import SYNTAX_ERROR, find_typed, floating, integer
 from sentrio.node.engine.command import Group, KeySpec, key
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NULL_ARRAY, Encoded, Reply, ReplyError
 from sentrio.node.types.zset.commands import store_scores, zadd
 from sentrio.node.types.zset.geohash import (
@@ -47,9 +42,12 @@ def _unit(word: bytes) -> float:
     return size
 
 
-def _place(longitude_: bytes, latitude_: bytes) -> tuple[float, float]:
-    longitude = floating(longitude_)
-    latitude = floating(latitude_)
+def _take_place(args: ArgumentCursor) -> tuple[float, float]:
+    """Take a longitude and a latitude."""
+    if args.remaining() < 2:
+        raise ReplyError(SYNTAX_ERROR)
+    longitude = floating(args.take())
+    latitude = floating(args.take())
     if not is_on_map(longitude, latitude):
         raise ReplyError(b"ERR invalid longitude,latitude pair %f,%f" % (longitude, latitude))
     return longitude, latitude
@@ -82,15 +80,15 @@ def _coordinates(ctx: Session, score: float) -> Reply:
 )
 def add(ctx: Session, argv: list[bytes]) -> Reply:
     """Add members by ZADD, which is also what is logged."""
-    first = 2
-    while first < len(argv) and argv[first].upper() in (b"NX", b"XX", b"CH"):
-        first += 1
-    words = {word.upper() for word in argv[2:first]}
-    if (len(argv) - first) % 3 or first == len(argv) or {b"NX", b"XX"} <= words:
+    args = ArgumentCursor(argv, 2)
+    options: set[bytes] = set()
+    while args.peek().lower() in (b"nx", b"xx", b"ch"):
+        options.add(args.take_keyword())
+    if args.remaining() % 3 or not args.remaining() or {b"nx", b"xx"} <= options:
         raise ReplyError(SYNTAX_ERROR)
-    request = [b"zadd", *argv[1:first]]
-    for at in range(first, len(argv), 3):
-        request += (b"%d" % encode(*_place(argv[at], argv[at + 1])), argv[at + 2])
+    request = [b"zadd", *argv[1 : args.position]]
+    while args.remaining():
+        request += (b"%d" % encode(*_take_place(args)), args.take())
     keyspace = ctx.engine.keyspace
     before = keyspace.dirty
     reply = zadd(ctx, request)
@@ -198,24 +196,20 @@ class Search:
         size: tuple[float, float, float] | None = None  # radius, width, height
         polygon: list[tuple[float, float]] | None = None
         has_centre = False
-        at = first
+        args = ArgumentCursor(argv, first)
         if kind & BY_RADIUS:
             has_centre = True
             if argv[0].lower().startswith(b"georadiusbymember"):
-                centre = _find_member(places, argv[at])
-                at += 1
+                centre = _find_member(places, args.take())
             else:
-                centre = _place(argv[at], argv[at + 1])
-                at += 2
+                centre = _take_place(args)
             if centre is None:
                 size = 0.0, 0.0, 0.0  # Redis does not read the radius if there is no key
+                args.skip(2)
             else:
-                size = self._read_radius(argv[at], argv[at + 1])
-            at += 2
-        while at < len(argv):
-            word = argv[at].lower()
-            left = len(argv) - at - 1
-            at += 1
+                size = self._read_radius(args.take(), args.take())
+        while args.remaining():
+            word = args.take_keyword()
             if word == b"withdist":
                 self.with_distance = True
             elif word == b"withhash":
@@ -226,37 +220,30 @@ class Search:
                 self.any = True
             elif word in (b"asc", b"desc"):
                 self.order = 1 if word == b"asc" else -1
-            elif word == b"count" and left >= 1:
-                self.count = integer(argv[at])
+            elif word == b"count":
+                self.count = integer(args.take())
                 if self.count <= 0:
                     raise ReplyError(b"ERR COUNT must be > 0")
-                at += 1
-            elif word in (b"store", b"storedist") and left >= 1 and kind == BY_RADIUS:
-                self.target = argv[at]
+            elif word in (b"store", b"storedist") and kind == BY_RADIUS:
+                self.target = args.take()
                 self.stores_distance = word == b"storedist"
-                at += 1
             elif word == b"storedist" and kind == FOR_STORE:
                 self.stores_distance = True
             elif kind & BY_RADIUS:
                 raise ReplyError(SYNTAX_ERROR)
-            elif word == b"frommember" and left >= 1 and not has_centre:
+            elif word == b"frommember" and not has_centre:
                 has_centre = True
-                centre = _find_member(places, argv[at])
-                at += 1
-            elif word == b"fromlonlat" and left >= 2 and not has_centre:
+                centre = _find_member(places, args.take())
+            elif word == b"fromlonlat" and not has_centre:
                 has_centre = True
-                centre = _place(argv[at], argv[at + 1])
-                at += 2
-            elif word == b"byradius" and left >= 2 and size is None and polygon is None:
-                size = self._read_radius(argv[at], argv[at + 1])
-                at += 2
-            elif word == b"bybox" and left >= 3 and size is None and polygon is None:
-                size = self._read_box(argv[at], argv[at + 1], argv[at + 2])
-                at += 3
-            elif word == b"bypolygon" and left >= 1 and size is None and not has_centre:
-                polygon = _read_polygon(argv, at)
+                centre = _take_place(args)
+            elif word == b"byradius" and size is None and polygon is None:
+                size = self._read_radius(args.take(), args.take())
+            elif word == b"bybox" and size is None and polygon is None:
+                size = self._read_box(args.take(), args.take(), args.take())
+            elif word == b"bypolygon" and size is None and not has_centre:
                 has_centre = True
-                at += 1 + 2 * len(polygon)
+                polygon = _take_polygon(args)
             else:
                 raise ReplyError(SYNTAX_ERROR)
         name = argv[0]  # Redis repeats it as the client has written it
@@ -353,14 +340,12 @@ def _find_member(places: SortedSet | None, member: bytes) -> tuple[float, float]
     return decode(score)
 
 
-def _read_polygon(argv: list[bytes], at: int) -> list[tuple[float, float]]:
-    """Return the corners after BYPOLYGON, as Valkey 9 reads them."""
-    count = parse_integer(argv[at])
-    if count is None:
-        raise ReplyError(b"ERR invalid number of vertices")
-    if count < 3 or len(argv) - at - 1 < 2 * count:
+def _take_polygon(args: ArgumentCursor) -> list[tuple[float, float]]:
+    """Take the corners after BYPOLYGON, as Valkey 9 reads them."""
+    count = integer(args.take(), b"ERR invalid number of vertices")
+    if count < 3 or args.remaining() < 2 * count:
         raise ReplyError(b"ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
-    return [_place(argv[at + 1 + 2 * n], argv[at + 2 + 2 * n]) for n in range(count)]
+    return [_take_place(args) for _ in range(count)]
 
 
 def _frame_polygon(polygon: list[tuple[float, float]]) -> Shape:

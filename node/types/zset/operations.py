@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import (
     SYNTAX_ERROR,
     WRONG_TYPE,
+    command_name,
     floating,
     integer,
     positive_integer,
 )
 from sentrio.node.engine.command import Group, KeySpec, key, keys_counted
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
 from sentrio.node.types.set.value import Set
@@ -108,41 +110,28 @@ class Operation:
 
         As in Redis, the keys are looked up before the options are parsed.
         """
-        number = integer(argv[at])
+        args = ArgumentCursor(argv, at)
+        number = integer(args.take())
         if number < 1:
-            command = ctx.running.name if ctx.running is not None else b""
-            raise ReplyError(b"ERR at least 1 input key is needed for '%b' command" % command)
-        end = at + 1 + number
-        if end > len(argv):
-            raise ReplyError(SYNTAX_ERROR)
-        self.sources = [_find_source(ctx, name) for name in argv[at + 1 : end]]
+            raise ReplyError(
+                b"ERR at least 1 input key is needed for '%b' command" % command_name(ctx)
+            )
+        self.sources = [_find_source(ctx, name) for name in args.take_many(number)]
         self.aggregate = SUM
         self.with_scores = False
         self.limit = 0
-        if end < len(argv):
-            self._read_options(argv, end, kind, store)
-
-    def _read_options(self, argv: list[bytes], at: int, kind: int, store: bool) -> None:
-        argc = len(argv)
         combines = kind in (UNION, INTERSECTION)
-        while at < argc:
-            option = argv[at].lower()
-            at += 1
-            if option == b"weights" and combines and argc - at >= len(self.sources):
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"weights" and combines and args.remaining() >= number:
                 for source in self.sources:
-                    source.weight = floating(argv[at], b"ERR weight value is not a float")
-                    at += 1
-            elif option == b"aggregate" and combines and at < argc:
-                aggregate = _AGGREGATES.get(argv[at].lower())
-                if aggregate is None:
-                    raise ReplyError(SYNTAX_ERROR)
-                self.aggregate = aggregate
-                at += 1
+                    source.weight = floating(args.take(), b"ERR weight value is not a float")
+            elif option == b"aggregate" and combines:
+                self.aggregate = args.take_choice(_AGGREGATES)
             elif option == b"withscores" and not store and kind != CARDINALITY:
                 self.with_scores = True
-            elif option == b"limit" and kind == CARDINALITY and at < argc:
-                self.limit = positive_integer(argv[at], b"ERR LIMIT can't be negative")
-                at += 1
+            elif option == b"limit" and kind == CARDINALITY:
+                self.limit = positive_integer(args.take(), b"ERR LIMIT can't be negative")
             else:
                 raise ReplyError(SYNTAX_ERROR)
         if self.aggregate == COUNT:

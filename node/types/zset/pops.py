@@ -9,12 +9,12 @@ from typing import Final
 
 from sentrio.node.engine.arguments import (
     SYNTAX_ERROR,
-    bounded_integer,
     find_typed_for_write,
     positive_integer,
     timeout_ms,
 )
 from sentrio.node.engine.command import Group, key, keys_counted
+from sentrio.node.engine.options import parse_multi_pop
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_ZSET
 from sentrio.node.protocol.number import format_double
@@ -24,6 +24,9 @@ from sentrio.node.types.zset.ranking import Entry
 from sentrio.node.types.zset.value import SortedSet
 
 GROUP: Final = Group("sorted-set")
+
+# Whether an end is that of the highest scores.
+_ENDS: Final = {b"min": False, b"max": True}
 
 
 def _take(ctx: Session, name: bytes, value: SortedSet, count: int, highest: bool) -> list[Entry]:
@@ -77,43 +80,15 @@ def zpopmax(ctx: Session, argv: list[bytes]) -> Reply:
     return _pop(ctx, argv, True)
 
 
-class _Request:
-    """The arguments that ZMPOP and BZMPOP share."""
-
-    __slots__ = ("names", "highest", "count")
-
-    def __init__(self, argv: list[bytes], at: int) -> None:
-        """Parse the arguments; ``at`` is the index of ``numkeys``."""
-        argc = len(argv)
-        number = bounded_integer(argv[at], 1, error=b"ERR numkeys should be greater than 0")
-        end = at + 1 + number
-        if end >= argc:
-            raise ReplyError(SYNTAX_ERROR)
-        where = argv[end].lower()
-        if where not in (b"min", b"max"):
-            raise ReplyError(SYNTAX_ERROR)
-        self.names = argv[at + 1 : end]
-        self.highest = where == b"max"
-        self.count = 1
-        if argc > end + 1:
-            if argc < end + 3 or argv[end + 1].lower() != b"count":
-                raise ReplyError(SYNTAX_ERROR)
-            self.count = bounded_integer(
-                argv[end + 2], 1, error=b"ERR count should be greater than 0"
-            )
-            if argc > end + 3:
-                raise ReplyError(SYNTAX_ERROR)
-
-    def serve(self, ctx: Session) -> Reply:
-        """Pop from the first key that exists. Returns None if none does."""
-        for name in self.names:
-            value = find_typed_for_write(ctx.db, name, SortedSet)
-            if value is not None:
-                entries = _take(ctx, name, value, self.count, self.highest)
-                command = b"ZPOPMAX" if self.highest else b"ZPOPMIN"
-                ctx.propagate(command, name, b"%d" % len(entries))
-                return [name, [[member, score] for score, member in entries]]
-        return None
+def _pop_first(ctx: Session, names: list[bytes], highest: bool, count: int) -> Reply:
+    """Pop from the first key that exists. Returns None if none does."""
+    for name in names:
+        value = find_typed_for_write(ctx.db, name, SortedSet)
+        if value is not None:
+            entries = _take(ctx, name, value, count, highest)
+            ctx.propagate(b"ZPOPMAX" if highest else b"ZPOPMIN", name, b"%d" % len(entries))
+            return [name, [[member, score] for score, member in entries]]
+    return None
 
 
 @GROUP.command(
@@ -127,7 +102,8 @@ class _Request:
     syntax="numkeys key [key ...] <MIN | MAX> [COUNT count]",
 )
 def zmpop(ctx: Session, argv: list[bytes]) -> Reply:
-    reply = _Request(argv, 1).serve(ctx)
+    names, highest, count = parse_multi_pop(argv, 1, _ENDS)
+    reply = _pop_first(ctx, names, highest, count)
     return NULL_ARRAY if reply is None else reply
 
 
@@ -142,14 +118,12 @@ def zmpop(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="timeout:double numkeys key [key ...] <MIN | MAX> [COUNT count]",
 )
 def bzmpop(ctx: Session, argv: list[bytes]) -> Reply:
-    request = _Request(argv, 2)
+    names, highest, count = parse_multi_pop(argv, 2, _ENDS)
     timeout = timeout_ms(argv[1], ctx.now)
-    reply = request.serve(ctx)
+    reply = _pop_first(ctx, names, highest, count)
     if reply is not None:
         return reply
-    return ctx.engine.blocking.wait_for_keys(
-        ctx, argv, request.names, SortedSet, timeout, NULL_ARRAY
-    )
+    return ctx.engine.blocking.wait_for_keys(ctx, argv, names, SortedSet, timeout, NULL_ARRAY)
 
 
 def _pop_or_wait(ctx: Session, argv: list[bytes], highest: bool) -> Reply:

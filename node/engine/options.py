@@ -1,0 +1,173 @@
+"""Options that commands of several families share: expiry, LIMIT, pops, random pairs and scans.
+
+All functions raise ReplyError with Redis's text, for the fault that Redis notices first.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from sentrio.node.engine.arguments import (
+    SYNTAX_ERROR,
+    command_name,
+    cut_word,
+    integer,
+    key_count,
+    pop_count,
+    random_count,
+)
+from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol import pattern
+from sentrio.node.protocol.number import MAX_INTEGER
+from sentrio.node.protocol.resp import Reply, ReplyError
+
+# Expiry.
+
+# The units of a time, as bits: seconds or milliseconds, from now or (AT) since the Unix epoch.
+EX: Final = 1 << 0
+PX: Final = 1 << 1
+EXAT: Final = 1 << 2
+PXAT: Final = 1 << 3
+EXPIRY: Final = EX | PX | EXAT | PXAT
+EXPIRY_UNITS: Final = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
+
+
+def to_deadline(time: int, unit: int, now: int) -> int:
+    """Return a time in Unix milliseconds. ``unit`` has one bit of EXPIRY, and may have others."""
+    if unit & (EX | EXAT):
+        time *= 1000
+    return time + now if unit & (EX | PX) else time
+
+
+def parse_deadline(ctx: Session, argument: bytes, unit: int) -> int:
+    """Return the deadline of a key in Unix milliseconds, for the argument of an expiry option."""
+    time = integer(argument)
+    deadline = to_deadline(time, unit, ctx.now)
+    if time <= 0 or deadline > MAX_INTEGER:
+        raise expiry_error(ctx)
+    return deadline
+
+
+def expiry_error(ctx: Session) -> ReplyError:
+    """Return the error for a time that is out of range."""
+    return ReplyError(b"ERR invalid expire time in '%b' command" % command_name(ctx))
+
+
+# Choosing elements.
+
+
+def take_limit(args: ArgumentCursor) -> tuple[int, int]:
+    """Take the offset and the count that follow LIMIT."""
+    offset = args.take()
+    count = args.take()
+    return integer(offset), integer(count)
+
+
+def parse_multi_pop(
+    argv: list[bytes], start: int, ends: dict[bytes, bool]
+) -> tuple[list[bytes], bool, int]:
+    """Parse ``numkeys key [key ...] end [COUNT count]`` of LMPOP, ZMPOP and their blocking forms.
+
+    Returns the keys, the value that ``ends`` has for the end, and the count.
+    """
+    args = ArgumentCursor(argv, start)
+    keys = args.take_many(key_count(args.take()))
+    end = args.take_choice(ends)
+    count = pop_count(args.take()) if args.accept(b"count") else 1
+    args.expect_end()
+    return keys, end, count
+
+
+def parse_random_pairs(ctx: Session, argv: list[bytes], keyword: bytes) -> tuple[int, bool]:
+    """Return the count of HRANDFIELD or ZRANDMEMBER, and whether ``keyword`` asks for pairs."""
+    count = random_count(ctx, argv[2])
+    if len(argv) == 3:
+        return count, False
+    args = ArgumentCursor(argv, 3)
+    args.expect(keyword)
+    args.expect_end()
+    if count > MAX_INTEGER // 2:
+        raise ReplyError(b"ERR value is out of range")
+    return count, True
+
+
+# SCAN and similar commands.
+
+# The numbers that strtoul accepts, without leading white space, which Redis refuses.
+_CURSOR: Final = re.compile(rb"([+-]?)([0-9]+)")
+_ULONG_MAX: Final = (1 << 64) - 1
+
+
+_SCAN_FLAGS: Final = {
+    b"novalues": b"ERR NOVALUES option can only be used in HSCAN",
+    b"noscores": b"ERR NOSCORES option can only be used in ZSCAN",
+}
+
+
+class ScanOptions:
+    """The options of SCAN, HSCAN, SSCAN and ZSCAN.
+
+    ``match`` is made from ``pattern``, and None if everything matches. ``kind`` is the argument of
+    SCAN's TYPE in lower case. ``names_only`` is true after NOVALUES or NOSCORES.
+    """
+
+    __slots__ = ("pattern", "match", "count", "kind", "names_only")
+
+    def __init__(self) -> None:
+        self.pattern = b"*"
+        self.match: pattern.Matcher | None = None
+        self.count = 10
+        self.kind: bytes | None = None
+        self.names_only = False
+
+
+def scan_cursor(argument: bytes) -> int:
+    """Return the cursor of a scan.
+
+    Like Redis, call this before the key is looked up, and ``scan_options`` afterwards.
+    """
+    text = cut_word(argument)
+    if not text:
+        return 0
+    match = _CURSOR.fullmatch(text)
+    if match is not None and len(text) <= 4096:
+        number = int(match.group(2))
+        if number <= _ULONG_MAX:
+            return -number & _ULONG_MAX if match.group(1) == b"-" else number
+    raise ReplyError(b"ERR invalid cursor")
+
+
+def scan_options(
+    argv: list[bytes], start: int, *, takes_type: bool = False, flag: bytes = b""
+) -> ScanOptions:
+    """Return the options MATCH, COUNT and, with ``takes_type``, TYPE from ``argv[start]`` on.
+
+    ``flag`` is the command's word for names only, in lower case: `novalues` or `noscores`.
+    """
+    options = ScanOptions()
+    if start >= len(argv):
+        return options
+    args = ArgumentCursor(argv, start)
+    while args.remaining():
+        option = args.take_keyword()
+        if option == b"count":
+            options.count = integer(args.take())
+            if options.count < 1:
+                raise ReplyError(SYNTAX_ERROR)
+        elif option == b"match":
+            options.pattern = args.take()
+            options.match = None if options.pattern == b"*" else pattern.compile(options.pattern)
+        elif option == b"type" and takes_type:
+            options.kind = args.take_keyword()
+        elif flag and option == flag:
+            options.names_only = True
+        else:
+            raise ReplyError(_SCAN_FLAGS.get(option, SYNTAX_ERROR))
+    return options
+
+
+def scan_reply(cursor: int, items: list[Reply]) -> Reply:
+    """Return the reply of a scan: the next cursor (0 at the end) and the elements found."""
+    return [b"%d" % cursor, items]
