@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.config.syntax import decode, encode
-from sentrio.node.engine.arguments import REDACTED
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import pattern
 from sentrio.node.protocol.number import parse_integer
@@ -123,13 +123,15 @@ class Options(Component):
         """
         state = self._machine.state
         subject = state.clusters.get(decode(argv[2])) or find_master(state, argv[2])
-        at = 3
+        args = ArgumentCursor(argv, 3)
+        end = 3  # of the options that have been set
         try:
-            while at < len(argv):
-                at += self._set_one(subject, argv, at)
+            while args.remaining():
+                self._set_one(subject, args)
+                end = args.position
         finally:
-            if at > 3:
-                credentials = any(decode(word).lower() in CREDENTIALS for word in argv[3:at])
+            if end > 3:
+                credentials = any(decode(word).lower() in CREDENTIALS for word in argv[3:end])
                 if isinstance(subject, Master):
                     self._machine.changed(subject, self._watcher.now(), credentials=credentials)
                 else:
@@ -137,37 +139,35 @@ class Options(Component):
                 save(self._watcher)
         return OK
 
-    def _set_one(self, subject: Master | MonitoredCluster, argv: list[bytes], at: int) -> int:
-        """Set the option at ``argv[at]``; return the number of its words. Raises ReplyError."""
+    def _set_one(self, subject: Master | MonitoredCluster, args: ArgumentCursor) -> None:
+        """Take one option with its values, and set it. Raises ReplyError."""
         targets = [subject.options]
         if isinstance(subject, MonitoredCluster):
             targets += [master.options for master in subject.masters(self._machine.state)]
-        name = decode(argv[at])
+        name = decode(args.take())
         option = SYNONYMS.get(name.lower(), name.lower())
-        words = [decode(word) for word in argv[at + 1 : at + 3]]
-        if option == "rename-command" and len(words) == 2:
-            if not all(words):
+        if option == "rename-command" and args.remaining() >= 2:
+            old, new = decode(args.take()), decode(args.take())
+            if not old or not new:
                 raise _bad_value("", name, "SET")
-            old, new = words
             for options in targets:
                 options.renamed_commands.pop(old.upper(), None)
                 if old.upper() != new.upper():
                     options.renamed_commands[old.upper()] = new
             self._tell(subject, f"{name} {old} {new}")
-            return 3
+            return
         if option == "quorum" and isinstance(subject, Master) and subject.cluster is not None:
             raise ReplyError(QUORUM_OF_SHARD)
-        if not words:
+        if not args.remaining():
             raise _unknown(name, "SET")
+        value = decode(args.take())
         for options in targets:
-            if not self._set_value(options, option, name, words[0]):
+            if not self._set_value(options, option, name, value):
                 raise _unknown(name, "SET")
         if option == "auth-pass":
-            # MONITOR and the slow log show ``argv`` as it is after the command.
-            argv[at + 1] = REDACTED
-            words[0] = HIDDEN
-        self._tell(subject, f"{name} {words[0]}")
-        return 2
+            args.redact()
+            value = HIDDEN
+        self._tell(subject, f"{name} {value}")
 
     def _tell(self, subject: Master | MonitoredCluster, change: str) -> None:
         address = subject.address
@@ -227,19 +227,20 @@ class Options(Component):
 
     def _set_options(self, argv: list[bytes]) -> Reply:
         wanted: dict[str, str] = {}
-        for at in range(3, len(argv), 2):
-            name = decode(argv[at])
+        args = ArgumentCursor(argv, 3)
+        while args.remaining():
+            name = decode(args.take())
             option = name.lower()
-            if at + 1 == len(argv):
+            if not args.remaining():
                 raise ReplyError(encode(f"ERR Missing argument '{name}' value"))
             if option in wanted:
                 refusal = f"ERR Duplicate argument '{name}' to SENTINEL CONFIG SET"
                 raise ReplyError(encode(refusal))
             if option not in self._shown:
                 raise ReplyError(encode(f"ERR Invalid argument '{name}' to SENTINEL CONFIG SET"))
-            value = decode(argv[at + 1])
+            value = decode(args.take())
             if option == "sentinel-pass":
-                argv[at + 1] = REDACTED
+                args.redact()
             fault = _find_fault(option, value)
             if fault is not None:
                 refusal = f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{name}'{fault}"
@@ -310,13 +311,14 @@ class Options(Component):
                 value: int = getattr(settings, name.replace("-", "_"))
                 items += (name.upper().encode(), b"%d" % value)
             return Map(items)
-        for at in range(2, len(argv), 2):
-            name = decode(argv[at])
-            if name.lower() not in PERIODS or at + 1 == len(argv):
+        args = ArgumentCursor(argv, 2)
+        while args.remaining():
+            name = decode(args.take())
+            if name.lower() not in PERIODS or not args.remaining():
                 raise _unknown(name, "DEBUG")
-            number = parse_integer(argv[at + 1])
+            number = parse_integer(args.take())
             if number is None or number <= 0:
-                raise _bad_value(decode(argv[at + 1]), name, "DEBUG")
+                raise _bad_value(decode(args.previous()), name, "DEBUG")
             setattr(settings, name.lower().replace("-", "_"), number)
         self._watcher.settle()
         return OK

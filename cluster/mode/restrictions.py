@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot, pattern_slot
 from sentrio.node.engine.command import Command
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
@@ -64,24 +65,23 @@ def _check_select(argv: list[bytes]) -> None:
 
 
 def _check_copy(argv: list[bytes]) -> None:
-    for i in range(3, len(argv) - 1):
-        if argv[i].lower() == b"db" and argv[i + 1] != b"0":
+    args = ArgumentCursor(argv, 3)
+    while args.remaining() >= 2:
+        if args.take_keyword() == b"db" and args.peek() != b"0":
             raise ReplyError(b"ERR Copying to another database is not allowed in cluster mode")
 
 
 def _check_sort(argv: list[bytes]) -> None:
     """Refuse patterns of BY and GET that may name keys of other slots than that of the list."""
-    i = 2
-    while i < len(argv):
-        word = argv[i].lower()
-        if word in (b"by", b"get") and i + 1 < len(argv):
-            pattern = argv[i + 1]
+    args = ArgumentCursor(argv, 2)
+    while args.remaining():
+        word = args.take_keyword()
+        if word in (b"by", b"get") and args.remaining():
+            pattern = args.take()
             names_keys = b"*" in pattern if word == b"by" else pattern != b"#"
             if names_keys and pattern_slot(pattern) != key_slot(argv[1]):
                 raise ReplyError(FOREIGN_PATTERN % word.upper())
-            i += 1
         elif word == b"limit":
-            i += 2
+            args.skip(2)
         elif word == b"store":
-            i += 1
-        i += 1
+            args.skip()

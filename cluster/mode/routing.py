@@ -16,6 +16,7 @@ from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import Node, State, slot_bits
 from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_audience, find_place
 from sentrio.node.engine.command import MOVABLEKEYS, READONLY, WRITE, Command
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import note_refusal
 from sentrio.node.engine.session import Session
@@ -311,9 +312,10 @@ def _spans_databases(command: Command, argv: list[bytes], db: Database) -> bool:
     if len(db.keyspace.databases) == 1:
         return False  # the handler refuses it
     if command.name == b"copy":
-        for at in range(3, len(argv) - 1):
-            if argv[at].lower() == b"db":
-                return parse_integer(argv[at + 1]) != db.index
+        args = ArgumentCursor(argv, 3)
+        while args.remaining() >= 2:
+            if args.take_keyword() == b"db":
+                return parse_integer(args.take()) != db.index
     return command.name == b"move"
 
 

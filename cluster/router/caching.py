@@ -16,6 +16,7 @@ from sentrio.cluster.router.logins import REFUSALS
 from sentrio.cluster.router.splitting import Gathering, take_first
 from sentrio.cluster.router.upstream import Callback, Pool, Target
 from sentrio.node.engine.arguments import SYNTAX_ERROR
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply
@@ -138,8 +139,12 @@ class Caching:
 
 def _list_prefixes(argv: list[bytes]) -> list[bytes]:
     """Return the options PREFIX of CLIENT TRACKING, with their values."""
-    words = iter(argv)
-    return [each for word in words if word.upper() == b"PREFIX" for each in (word, next(words))]
+    options: list[bytes] = []
+    args = ArgumentCursor(argv, 3)
+    while args.remaining():
+        if args.take_keyword() == b"prefix":
+            options += (args.previous(), args.take())
+    return options
 
 
 class _Tracker(Tracker):

@@ -14,6 +14,7 @@ from sentrio.cluster.router.splitting import URGENT
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode, encode_error
@@ -279,12 +280,13 @@ def _note_login(session: Session, name: bytes, password: bytes) -> None:
 def _find_credentials(argv: list[bytes]) -> int:
     """Return the position of the option AUTH of HELLO, or 0."""
     if argv[0].upper() == b"HELLO":
-        at = 2
-        while at + 2 < len(argv):
-            option = argv[at].upper()
-            if option == b"AUTH":
-                return at
-            at += 1 if option == b"PROXY" else 2
+        args = ArgumentCursor(argv, 2)
+        while args.remaining() >= 3:
+            option = args.take_keyword()
+            if option == b"auth":
+                return args.position - 1
+            if option != b"proxy":
+                args.skip()
     return 0
 
 

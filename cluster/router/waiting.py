@@ -27,6 +27,7 @@ from sentrio.cluster.router.splitting import Splitting, intersect
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
 from sentrio.node.engine.arguments import SYNTAX_ERROR, timeout_ms
 from sentrio.node.engine.command import BLOCKING, Command
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
@@ -508,12 +509,15 @@ def _find_relative_ids(command: Command, argv: list[bytes]) -> list[tuple[int, i
 
 def _find_block(argv: list[bytes]) -> int:
     """Return the position of the option BLOCK of XREAD or XREADGROUP, or 0."""
-    at = 1
-    while at < len(argv) - 1:
-        word = argv[at].upper()
-        if word in (b"BLOCK", b"STREAMS"):
-            return at if word == b"BLOCK" else 0
-        at += 3 if word == b"GROUP" else 1  # the names of a group and a consumer may be keywords
+    args = ArgumentCursor(argv, 1)
+    while args.remaining() >= 2:
+        option = args.take_keyword()
+        if option == b"block":
+            return args.position - 1
+        if option == b"streams":
+            break
+        if option == b"group":
+            args.skip(2)  # the names of a group and a consumer may be keywords
     return 0
 
 

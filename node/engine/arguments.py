@@ -87,6 +87,16 @@ def key_count(argument: bytes) -> int:
     return bounded_integer(argument, 1, error=b"ERR numkeys should be greater than 0")
 
 
+def script_key_count(argv: list[bytes], error: bytes = NOT_AN_INTEGER) -> int:
+    """Return the ``numkeys`` of EVAL or FCALL. Raises ``error`` if it is not an integer."""
+    count = integer(argv[2], error)
+    if count > len(argv) - 3:
+        raise ReplyError(TOO_MANY_KEYS)
+    if count < 0:
+        raise ReplyError(b"ERR Number of keys can't be negative")
+    return count
+
+
 def pop_count(argument: bytes) -> int:
     """Return how many elements LMPOP and similar commands take, at least one."""
     return bounded_integer(argument, 1, error=b"ERR count should be greater than 0")

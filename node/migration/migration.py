@@ -37,9 +37,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Command, Group, KeySpec, key
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
@@ -86,8 +87,8 @@ MOST_IDLE: Final = 64
 
 # Commands that affect all keys, or shut down the server.
 SWEEPING: Final = frozenset((b"flushall", b"flushdb", b"swapdb", b"shutdown"))
-# The options, with the number of arguments that follow each.
-OPTIONS: Final = {b"COPY": 0, b"REPLACE": 0, b"AUTH": 1, b"AUTH2": 2}
+# The options that log in to the target, with the number of their arguments.
+AUTH_OPTIONS: Final = {b"auth": 1, b"auth2": 2}
 
 
 class Failure(Exception):
@@ -204,25 +205,22 @@ class Order:
         self.replace = False
         self.credentials: list[bytes] = []
         self.names = [argv[3]]
-        at = 6
-        while at < len(argv):
-            option = argv[at].upper()
-            if option == b"KEYS":
+        args = ArgumentCursor(argv, 6)
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"copy":
+                self.copy = True
+            elif option == b"replace":
+                self.replace = True
+            elif option in AUTH_OPTIONS:
+                self.credentials = args.take_many(AUTH_OPTIONS[option])
+                args.redact(len(self.credentials))
+            elif option == b"keys":
                 if argv[3]:
                     raise ReplyError(MISPLACED_KEY)
-                self.names = argv[at + 1 :]
-                break
-            values = OPTIONS.get(option)
-            if values is None or at + values >= len(argv):
-                raise ReplyError(SYNTAX_ERROR)
-            if option == b"COPY":
-                self.copy = True
-            elif option == b"REPLACE":
-                self.replace = True
+                self.names = args.take_rest()
             else:
-                self.credentials = argv[at + 1 : at + 1 + values]
-                argv[at + 1 : at + 1 + values] = [REDACTED] * values
-            at += 1 + values
+                raise ReplyError(SYNTAX_ERROR)
         timeout = integer(argv[5])
         self.target_db = integer(argv[4])
         self.timeout = (timeout if timeout > 0 else USUAL_TIMEOUT) / 1000
@@ -236,16 +234,14 @@ def find_keys(argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
     Raises ValueError if there are both.
     """
     flags = ("RW", "access", "delete")
-    at = 6
-    while at < len(argv):
-        option = argv[at].upper()
-        if option == b"KEYS":
-            if at + 1 == len(argv):
-                break
+    args = ArgumentCursor(list(argv), 6)
+    while args.remaining():
+        option = args.take_keyword()
+        if option == b"keys" and args.remaining():
             if argv[3]:
                 raise ValueError("more than one argument for the keys")
-            return [(position, flags) for position in range(at + 1, len(argv))]
-        at += 1 + OPTIONS.get(option, 0)
+            return [(position, flags) for position in range(args.position, len(argv))]
+        args.skip(AUTH_OPTIONS.get(option, 0))
     return [(3, flags)]
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import traceback
 from typing import Final
 
+from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
@@ -96,7 +97,7 @@ class Replay:
         session.running = command
         try:
             if not command.accepts(len(argv)):
-                raise ReplyError(b"ERR wrong number of arguments for '%b' command" % command.name)
+                raise arity_error(command.name)
             reply = command.handler(session, argv)
             if type(reply) is Error:
                 raise ReplyError(reply.text)

@@ -6,6 +6,7 @@ from typing import Final
 
 from sentrio.node.engine.arguments import NO_SUCH_KEY, SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
 from sentrio.node.keyspace.key_table import CLOCK_MASK, Value
@@ -57,26 +58,23 @@ class _Options:
         self.absolute = False
         self.idle: int | None = None
         self.frequency: int | None = None
-        at = 4
-        while at < len(argv):
-            option = argv[at].upper()
-            if option == b"REPLACE":
+        args = ArgumentCursor(argv, 4)
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"replace":
                 self.replace = True
-            elif option == b"ABSTTL":
+            elif option == b"absttl":
                 self.absolute = True
-            elif option == b"IDLETIME" and at + 1 < len(argv) and self.frequency is None:
-                at += 1
-                self.idle = integer(argv[at])
+            elif option == b"idletime" and self.frequency is None:
+                self.idle = integer(args.take())
                 if self.idle < 0:
                     raise ReplyError(b"ERR Invalid IDLETIME value, must be >= 0")
-            elif option == b"FREQ" and at + 1 < len(argv) and self.idle is None:
-                at += 1
-                self.frequency = integer(argv[at])
+            elif option == b"freq" and self.idle is None:
+                self.frequency = integer(args.take())
                 if not 0 <= self.frequency <= 255:
                     raise ReplyError(b"ERR Invalid FREQ value, must be >= 0 and <= 255")
             else:
                 raise ReplyError(SYNTAX_ERROR)
-            at += 1
 
 
 _COMPLEXITY: Final = "O(N), N being the bytes of the value, O(N*log(N)) for a sorted set"

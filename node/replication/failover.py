@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 from sentrio.node.replication.master_side import DIVERGED
@@ -69,21 +70,17 @@ class Request:
         self.target: tuple[str, int] | None = None  # host and port
         self.timeout = 0  # milliseconds; 0: none
         self.force = False
-        at = 1
-        while at < len(argv):
-            option = argv[at].lower()
-            left = len(argv) - at - 1
-            if option == b"timeout" and left >= 1 and not self.timeout:
-                self.timeout = integer(argv[at + 1])
+        args = ArgumentCursor(argv, 1)
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"timeout" and not self.timeout:
+                self.timeout = integer(args.take())
                 if self.timeout <= 0:
                     raise ReplyError(b"ERR FAILOVER timeout must be greater than 0")
-                at += 2
-            elif option == b"to" and left >= 2 and self.target is None:
-                self.target = (argv[at + 1].decode(errors="replace"), integer(argv[at + 2]))
-                at += 3
+            elif option == b"to" and self.target is None:
+                self.target = (args.take().decode(errors="replace"), integer(args.take()))
             elif option == b"force" and not self.force:
                 self.force = True
-                at += 1
             else:
                 raise ReplyError(SYNTAX_ERROR)
 

@@ -17,9 +17,10 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, cut_word, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
@@ -206,9 +207,9 @@ class MasterSide(Component):
         """Return OK, or no reply to ACK and GETACK."""
         if len(argv) % 2 == 0:
             raise ReplyError(SYNTAX_ERROR)
-        for i in range(1, len(argv), 2):
-            option = argv[i].lower()
-            value = argv[i + 1]
+        args = ArgumentCursor(argv, 1)
+        while args.remaining():
+            option = args.take_keyword()
             if option == b"ack":
                 self._hear(ctx, argv)
                 return NO_REPLY
@@ -216,7 +217,7 @@ class MasterSide(Component):
                 if ctx.from_master:
                     self.on_getack()
                 return NO_REPLY
-            self._configure_replica(ctx, option, argv[i], value)
+            self._configure_replica(ctx, option, args.previous(), args.take())
         return OK
 
     def _configure_replica(self, ctx: Session, option: bytes, written: bytes, value: bytes) -> None:
@@ -256,7 +257,7 @@ class MasterSide(Component):
                 raise ReplyError(b"ERR REPLCONF history needs <replication ID>:<offset>:<0 or 1>")
             self._restart.judge(self._replica_of(ctx).name, claim)
         else:
-            raise ReplyError(b"ERR Unrecognized REPLCONF option: %b" % written.partition(b"\0")[0])
+            raise ReplyError(b"ERR Unrecognized REPLCONF option: %b" % cut_word(written))
 
     @staticmethod
     def _restrict(replica: Replica, value: bytes) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.engine.arguments import cut_word
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.words import split_words
 
@@ -23,11 +24,6 @@ FLAGS: Final = {
     b"no-cluster": NO_CLUSTER,
     b"allow-cross-slot-keys": ALLOW_CROSS_SLOT,
 }
-
-
-def cut(word: bytes) -> bytes:
-    """Return a word as it stands in Redis's errors: up to the first null byte."""
-    return word.partition(b"\0")[0]
 
 
 def name_flags(flags: int) -> list[bytes]:
@@ -49,13 +45,13 @@ def read_script_line(text: bytes) -> tuple[int | None, bytes]:
     if not words:
         raise ReplyError(b"ERR Invalid engine in script shebang")
     if words[0] != b"#!lua":
-        raise ReplyError(b"ERR Unexpected engine in script shebang: " + cut(words[0]))
+        raise ReplyError(b"ERR Unexpected engine in script shebang: " + cut_word(words[0]))
     flags = 0
     for word in words[1:]:
         if not word.startswith(b"flags="):
-            raise ReplyError(b"ERR Unknown lua shebang option: " + cut(word))
+            raise ReplyError(b"ERR Unknown lua shebang option: " + cut_word(word))
         for name in word[6:].split(b",") if len(word) > 6 else ():
             if name not in FLAGS:
-                raise ReplyError(b"ERR Unexpected flag in script shebang: " + cut(name))
+                raise ReplyError(b"ERR Unexpected flag in script shebang: " + cut_word(name))
             flags |= FLAGS[name]
     return flags, newline + rest

@@ -12,20 +12,20 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from sentrio.node.engine.arguments import help_reply, subcommand_error
+from sentrio.node.engine.arguments import cut_word, help_reply, script_key_count, subcommand_error
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.observers import NEVER_NS
 from sentrio.node.engine.session import Session
 from sentrio.node.lua.conversion import RAISING, REGISTERING, SILENT, CompileError, Value
 from sentrio.node.protocol import pattern as patterns
-from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError, SetReply, Status
 from sentrio.node.protocol.words import split_words
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, dump_libraries, is_common, load_libraries
 from sentrio.node.scripting.api import LEVELS, TARGETS, VERSION, Api, as_text
-from sentrio.node.scripting.flags import FLAGS, NO_WRITES, cut, name_flags, read_script_line
+from sentrio.node.scripting.flags import FLAGS, NO_WRITES, name_flags, read_script_line
 from sentrio.node.scripting.runner import Script
 from sentrio.node.scripting.scripts import CHANGED_KEYS, READ_KEYS, READING, WRITING, Scripts
 from sentrio.node.services.diagnostics.figures import ScriptUsage
@@ -272,7 +272,7 @@ class Functions(Component):
         replacing = False
         for word in argv[2:-1]:
             if word.lower() != b"replace":
-                raise ReplyError(b"ERR Unknown option given: " + cut(word))
+                raise ReplyError(b"ERR Unknown option given: " + cut_word(word))
             replacing = True
         self._synchronize()
         library = self._compile(argv[-1], is_replayed=ctx.obeys, is_new=not replacing)
@@ -334,19 +334,15 @@ class Functions(Component):
         """Describe the libraries."""
         pattern: bytes | None = None
         with_code = False
-        at = 2
-        while at < len(argv):
-            word = argv[at].lower()
-            if word == b"withcode" and not with_code:
+        args = ArgumentCursor(argv, 2)
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"withcode" and not with_code:
                 with_code = True
-            elif word == b"libraryname" and pattern is None:
-                at += 1
-                if at == len(argv):
-                    raise ReplyError(b"ERR library name argument was not given")
-                pattern = argv[at]
+            elif option == b"libraryname" and pattern is None:
+                pattern = args.take(b"ERR library name argument was not given")
             else:
-                raise ReplyError(b"ERR Unknown argument " + cut(argv[at]))
-            at += 1
+                raise ReplyError(b"ERR Unknown argument " + cut_word(args.previous()))
         self._synchronize()
         matches = None if pattern is None else patterns.compile(pattern, nocase=True)
         return [
@@ -469,13 +465,7 @@ class Functions(Component):
         script = self.functions.get(argv[1].lower())
         if script is None:
             raise ReplyError(b"ERR Function not found")
-        count = parse_integer(argv[2])
-        if count is None:
-            raise ReplyError(b"ERR Bad number of keys provided")
-        if count > len(argv) - 3:
-            raise ReplyError(b"ERR Number of keys can't be greater than number of args")
-        if count < 0:
-            raise ReplyError(b"ERR Number of keys can't be negative")
+        count = script_key_count(argv, b"ERR Bad number of keys provided")
         return self._runner.start(
             ctx, argv, script, argv[3 : 3 + count], argv[3 + count :], read_only
         )
@@ -550,7 +540,7 @@ def read_library_line(text: bytes) -> tuple[bytes, bytes]:
     name: bytes | None = None
     for word in words[1:]:
         if not word.lower().startswith(b"name="):
-            raise ReplyError(b"ERR Invalid metadata value given: " + cut(word))
+            raise ReplyError(b"ERR Invalid metadata value given: " + cut_word(word))
         if name is not None:
             raise ReplyError(b"ERR Invalid metadata value, name argument was given multiple times")
         name = word[5:]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.arguments import help_reply, integer
+from sentrio.node.engine.arguments import help_reply, script_key_count
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.session import Session
@@ -214,11 +214,7 @@ class Scripts(Component):
         self.runner.announce(ctx, argv)
         if by_digest and len(argv[1]) != 40:
             raise ReplyError(NO_SCRIPT)
-        count = integer(argv[2])
-        if count > len(argv) - 3:
-            raise ReplyError(b"ERR Number of keys can't be greater than number of args")
-        if count < 0:
-            raise ReplyError(b"ERR Number of keys can't be negative")
+        count = script_key_count(argv)
         if by_digest:
             script = self.scripts.get(argv[1]) or self.scripts.get(argv[1].lower())
             if script is None:

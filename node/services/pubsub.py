@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
@@ -31,7 +32,6 @@ from sentrio.node.keyspace.database import (
 )
 from sentrio.node.protocol import pattern as glob
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Status, encode
-from sentrio.node.services.clients.commands import wrong_arguments
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -552,7 +552,7 @@ def _remove(channels: dict[bytes, Listeners], channel: bytes, session: Session) 
 
 def _list(channels: dict[bytes, Listeners], argv: list[bytes]) -> Reply:
     if len(argv) > 3:
-        raise wrong_arguments(argv)
+        raise subcommand_error(argv)
     if len(argv) == 2:
         return list(channels)
     matches = glob.compile(argv[2])

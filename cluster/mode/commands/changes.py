@@ -14,8 +14,9 @@ from sentrio.cluster.machine.slot_moves import RESTARTED
 from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.mode.restrictions import restrict_commands
 from sentrio.cluster.mode.slot_contents import PORTION
-from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, subcommand_error
+from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, integer, subcommand_error
 from sentrio.node.engine.command import Group
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status
@@ -656,13 +657,13 @@ def _drop_timeout(argv: list[bytes]) -> list[bytes]:
     It limits how long the command waits for the replicas. Here, they learn of slots by gossip.
     """
     at = 4 if argv[3].lower() == b"stable" else 5
-    if len(argv) <= at or argv[at].lower() != b"timeout":
+    args = ArgumentCursor(argv, at)
+    if not args.accept(b"timeout"):
         return argv
-    if len(argv) == at + 1:
-        raise ReplyError(b"ERR Missing timeout value")
-    if integer(argv[at + 1], b"ERR timeout is not an integer or out of range") < 0:
+    timeout = args.take(b"ERR Missing timeout value")
+    if integer(timeout, b"ERR timeout is not an integer or out of range") < 0:
         raise ReplyError(b"ERR timeout is negative")
-    return argv[:at] + argv[at + 2 :]
+    return argv[:at] + args.take_rest()
 
 
 def _parse_slots(arguments: Sequence[bytes]) -> list[int]:
@@ -672,6 +673,5 @@ def _parse_slots(arguments: Sequence[bytes]) -> list[int]:
 def _parse_ranges(argv: list[bytes]) -> list[int]:
     """Return all slots of the ranges that follow the subcommand's name."""
     if len(argv) % 2:
-        name = b"cluster|" + argv[1].lower()
-        raise ReplyError(b"ERR wrong number of arguments for '%b' command" % name)
+        raise arity_error(b"cluster|" + argv[1].lower())
     return expand_ranges(argv[2:])

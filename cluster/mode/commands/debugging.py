@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import bounded_integer, subcommand_error
+from sentrio.node.engine.arguments import INT_MAX, bounded_integer, subcommand_error
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -27,7 +27,6 @@ MOVE_HELP: Final = (
     "SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>",
     "    Let slot migrations from this node, or to it, stop before their owner changes.",
 )
-INT_MAX: Final = 2**31 - 1
 
 
 class BusDebugging:

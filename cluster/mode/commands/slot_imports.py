@@ -13,6 +13,7 @@ from sentrio.cluster.machine import slot_moves
 from sentrio.cluster.machine.slot_moves import SlotMove
 from sentrio.cluster.machine.state import Node
 from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
+from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, Map, Reply, ReplyError
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
-BAD_ARITY: Final = b"ERR wrong number of arguments for 'cluster|migration' command"
 UNKNOWN: Final = b"ERR unknown argument"
 STATES: Final = {
     slot_moves.CONNECTING: b"connecting",
@@ -83,12 +83,12 @@ class SlotImportCommands(ClusterFamily):
         name: str | None = None  # all
         if argv[3].upper() == b"ID":
             if len(argv) != 5:
-                raise ReplyError(BAD_ARITY)
+                raise arity_error(b"cluster|migration")
             name = argv[4].decode("latin-1")
         elif argv[3].upper() != b"ALL":
             raise ReplyError(UNKNOWN)
         elif len(argv) != 4:
-            raise ReplyError(BAD_ARITY)
+            raise arity_error(b"cluster|migration")
         if word == b"CANCEL":
             count = cluster.machine.slot_moves.cancel(cluster.now(), name)
             cluster.settle()
@@ -103,7 +103,7 @@ class SlotImportCommands(ClusterFamily):
     def _import(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Reply when the source has begun, with the name that both nodes give the move."""
         if len(argv) % 2 == 0:
-            raise ReplyError(BAD_ARITY)
+            raise arity_error(b"cluster|migration")
         slots = _read_slots(argv[3:])
         source = self._find_source(slots)
         if ctx.deny_blocking:

@@ -20,8 +20,8 @@ from sentrio.cluster.machine.state import Node
 from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import GATE_IMPORT, Session
-from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Map, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
@@ -73,22 +73,19 @@ class SlotMoveCommands(ClusterFamily):
         """Return OK at once. GETSLOTMIGRATIONS tells the result. An error changes nothing."""
         cluster = self._mode
         wanted: list[tuple[list[tuple[int, int]], Node]] = []
-        at = 2
         taken = 0
-        while at < len(argv):
-            if argv[at].lower() != b"slotsrange":
-                raise ReplyError(SYNTAX_ERROR)
-            ranges, at = _read_ranges(argv, at + 1)
-            if at + 1 >= len(argv) or argv[at].lower() != b"node":
-                raise ReplyError(SYNTAX_ERROR)
+        args = ArgumentCursor(argv, 2)
+        while args.remaining():
+            ranges = _take_ranges(args)
+            args.expect(b"node")
+            target = args.take()
             slots = combine_ranges(ranges)
             if slots & taken:
                 raise ReplyError(b"ERR Slot ranges in migrations overlap")
             taken |= slots
-            node = self._find_target(argv[at + 1])
+            node = self._find_target(target)
             self._check_source(slots)
             wanted.append((ranges, node))
-            at += 2
         for ranges, node in wanted:
             cluster.machine.slot_moves.export(ranges, node, cluster.now())
         cluster.settle()
@@ -252,20 +249,15 @@ class SlotMoveCommands(ClusterFamily):
         return OK
 
 
-def _read_ranges(argv: list[bytes], at: int) -> tuple[list[tuple[int, int]], int]:
-    """Return the pairs of slots from ``argv[at]`` on, and the index after them."""
-    bounds: list[int] = []
-    while at < len(argv):
-        bound = parse_integer(argv[at])
-        if bound is None:
-            break
-        if not 0 <= bound < SLOTS:
-            raise ReplyError(b"ERR Invalid or out of range slot")
-        bounds.append(bound)
-        at += 1
+def _take_ranges(args: ArgumentCursor) -> list[tuple[int, int]]:
+    """Take SLOTSRANGE and its pairs of first and last slots."""
+    args.expect(b"slotsrange")
+    bounds = args.take_integers()
+    if not all(0 <= bound < SLOTS for bound in bounds):
+        raise ReplyError(b"ERR Invalid or out of range slot")
     if not bounds:
         raise ReplyError(b"ERR No slot ranges specified")
-    if len(bounds) % 2 and at == len(argv):
+    if len(bounds) % 2 and not args.remaining():
         raise ReplyError(b"ERR No end slot for final slot range")
     if len(bounds) % 2:
         raise ReplyError(b"ERR Invalid or out of range slot")
@@ -281,21 +273,20 @@ def _read_ranges(argv: list[bytes], at: int) -> tuple[list[tuple[int, int]], int
                     b"ERR Slot range %d-%d overlaps with previous range %d-%d."
                     % (first, last, low, high)
                 )
-    return ranges, at
+    return ranges
 
 
 def _read_request(argv: list[bytes]) -> tuple[str, str, list[tuple[int, int]]]:
     """Return the name, the source and the slots of an ESTABLISH. Raises ReplyError."""
     options: dict[bytes, str] = {}
-    at = 3
-    while at + 1 < len(argv) and argv[at].lower() in (b"source", b"name"):
-        if len(argv[at + 1]) != NAME_LENGTH:
+    args = ArgumentCursor(argv, 3)
+    while args.peek().lower() in (b"source", b"name"):
+        option = args.take_keyword()
+        options[option] = args.take().decode("latin-1")
+        if len(options[option]) != NAME_LENGTH:
             raise ReplyError(SYNTAX_ERROR)
-        options[argv[at].lower()] = argv[at + 1].decode("latin-1")
-        at += 2
-    if len(options) != 2 or at >= len(argv) or argv[at].lower() != b"slotsrange":
+    if len(options) != 2:
         raise ReplyError(SYNTAX_ERROR)
-    ranges, at = _read_ranges(argv, at + 1)
-    if at != len(argv):
-        raise ReplyError(SYNTAX_ERROR)
+    ranges = _take_ranges(args)
+    args.expect_end()
     return options[b"name"], options[b"source"], ranges

@@ -16,6 +16,7 @@ from sentrio.cluster.mode.slot_stats import SlotStats
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import find_component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS
@@ -163,19 +164,17 @@ def _parse_order(argv: list[bytes]) -> tuple[int, bool]:
     """Return the limit of ORDERBY, and whether the order is ascending."""
     limit: int | None = None
     ascending: bool | None = None
-    at = 4
-    while at < len(argv):
-        word = argv[at].lower()
+    args = ArgumentCursor(argv, 4)
+    while args.remaining():
+        word = args.take_keyword()
         repeated = ascending is not None
-        if word == b"limit" and at + 1 < len(argv):
+        if word == b"limit":
             repeated = limit is not None
-            limit = bounded_integer(argv[at + 1], 1, SLOTS, error=BAD_LIMIT)
-            at += 1
+            limit = bounded_integer(args.take(), 1, SLOTS, error=BAD_LIMIT)
         elif word in (b"asc", b"desc"):
             ascending = word == b"asc"
         else:
             raise ReplyError(SYNTAX_ERROR)
         if repeated:
             raise ReplyError(b"ERR Multiple filters of the same type are disallowed.")
-        at += 1
     return limit or SLOTS, bool(ascending)

@@ -22,11 +22,17 @@ from sentrio.node.acl.users import (
     has_bad_name,
 )
 from sentrio.node.config.syntax import encode
-from sentrio.node.engine.arguments import REDACTED, help_reply
+from sentrio.node.engine.arguments import (
+    REDACTED,
+    arity_error,
+    cut_word,
+    help_reply,
+    integer,
+    subcommand_error,
+)
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, find_component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.server.process import CannotStart
@@ -50,7 +56,6 @@ SHOWN_ENTRIES: Final = 10
 
 REASONS: Final = {COMMAND: b"command", KEY: b"key", CHANNEL: b"channel", DATABASE: b"database"}
 
-NOT_AN_INTEGER: Final = b"ERR value is not an integer or out of range"
 NO_FILE: Final = (
     b"ERR This Redis instance is not configured to use an ACL file. You may want to specify users "
     b"via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis "
@@ -283,12 +288,12 @@ class AccessControl(Component):
     def cat(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return names."""
         if len(argv) > 3:
-            raise _misused(argv)
+            raise subcommand_error(argv)
         if len(argv) == 2:
             return [name.encode() for name in CATEGORIES]
         category = argv[2].lower().decode("latin-1")
         if category not in CATEGORIES:
-            raise ReplyError(b"ERR Unknown category '%b'" % argv[2].partition(b"\0")[0])
+            raise ReplyError(b"ERR Unknown category '%b'" % cut_word(argv[2]))
         return [
             each.name
             for command in self.users.commands.values()
@@ -331,13 +336,13 @@ class AccessControl(Component):
         """Return OK, or what the user lacks."""
         user = self.users.find(argv[2])
         if user is None:
-            raise ReplyError(b"ERR User '%b' not found" % argv[2].partition(b"\0")[0])
+            raise ReplyError(b"ERR User '%b' not found" % cut_word(argv[2]))
         request = argv[3:]
         command = self.engine.table.find(request)
         if type(command) is not Command:
-            raise ReplyError(b"ERR Command '%b' not found" % request[0].partition(b"\0")[0])
+            raise ReplyError(b"ERR Command '%b' not found" % cut_word(request[0]))
         if not command.accepts(len(request)):
-            raise ReplyError(b"ERR wrong number of arguments for '%b' command" % command.name)
+            raise arity_error(command.name)
         denial = user.check(command, request, ctx.db.index)
         return OK if denial is None else denial.detail(user.name)
 
@@ -353,12 +358,10 @@ class AccessControl(Component):
     def generate_password(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return hexadecimal digits with at least as many random bits as wanted."""
         if len(argv) > 3:
-            raise _misused(argv)
+            raise subcommand_error(argv)
         bits = DEFAULT_BITS
         if len(argv) == 3:
-            given = parse_integer(argv[2])
-            if given is None:
-                raise ReplyError(NOT_AN_INTEGER)
+            given = integer(argv[2])
             if not 0 < given <= MOST_BITS:
                 raise ReplyError(
                     b"ERR ACL GENPASS argument must be the number of bits for the output password, "
@@ -462,16 +465,13 @@ class AccessControl(Component):
     def show_log(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the newest entries."""
         if len(argv) > 3:
-            raise _misused(argv)
+            raise subcommand_error(argv)
         count = SHOWN_ENTRIES
         if len(argv) == 3:
             if argv[2].lower() == b"reset":
                 self.log.entries.clear()
                 return OK
-            given = parse_integer(argv[2])
-            if given is None:
-                raise ReplyError(NOT_AN_INTEGER)
-            count = given
+            count = integer(argv[2])
         return [entry.describe(ctx.now) for entry in self.log.entries[: max(count, 0)]]
 
     @GROUP.command(
@@ -526,7 +526,7 @@ class AccessControl(Component):
         try:
             self.users.apply(user, rules)
         except SetUserError as error:
-            rule = error.rule.partition(b"\0")[0]
+            rule = cut_word(error.rule)
             if error.reason is None:
                 text = b"ERR Unmatched parenthesis in acl selector starting at '%b'." % rule
             else:
@@ -567,12 +567,4 @@ def _has_excess(session: Session) -> bool:
         all(allows(pattern, True) for pattern in session.patterns)
         and all(allows(channel, False) for channel in session.channels)
         and all(allows(channel, False) for channel in session.shard_channels)
-    )
-
-
-def _misused(argv: Sequence[bytes]) -> ReplyError:
-    """Return the error for a subcommand with too many arguments."""
-    name = argv[1].partition(b"\0")[0][:128]
-    return ReplyError(
-        b"ERR unknown subcommand or wrong number of arguments for '%b'. Try ACL HELP." % name
     )

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.rewriting import rewrite_file
 from sentrio.node.config.syntax import decode
+from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import pattern
 from sentrio.node.protocol.resp import OK, Encoded, Map, Reply, ReplyError, Status, encode
@@ -26,7 +28,6 @@ GROUP.container("config", since="2.0.0", summary="A container for server configu
 MOST_REPLIES: Final = 64
 LARGEST_REPLY: Final = 32 * 1024
 
-REDACTED: Final = b"(redacted)"
 
 HELP: Final = (
     "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -100,16 +101,16 @@ class Configuration(Component):
     def set(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Set all of the directives, or none if one is rejected."""
         if len(argv) % 2:
-            raise ReplyError(b"ERR syntax error")
+            raise ReplyError(SYNTAX_ERROR)
         config = self.engine.config
         pairs: list[tuple[str, str]] = []
-        for at in range(2, len(argv), 2):
-            name = decode(argv[at])
-            pairs.append((name, decode(argv[at + 1])))
+        args = ArgumentCursor(argv, 2)
+        while args.remaining():
+            name = decode(args.take())
+            pairs.append((name, decode(args.take())))
             directive = config.find(name)
             if directive is not None and directive.sensitive:
-                # The slow log and MONITOR receive these arguments after the handler has run.
-                argv[at + 1] = REDACTED
+                args.redact()
         try:
             config.set(pairs, local=_is_local(ctx), loading=self._server.loading)
         except LoadingError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_word, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import (
@@ -118,14 +118,6 @@ HELP: Final = (
     "HELP",
     "    Print this help.",
 )
-
-
-def wrong_arguments(argv: list[bytes]) -> ReplyError:
-    """Return the error for a known subcommand with wrong arguments."""
-    return ReplyError(
-        b"ERR unknown subcommand or wrong number of arguments for '%b'. Try %b HELP."
-        % (argv[1].partition(b"\0")[0][:128], argv[0].upper())
-    )
 
 
 class Clients(Component):
@@ -245,7 +237,7 @@ class Clients(Component):
         """Set the library's name or version. An empty value removes it."""
         attribute = argv[2].lower()
         if attribute not in (b"lib-name", b"lib-ver"):
-            raise ReplyError(b"ERR Unrecognized option '%b'" % argv[2].partition(b"\0")[0])
+            raise ReplyError(b"ERR Unrecognized option '%b'" % cut_word(argv[2]))
         if not is_plain(argv[3]):
             raise ReplyError(
                 b"ERR %b cannot contain spaces, newlines or special characters." % argv[2]
@@ -389,7 +381,7 @@ class Clients(Component):
         Returns 1, or 0 if the client was not blocked.
         """
         if len(argv) > 4:
-            raise wrong_arguments(argv)
+            raise subcommand_error(argv)
         error: bytes | None = None
         if len(argv) == 4:
             reason = argv[3].upper()

@@ -9,9 +9,10 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR
+from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, cut_word, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
     GATE_NO_TOUCH,
@@ -23,7 +24,6 @@ from sentrio.node.engine.session import (
     REPLY_ON,
     Session,
 )
-from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import (
     OK,
     PONG,
@@ -259,33 +259,28 @@ class Connections(Component):
         """Apply all options, or none if one is rejected. For PROXY, see `engine/proxies.py`."""
         protocol = ctx.protocol
         if len(argv) > 1:
-            version = parse_integer(argv[1])
-            if version is None:
-                raise ReplyError(b"ERR Protocol version is not an integer or out of range")
+            version = integer(argv[1], b"ERR Protocol version is not an integer or out of range")
             if version not in (2, 3):
                 raise ReplyError(b"NOPROTO unsupported protocol version")
             protocol = version
         credentials: tuple[bytes, bytes] | None = None
         name: bytes | None = None
         is_proxy = False
-        at = 2
-        while at < len(argv):
-            option = argv[at].upper()
-            if option == b"AUTH" and at + 2 < len(argv):
-                credentials = argv[at + 1], argv[at + 2]
-                argv[at + 1] = argv[at + 2] = REDACTED
-                at += 3
-            elif option == b"SETNAME" and at + 1 < len(argv):
-                name = argv[at + 1]
+        args = ArgumentCursor(argv, 2)
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"auth" and args.remaining() >= 2:
+                credentials = args.take(), args.take()
+                args.redact(2)
+            elif option == b"setname" and args.remaining():
+                name = args.take()
                 if not is_plain(name):
                     raise ReplyError(b"ERR " + BAD_NAME)
-                at += 2
-            elif option == b"PROXY":
+            elif option == b"proxy":
                 is_proxy = True
-                at += 1
             else:
-                option = argv[at].partition(b"\0")[0]
-                raise ReplyError(b"ERR Syntax error in HELLO option '%b'" % option)
+                shown = cut_word(args.previous())
+                raise ReplyError(b"ERR Syntax error in HELLO option '%b'" % shown)
         if credentials is not None:
             self.authenticate(ctx, *credentials, argv[0])
         if not ctx.authenticated and not self._users.default.is_open:
@@ -315,7 +310,7 @@ class Connections(Component):
     def ping(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return PONG or the message. RESP2 subscribers receive an array, like their messages."""
         if len(argv) > 2:
-            raise ReplyError(b"ERR wrong number of arguments for 'ping' command")
+            raise arity_error(b"ping")
         if ctx.gate & GATE_SUBSCRIBED and ctx.protocol == 2:
             return [b"pong", argv[1] if len(argv) == 2 else b""]
         return argv[1] if len(argv) == 2 else PONG

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_word, integer
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_PUBSUB, CLASS_REPLICA, Session
-from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.services.clients.description import describe_state, kind_of
 
@@ -87,31 +87,27 @@ class Selection:
         self._spare_me = kills
         self._knows_user = knows_user
         ids: dict[bytes, list[int]] = {}
-        at = 2
-        while at < len(argv):
-            option = argv[at].upper()
-            if at + 1 == len(argv):
+        args = ArgumentCursor(argv, 2)
+        while args.remaining():
+            option = args.take().upper()
+            if not args.remaining():
                 raise ReplyError(SYNTAX_ERROR)
             plain = option.removeprefix(NEGATED)
             if plain == b"ID":
-                found = _read_ids(argv, at + 1)
-                at += 1 + len(found)
+                found = args.take_integers()
+                if not found or min(found) < 1:
+                    raise ReplyError(b"ERR client-id should be greater than 0")
                 if not kills or plain != option:
                     found += ids.get(option, [])
                 ids[option] = found
                 fits: Filter = partial(_has_id, frozenset(found))
             elif option == b"SKIPME":
-                word = argv[at + 1].lower()
-                if word not in (b"yes", b"no"):
-                    raise ReplyError(SYNTAX_ERROR)
-                self._spare_me = word == b"yes"
-                at += 2
+                self._spare_me = args.take_choice({b"yes": True, b"no": False})
                 continue
+            elif plain == option or plain in _NEGATABLE:
+                fits = self._read(plain, option, args.take())
             else:
-                if plain != option and plain not in _NEGATABLE:
-                    raise ReplyError(SYNTAX_ERROR)
-                fits = self._read(plain, option, argv[at + 1])
-                at += 2
+                raise ReplyError(SYNTAX_ERROR)
             self._filters[option] = fits if plain == option else partial(_misfits, fits)
 
     def _read(self, option: bytes, shown: bytes, value: bytes) -> Filter:
@@ -120,7 +116,7 @@ class Selection:
             return parse_kind(value)
         if option == b"USER":
             if not self._knows_user(value):
-                raise ReplyError(b"ERR No such user '%b'" % value.partition(b"\0")[0])
+                raise ReplyError(b"ERR No such user '%b'" % cut_word(value))
             return partial(_has_user, value)
         if option in (b"MAXAGE", b"IDLE"):
             seconds = _read_number(option.lower(), value)
@@ -138,8 +134,7 @@ class Selection:
                 what = b"flags" if option == b"FLAGS" else b"capa"
                 where = b"provided" if shown == option else shown
                 raise ReplyError(
-                    b"ERR Unknown %b found in the %b filter: %b"
-                    % (what, where, value.partition(b"\0")[0])
+                    b"ERR Unknown %b found in the %b filter: %b" % (what, where, cut_word(value))
                 )
             return partial(_has_flags if option == b"FLAGS" else _has_capabilities, value)
         fits = _TEXTS.get(option)
@@ -160,19 +155,15 @@ class Selection:
 
 def is_malformed(argv: list[bytes]) -> bool:
     """Return whether an option of ``argv``, from index 2 on, is unknown or has no value."""
-    at = 2
-    while at < len(argv):
-        option = argv[at].upper()
+    args = ArgumentCursor(argv, 2)
+    while args.remaining():
+        option = args.take().upper()
         plain = option.removeprefix(NEGATED)
-        at += 1
         if plain == b"ID":
-            first = at
-            while at < len(argv) and parse_integer(argv[at]) is not None:
-                at += 1
-            if at == first:
+            if not args.take_integers():
                 return True
-        elif at < len(argv) and (option in _OPTIONS or (plain != option and plain in _NEGATABLE)):
-            at += 1
+        elif args.remaining() and (option in _OPTIONS or plain in _NEGATABLE):
+            args.skip()
         else:
             return True
     return False
@@ -185,7 +176,7 @@ def parse_kind(name: bytes) -> Filter:
         return _is_master
     kind = _KINDS.get(word)
     if kind is None:
-        raise ReplyError(b"ERR Unknown client type '%b'" % name.partition(b"\0")[0])
+        raise ReplyError(b"ERR Unknown client type '%b'" % cut_word(name))
     return partial(_is_of_kind, kind)
 
 
@@ -193,24 +184,8 @@ def has_address(wanted: bytes, session: Session) -> bool:
     return session.address == wanted
 
 
-def _read_ids(argv: list[bytes], at: int) -> list[int]:
-    """Return the IDs from ``argv[at]`` on, of which there must be one."""
-    ids: list[int] = []
-    for word in argv[at:]:
-        number = parse_integer(word)
-        if number is None and ids:
-            break
-        if number is None or not 1 <= number <= MAX_INTEGER:
-            raise ReplyError(b"ERR client-id should be greater than 0")
-        ids.append(number)
-    return ids
-
-
 def _read_number(name: bytes, value: bytes) -> int:
-    number = parse_integer(value)
-    if number is None:
-        raise ReplyError(b"ERR %b is not an integer or out of range" % name)
-    return number
+    return integer(value, b"ERR %b is not an integer or out of range" % name)
 
 
 def _misfits(fits: Filter, session: Session) -> bool:

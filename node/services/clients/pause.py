@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.guards import STAGE_PAUSE
@@ -21,7 +22,7 @@ from sentrio.node.engine.session import GATE_OUTSIDE, Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
-from sentrio.node.services.clients.commands import ADMIN_FLAGS, wrong_arguments
+from sentrio.node.services.clients.commands import ADMIN_FLAGS
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -146,7 +147,7 @@ class Pause(Component):
     def pause(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Pause clients for a time in milliseconds."""
         if len(argv) > 4:
-            raise wrong_arguments(argv)
+            raise subcommand_error(argv)
         mode = PAUSE_ALL
         if len(argv) == 4:
             word = argv[3].upper()

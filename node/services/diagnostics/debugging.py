@@ -20,6 +20,7 @@ from sentrio.node.config.syntax import decode, parse_memory
 from sentrio.node.engine.arguments import (
     NO_SUCH_KEY,
     NOT_POSITIVE,
+    cut_word,
     help_reply,
     integer,
     positive_integer,
@@ -428,7 +429,7 @@ class Debugging(Component):
 
     def _populate(self, ctx: Session, argv: list[bytes]) -> Reply:
         count = positive_integer(argv[2], NOT_POSITIVE)
-        prefix = argv[3].partition(b"\0")[0] if len(argv) > 3 else b"key"
+        prefix = cut_word(argv[3]) if len(argv) > 3 else b"key"
         size = positive_integer(argv[4], NOT_POSITIVE) if len(argv) > 4 else 0
         db = ctx.db
         for number in range(count):

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, help_reply
+from sentrio.node.engine.arguments import INT_MAX, SYNTAX_ERROR, bounded_integer, help_reply
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
@@ -29,7 +30,6 @@ GROUP.container("hotkeys", since="8.6.0", summary="A container for commands that
 METRICS: Final = (b"CPU", b"NET")
 MOST_KEYS: Final = 64
 LONGEST_DURATION: Final = 1_000_000  # seconds
-INT_MAX: Final = 2**31 - 1
 
 HELP: Final = (
     "START METRICS <count> [CPU] [NET] [COUNT <k>] [DURATION <seconds>] [SAMPLE <ratio>]",
@@ -166,38 +166,33 @@ class HotKeys(Component):
             raise ReplyError(b"ERR METRICS count does not match number of metric types provided")
         if not request.metrics:
             raise ReplyError(b"ERR METRICS no valid metrics passed. Supported: CPU|NET")
-        at = end
-        while at < len(argv):
-            option = argv[at].upper()
-            if at + 1 == len(argv):
-                raise ReplyError(SYNTAX_ERROR)
-            value = argv[at + 1]
-            at += 2
-            if option == b"COUNT":
+        args = ArgumentCursor(argv, end)
+        while args.remaining():
+            option = args.take_keyword()
+            value = args.take()
+            if option == b"count":
                 error = b"ERR COUNT must be between 1 and %d" % MOST_KEYS
                 request.count = bounded_integer(value, 1, MOST_KEYS, error=error)
-            elif option == b"DURATION":
+            elif option == b"duration":
                 error = b"ERR DURATION must be between 1 and %d" % LONGEST_DURATION
                 request.seconds = bounded_integer(value, 1, LONGEST_DURATION, error=error)
-            elif option == b"SAMPLE":
+            elif option == b"sample":
                 error = b"ERR SAMPLE ratio must be positive"
                 request.ratio = bounded_integer(value, 1, INT_MAX, error=error)
-            elif option == b"SLOTS":
+            elif option == b"slots":
                 if self.find_slot is None:
                     raise ReplyError(b"ERR SLOTS parameter cannot be used in non-cluster mode")
                 if request.slots is not None:
                     raise ReplyError(b"ERR SLOTS parameter already specified")
                 error = b"ERR SLOTS count must be between 1 and %d" % SLOTS
                 count = bounded_integer(value, 1, SLOTS, error=error)
-                request.slots = self._parse_slots(argv[at : at + count], count)
-                at += count
+                words = args.take_many(count, b"ERR not enough slot numbers provided")
+                request.slots = self._parse_slots(words)
             else:
                 raise ReplyError(SYNTAX_ERROR)
         return request
 
-    def _parse_slots(self, words: list[bytes], count: int) -> list[int]:
-        if len(words) < count:
-            raise ReplyError(b"ERR not enough slot numbers provided")
+    def _parse_slots(self, words: list[bytes]) -> list[int]:
         slots: list[int] = []
         for word in words:
             error = b"ERR Invalid or out of range slot"
@@ -205,7 +200,7 @@ class HotKeys(Component):
             if not self.owns_slot(slot):
                 raise ReplyError(b"ERR slot %d not handled by this node" % slot)
             slots.append(slot)
-        if len(set(slots)) < count:
+        if len(set(slots)) < len(slots):
             raise ReplyError(b"ERR duplicate slot number")
         return slots
 

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import help_reply
+from sentrio.node.engine.arguments import cut_word, help_reply
 from sentrio.node.engine.command import FAST, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
@@ -182,7 +182,7 @@ class Latency(Component):
         """Return the samples as columns, each labelled with its age."""
         event = self.events.get(argv[2])
         if event is None:
-            name = argv[2].partition(b"\0")[0]
+            name = cut_word(argv[2])
             raise ReplyError(b"ERR No samples available for event '%b'" % name)
         now = int(self.engine.clock.wall())
         values = [milliseconds for _, milliseconds in event.samples]

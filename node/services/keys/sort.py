@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE
+from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE, cut_word
 from sentrio.node.engine.command import Group, key, keys_unknown
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED, reply_size
@@ -124,7 +124,7 @@ def _parse_weight(text: bytes) -> float:
     """Return the number that strtod reads from the whole text; an empty text is zero."""
     number = parse_float(text)
     if number is None:
-        text = text.partition(b"\0")[0]
+        text = cut_word(text)
         number = parse_float(text.lstrip(LEADING_SPACE)) if text else 0.0
         if number is None:
             raise ReplyError(b"ERR One or more scores can't be converted into double")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR, find_untouched, help_reply, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import MOMENT_NS, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.key_table import ENTRY_MEMORY, TIMED_MEMORY, entry_memory
@@ -88,10 +89,10 @@ class Memory(Component):
     )
     def usage(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the bytes of a key, its value and its table entry, or null for a missing key."""
-        for at in range(3, len(argv), 2):
-            if argv[at].lower() != b"samples" or at + 1 == len(argv):
-                raise ReplyError(SYNTAX_ERROR)
-            if integer(argv[at + 1]) < 0:
+        args = ArgumentCursor(argv, 3)
+        while args.remaining():
+            args.expect(b"samples")
+            if integer(args.take()) < 0:
                 raise ReplyError(SYNTAX_ERROR)
         name = argv[2]
         value = find_untouched(ctx.db, name)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import GATE_CACHING, GATE_PUSHED, GATE_READS, Session
 from sentrio.node.engine.tracker import (
@@ -65,30 +66,27 @@ class Options:
         self.redirect = 0
         self.is_bcast = self.is_optin = self.is_optout = self.is_noloop = False
         self.prefixes: list[bytes] = []
-        at = 3
-        while at < len(argv):
-            option = argv[at].upper()
-            if option == b"REDIRECT" and at + 1 < len(argv):
-                at += 1
+        args = ArgumentCursor(argv, 3)
+        while args.remaining():
+            option = args.take_keyword()
+            if option == b"redirect" and args.remaining():
                 if self.redirect:
                     raise ReplyError(TWO_CLIENTS)
-                self.redirect = integer(argv[at])
+                self.redirect = integer(args.take())
                 if self.redirect not in sessions:
                     raise ReplyError(NO_CLIENT)
-            elif option == b"PREFIX" and at + 1 < len(argv):
-                at += 1
-                self.prefixes.append(argv[at])
-            elif option == b"BCAST":
+            elif option == b"prefix":
+                self.prefixes.append(args.take())
+            elif option == b"bcast":
                 self.is_bcast = True
-            elif option == b"OPTIN":
+            elif option == b"optin":
                 self.is_optin = True
-            elif option == b"OPTOUT":
+            elif option == b"optout":
                 self.is_optout = True
-            elif option == b"NOLOOP":
+            elif option == b"noloop":
                 self.is_noloop = True
             else:
                 raise ReplyError(SYNTAX_ERROR)
-            at += 1
 
     @property
     def mode(self) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.engine.arguments import cut_word
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STRING, REPLICA_ROLE, Database
@@ -217,7 +218,7 @@ def debug(ctx: Session, argv: list[bytes]) -> Reply:
             raise ReplyError(b"ERR HLL encoding is not sparse")
         return _describe_runs(value)
     if name not in (b"getreg", b"todense"):
-        raise ReplyError(b"ERR Unknown PFDEBUG subcommand '%b'" % argv[1].partition(b"\0")[0])
+        raise ReplyError(b"ERR Unknown PFDEBUG subcommand '%b'" % cut_word(argv[1]))
     was_dense = value[4] == DENSE
     editor = _edit(ctx, value)
     try:
