@@ -111,7 +111,7 @@ class ClusterCommands(Component):
         if not cluster.views:
             flags.append("disconnected")
         nodes = cluster.topology.nodes.values()
-        host, port = state.show_to(ctx.address, cluster.address)
+        host, port = state.show_to(ctx.socket.address, cluster.address)
         return [
             ("name", encode(cluster.name)),
             ("ip", encode(host)),
@@ -167,7 +167,7 @@ class ClusterCommands(Component):
         ]
 
     def _describe_node(self, ctx: Session, instance: Master | Replica) -> Reply:
-        host, port = self._machine.state.show_to(ctx.address, instance.address)
+        host, port = self._machine.state.show_to(ctx.socket.address, instance.address)
         fields: list[tuple[str, Reply]] = [
             ("id", encode(instance.node_id)),
             ("ip", encode(host)),

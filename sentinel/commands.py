@@ -247,7 +247,7 @@ class SentinelCommands(Component):
     )
     def master(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the master's map of fields."""
-        return describe(self._state, self._find(argv[2]), self._now, ctx.address)
+        return describe(self._state, self._find(argv[2]), self._now, ctx.socket.address)
 
     @GROUP.command(
         "sentinel|replicas",
@@ -294,7 +294,7 @@ class SentinelCommands(Component):
 
     def _describe_all(self, ctx: Session, instances: Iterable[Instance]) -> list[Reply]:
         now = self._now
-        return [describe(self._state, instance, now, ctx.address) for instance in instances]
+        return [describe(self._state, instance, now, ctx.socket.address) for instance in instances]
 
     @GROUP.command(
         "sentinel|myid",
@@ -322,7 +322,7 @@ class SentinelCommands(Component):
         master = self._state.masters.get(decode(argv[2]))
         if master is None:
             return NULL_ARRAY
-        host, port = self._state.show_to(ctx.address, master.current_address)
+        host, port = self._state.show_to(ctx.socket.address, master.current_address)
         return [encode(host), b"%d" % port]
 
     @GROUP.command(

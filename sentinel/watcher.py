@@ -302,7 +302,7 @@ class Watcher(Component, Outside):
         for at in (1, 3):
             given = Address(words[at], int(words[at + 1]))
             address = next((each for each in known if each.is_same(given)), given)
-            host, port = self.state.show_to(session.address, address)
+            host, port = self.state.show_to(session.socket.address, address)
             words[at : at + 2] = [host, str(port)]
         return encode(" ".join(words))
 

@@ -39,7 +39,7 @@ def find_audience(state: State, session: Session) -> Network | None:
     """Return the audience that a client belongs to. None: all clients get the same addresses."""
     if state.audiences is None:
         return None
-    return state.audiences.find((session.caller or session).address)
+    return state.audiences.find((session.caller or session).socket.address)
 
 
 def find_contact(node: Node, kind: int, audience: Network | None) -> Contact:
@@ -91,6 +91,6 @@ def find_own_address(state: State, session: Session, host: str, port: int) -> tu
     audience = find_audience(state, session)
     if audience is not None:
         for node in state.nodes.values():
-            if find_place(node, ENDPOINT_IP, audience, session.secure) == (host, port):
-                return node.ip, node.client_port(session.secure)
+            if find_place(node, ENDPOINT_IP, audience, session.socket.is_tls) == (host, port):
+                return node.ip, node.client_port(session.socket.is_tls)
     return host, port

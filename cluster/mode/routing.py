@@ -88,7 +88,7 @@ class Router:
         """Return whether a script's command is served here, whatever has happened to the slot."""
         if session.caller is None or not self._script_slots >> slot & 1:
             return False
-        return self._script_writes or (session.read_only and not flags & WRITE)
+        return self._script_writes or (session.modes.read_only and not flags & WRITE)
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Return None if the request may be executed here, otherwise an error for the client."""
@@ -122,11 +122,11 @@ class Router:
 
     def _route_transaction(self, session: Session, command: Command, asking: bool) -> Reply:
         """Route an EXEC. If this node cannot serve all queued commands, discard the transaction."""
-        queue = session.queue
-        if queue is None or session.queue_failed:
+        transaction = session.transaction
+        if transaction is None or transaction.has_failed:
             return None
-        requests = [(queued.command, queued.argv) for queued in queue]
-        flags = command.flags | session.queue_flags
+        requests = [(queued.command, queued.argv) for queued in transaction.queue]
+        flags = command.flags | transaction.flags
         refusal = self._route(session, TRANSACTION, flags, requests, asking)
         if refusal is None:
             return None
@@ -182,7 +182,7 @@ class Router:
         if owner is state.myself:
             return None
         if owner is state.myself.master and not flags & WRITE:
-            if session.read_only or kind == CHANNELS:
+            if session.modes.read_only or kind == CHANNELS:
                 return None
         return self.redirect(session, b"MOVED", slot, owner)
 
@@ -214,8 +214,8 @@ class Router:
         present = missing = 0
         if kind != CHANNELS:
             db = session.db
-            if session.queue is not None and kind != TRANSACTION:
-                for queued in session.queue:
+            if session.transaction is not None and kind != TRANSACTION:
+                for queued in session.transaction.queue:
                     if queued.command.name == b"select":
                         db = self._find_database(queued.argv[1], db)
             for command, argv in requests:
@@ -276,7 +276,7 @@ class Router:
         if not node.has_address:
             return UNBOUND
         audience = find_audience(self.state, session)
-        host, port = find_place(node, self.endpoint, audience, session.secure)
+        host, port = find_place(node, self.endpoint, audience, session.socket.is_tls)
         return Error(b"%b %d %b:%d" % (word, slot, (host or "").encode(), port))
 
     # Blocked clients.
@@ -301,7 +301,7 @@ class Router:
                 error = UNBOUND
             elif owner is not state.myself and slot not in state.importing:
                 mine = owner is state.myself.master and not wait.command.flags & WRITE
-                if not (mine and wait.session.read_only):
+                if not (mine and wait.session.modes.read_only):
                     error = self.redirect(wait.session, b"MOVED", slot, owner)
             if error is not None:
                 blocking.unblock(wait.session, error.text)
@@ -324,7 +324,7 @@ def _ends_asking(session: Session, name: bytes) -> bool:
 
     For a script it holds while the script runs, which then ends it.
     """
-    if session.queue is None:
+    if session.transaction is None:
         return name not in (b"asking", b"multi") and not name.startswith((b"eval", b"fcall"))
     return name in (b"exec", b"discard")
 

@@ -229,7 +229,7 @@ class _Tracker(Tracker):
             return
         if target.protocol == 3:
             target.send(wire)
-        elif CHANNEL in target.channels and wire.startswith(HEAD):
+        elif CHANNEL in target.subscriptions.channels and wire.startswith(HEAD):
             keys = wire[len(HEAD) :]
             target.send(MESSAGE + (b"$-1\r\n" if keys == b"_\r\n" else keys))
 

@@ -43,7 +43,7 @@ def install_router(server: Server, state: State, route: Guard) -> Relay:
     assert greet is not None
 
     def accept(connection: Connection) -> bool:
-        if connection.session.local_address.endswith(suffix):
+        if connection.session.socket.local_address.endswith(suffix):
             relay.receive(connection)
         return greet(connection)
 

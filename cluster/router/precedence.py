@@ -33,8 +33,8 @@ def claim_keys(
     keys of this request are added if it is such a one, and may be sent.
     """
     keys: dict[bytes, bool] = {}
-    if session.queue is not None and command.name == b"exec":
-        for queued in session.queue:
+    if session.transaction is not None and command.name == b"exec":
+        for queued in session.transaction.queue:
             _add_keys(keys, queued.command, queued.argv)
     else:
         _add_keys(keys, command, argv)

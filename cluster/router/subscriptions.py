@@ -205,7 +205,11 @@ class Subscriptions:
     def forget(self, client: Client) -> None:
         """End all subscriptions, because the client has disconnected or sent RESET."""
         session = client.session
-        for names in (session.channels, session.patterns, session.shard_channels):
+        for names in (
+            session.subscriptions.channels,
+            session.subscriptions.patterns,
+            session.subscriptions.shard_channels,
+        ):
             for name in list(names):
                 del names[name]
                 end_subscription(session, name)
@@ -240,7 +244,10 @@ class Subscriptions:
     def meet_masters(self, client: Client) -> None:
         """Subscribe a client to the keyspace events of masters that are new."""
         session = client.session
-        if any(name.startswith(EVENT_PATTERNS) for name in [*session.channels, *session.patterns]):
+        if any(
+            name.startswith(EVENT_PATTERNS)
+            for name in [*session.subscriptions.channels, *session.subscriptions.patterns]
+        ):
             self.repeat(client)
 
     def _deliver(self, client: Client, duplicates: Duplicates, wire: bytes) -> None:
@@ -248,7 +255,7 @@ class Subscriptions:
         session = client.session
         kind, name = map(read_text, read_items(wire)[:2])
         if kind == b"sunsubscribe":
-            if name in session.shard_channels:  # the slot has another owner now
+            if name in session.subscriptions.shard_channels:  # the slot has another owner now
                 word = b"ssubscribe"
                 self._follow(client, word, [name], partial(self._insist, client, word))
         elif kind.endswith(b"message") and name in _list_names(session, kind):
@@ -260,14 +267,14 @@ class Subscriptions:
 def _list_names(session: Session, word: bytes) -> dict[bytes, None]:
     """Return the client's subscriptions of the kind that a command or a message is about."""
     if word.startswith((b"ps", b"pu", b"pm")):
-        return session.patterns
+        return session.subscriptions.patterns
     if word.startswith((b"ss", b"su", b"sm")) and word != b"subscribe":
-        return session.shard_channels
-    return session.channels
+        return session.subscriptions.shard_channels
+    return session.subscriptions.channels
 
 
 def _count(session: Session, word: bytes) -> int:
     """Return the number that a confirmation tells."""
     if word in (b"ssubscribe", b"sunsubscribe"):
-        return len(session.shard_channels)
-    return session.subscriptions
+        return len(session.subscriptions.shard_channels)
+    return session.subscriptions.count

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from sentrio.node.engine.blocking import Wait
-    from sentrio.node.engine.session import Queued
+    from sentrio.node.engine.transaction import Queued
 
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 # Errors that EXEC passes on without saying that the transaction was discarded.
@@ -118,7 +118,7 @@ class Transactions:
 
     def watch(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Watch keys over the client's own connections (WATCH)."""
-        if client.session.queue is not None:
+        if client.session.transaction is not None:
             return None  # the engine refuses it
         slots = dict.fromkeys(map(key_slot, argv[1:]))
         if len(slots) > 1 and not self._splitting.enabled:
@@ -141,7 +141,7 @@ class Transactions:
 
     def discard(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """End all watches, and let the engine discard the queued commands (DISCARD)."""
-        if client.session.queue is not None:
+        if client.session.transaction is not None:
             self._end_watches(client)
         return None
 
@@ -173,10 +173,11 @@ class Transactions:
     def execute(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Send the queued commands to their owners (EXEC)."""
         session = client.session
-        queue = session.queue
-        if queue is None:
+        transaction = session.transaction
+        if transaction is None:
             return None
-        if session.queue_failed or not (queue or client.watched):
+        queue = transaction.queue
+        if transaction.has_failed or not (queue or client.watched):
             self._end_watches(client)
             return None
         if client.watched and client.claimed and client.count:

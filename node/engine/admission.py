@@ -30,7 +30,6 @@ from sentrio.node.engine.session import (
     GATE_STOPPED,
     GATE_SUBSCRIBED,
     GATE_UNAUTHENTICATED,
-    Queued,
     Session,
 )
 from sentrio.node.protocol.resp import (
@@ -84,7 +83,7 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
         if gate & GATE_UNAUTHENTICATED and not session.authenticated and not flags & NO_AUTH:
             return refuse(session, command, Error(b"NOAUTH Authentication required."))
         if gate & GATE_RESTRICTED:
-            context = b"toplevel" if session.queue is None else b"multi"
+            context = b"toplevel" if session.transaction is None else b"multi"
             denial = engine.users.check(session, command, argv, context)
             if denial is not None:
                 text = b"NOPERM " + denial.explain(session.user.name)
@@ -115,10 +114,8 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
         )
     if gate & GATE_OUTSIDE and flags & (READONLY | WRITE | MAY_REPLICATE):
         return refuse(session, command, Error(b"ERR Replica can't interact with the keyspace"))
-    if gate & GATE_MULTI and session.queue is not None and command.name not in UNQUEUED:
-        session.queue.append(Queued(command, argv))
-        session.queue_memory += sum(map(len, argv)) + 64 * len(argv)
-        session.queue_flags |= flags
+    if gate & GATE_MULTI and session.transaction is not None and command.name not in UNQUEUED:
+        session.transaction.add(command, argv)
         return QUEUED
     return None
 
@@ -140,8 +137,8 @@ def refuse(session: Session, command: Command | None, refusal: Reply) -> Reply:
             )
     if type(refusal) is Error:
         session.engine.statistics.count_error(refusal.text)
-    if session.queue is not None:
-        session.queue_failed = True
+    if session.transaction is not None:
+        session.transaction.has_failed = True
     elif session.gate & GATE_CACHING:
         session.end_caching(command)
     return refusal

@@ -212,12 +212,12 @@ class Blocking:
         """
         if session.wake is None or session.gate & GATE_OUTSIDE:
             return None
-        queue = session.queue
-        if queue is None:
+        transaction = session.transaction
+        if transaction is None:
             if not concerns(command, argv):
                 return None
         elif command.name != b"exec" or not any(
-            concerns(queued.command, queued.argv) for queued in queue
+            concerns(queued.command, queued.argv) for queued in transaction.queue
         ):
             return None
         self.postpone(session, command, argv)

@@ -18,7 +18,7 @@ from sentrio.node.engine.session import CLASS_REPLICA, SESSION_MEMORY, Session
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-# Kinds of sessions (``Session.counted_as``).
+# Kinds of sessions (``ClientAccount.counted_as``).
 CLIENT: Final = 0
 MASTER: Final = 1  # the link to this server's master
 REPLICA: Final = 2
@@ -46,7 +46,7 @@ class Census:
         self._left: list[Session] = []  # sessions still to be counted in the current round
         self._glanced_ns = 0  # the time of the last :meth:`glance`
         self._numbers = [0, 0, 0]  # sessions of each kind
-        self._bytes = [0, 0, 0]  # the sum of their ``Session.counted``
+        self._bytes = [0, 0, 0]  # the sum of their ``ClientAccount.counted``
         # The largest buffers of each of the last seconds, by second modulo PEAK_SECONDS.
         self._inputs = [0] * PEAK_SECONDS
         self._outputs = [0] * PEAK_SECONDS
@@ -56,24 +56,24 @@ class Census:
 
     def add(self, session: Session) -> None:
         """Count a new client."""
-        session.counted_as = CLIENT
-        session.counted = 0
+        session.account.counted_as = CLIENT
+        session.account.counted = 0
         self._numbers[CLIENT] += 1
         self.recount(session)
 
     def remove(self, session: Session) -> None:
         """Remove a client that has disconnected from the totals."""
-        kind = session.counted_as
+        kind = session.account.counted_as
         if kind == GONE:
             return
         self._numbers[kind] -= 1
-        self._bytes[kind] -= session.counted
-        session.counted_as = GONE
-        session.counted = 0
+        self._bytes[kind] -= session.account.counted
+        session.account.counted_as = GONE
+        session.account.counted = 0
 
     def recount(self, session: Session) -> None:
         """Count a client again, with its current kind and size."""
-        before = session.counted_as
+        before = session.account.counted_as
         if before == GONE:
             return
         kind = CLIENT
@@ -82,15 +82,15 @@ class Census:
         elif session.client_class == CLASS_REPLICA and not session.monitor:
             kind = REPLICA
         size = session.memory
-        if kind == before and size == session.counted and size == SESSION_MEMORY:
+        if kind == before and size == session.account.counted and size == SESSION_MEMORY:
             return  # the usual case: an idle client
-        self._bytes[before] -= session.counted
+        self._bytes[before] -= session.account.counted
         self._bytes[kind] += size
-        session.counted = size
+        session.account.counted = size
         if kind != before:
             self._numbers[before] -= 1
             self._numbers[kind] += 1
-            session.counted_as = kind
+            session.account.counted_as = kind
         at = self._second % PEAK_SECONDS
         if session.query_size > self._inputs[at]:
             self._inputs[at] = session.query_size

@@ -264,7 +264,7 @@ class Engine:
         run, because the element would be lost with the connection.
         """
         command = self.table.find(argv)
-        if type(command) is Command and session.queue is None:
+        if type(command) is Command and session.transaction is None:
             if command.flags & BLOCKING and _removes_data(command):
                 self.reply(session, NULL_ARRAY)
                 return
@@ -279,14 +279,14 @@ class Engine:
             self.log.warning(
                 "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or "
                 "Host: commands to Redis. This may be an attempt at Cross Protocol Scripting. "
-                f"Connection from {session.address.decode(errors='replace')} aborted."
+                f"Connection from {session.socket.address.decode(errors='replace')} aborted."
             )
 
     def _execute_gated(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Run a command of a session whose ``gate`` is not 0."""
         if session.gate & GATE_NO_TOUCH and command.name != b"touch":
             self.keyspace.touching = False
-        queue = session.queue
+        transaction = session.transaction
         request = self.meter.weigh(session, argv) if session.gate & GATE_LARGE else 0
         self.gated = session
         if session.gate & GATE_IMPORT:
@@ -300,8 +300,8 @@ class Engine:
         size = self.reply(session, reply)
         if request or size > self.meter.large_reply:
             self.meter.report(session, command, argv, request, size)
-            if queue is not None and type(reply) is list:
-                self.meter.report_transaction(session, queue, reply)
+            if transaction is not None and type(reply) is list:
+                self.meter.report_transaction(session, transaction.queue, reply)
         if session.gate & GATE_CACHING:
             session.end_caching(command)
         if session.deferred:
@@ -387,7 +387,7 @@ class Engine:
         return Error(b"ERR internal error in '%b', see the server's log" % command.name)
 
     def _reject(self, session: Session, command: Command | None, refusal: Reply) -> None:
-        if session.queue is None:
+        if session.transaction is None:
             session.asking = False
         self.reply(session, refuse(session, command, refusal))
 
@@ -449,9 +449,10 @@ class Engine:
         """
         session.killed = True
         name = session.last_command.name if session.last_command is not None else b"NULL"
+        address = session.socket.address.decode(errors="replace")
         self.log.warning(
             f"Replica generated a reply to command '{name.decode(errors='replace')}', "
-            f"disconnecting it: id={session.id} addr={session.address.decode(errors='replace')}"
+            f"disconnecting it: id={session.id} addr={address}"
         )
 
 

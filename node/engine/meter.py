@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Any, Final
 from mypy_extensions import i64
 
 from sentrio.node.engine.command import SKIP_SLOWLOG, Command
-from sentrio.node.engine.session import GATE_LARGE, GATE_REPLY, Queued, Session
+from sentrio.node.engine.session import GATE_LARGE, GATE_REPLY, Session
+from sentrio.node.engine.transaction import Queued
 from sentrio.node.protocol.resp import Encoded, Error, Map, Push, Reply, SetReply, Verbatim, encode
 
 if TYPE_CHECKING:

@@ -90,7 +90,7 @@ class OutputLimits:
         if session.wake is None or session.client_class == CLASS_REPLICA:
             return 0
         hard = self._find(session)[0]
-        memory = 0 if session.no_evict else self._client_memory
+        memory = 0 if session.modes.no_evict else self._client_memory
         if hard and not 0 < memory < hard:
             return max(hard, LARGE_REPLY + 1)
         return memory
@@ -149,12 +149,12 @@ class OutputLimits:
         exceeded = hard > 0 and size >= hard
         if soft > 0 and size >= soft:
             now = self._engine.keyspace.now / 1000
-            if session.soft_limit_since == 0.0:
-                session.soft_limit_since = now
-            elif now - session.soft_limit_since > seconds:
+            if session.account.soft_limit_since == 0.0:
+                session.account.soft_limit_since = now
+            elif now - session.account.soft_limit_since > seconds:
                 exceeded = True
         else:
-            session.soft_limit_since = 0.0
+            session.account.soft_limit_since = 0.0
         if exceeded:
             self._report(session, size)
         return exceeded
@@ -162,6 +162,6 @@ class OutputLimits:
     def _report(self, session: Session, size: int) -> None:
         self._engine.statistics.output_limit_cuts += 1
         self._engine.log.warning(
-            f"Client id={session.id} addr={session.address.decode(errors='replace')} "
+            f"Client id={session.id} addr={session.socket.address.decode(errors='replace')} "
             f"omem={size} scheduled to be closed ASAP for overcoming of output buffer limits."
         )

@@ -9,6 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.session_parts import (
+    ClientAccount,
+    ClientInfo,
+    ClientModes,
+    ClientSocket,
+    ClientSubscriptions,
+)
 from sentrio.node.keyspace.watches import WatchedKeys
 
 if TYPE_CHECKING:
@@ -18,6 +25,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.promises import Promises
     from sentrio.node.engine.tracker import Tracker
+    from sentrio.node.engine.transaction import Transaction
     from sentrio.node.keyspace.database import Database
 
 # Reasons to check every request of a session before it runs (``Session.gate``).
@@ -59,18 +67,12 @@ SESSION_MEMORY: Final = 4096
 TLS_MEMORY: Final = 64 * 1024
 
 
-class Queued:
-    """A command that is queued for EXEC."""
-
-    __slots__ = ("command", "argv")
-
-    def __init__(self, command: Command, argv: list[bytes]) -> None:
-        self.command = command
-        self.argv = argv
-
-
 class Session:
-    """A client's state. Handlers get it as ``ctx``."""
+    """A client's state. Handlers get it as ``ctx``.
+
+    What the engine or the hub reads for each request is a field of the session itself. The rest is
+    in parts (:mod:`.session_parts`), or in objects that exist only while they are needed.
+    """
 
     __slots__ = (
         "engine",
@@ -88,43 +90,28 @@ class Session:
         "promises",
         "deferred",
         "reply_mode",
-        "fd",
-        "address",
-        "local_address",
-        "unix_socket",
-        "secure",
+        "socket",
         "wake",
         "close",
         "retry",
         "on_drained",
         "closing",
         "killed",
-        "queue",
-        "queue_memory",
-        "queue_flags",
-        "queue_failed",
+        "transaction",
         "in_exec",
         "exec_length",
         "exec_size",
         "caller",
         "tracker",
         "watched",
-        "channels",
-        "patterns",
-        "shard_channels",
-        "channel_memory",
+        "subscriptions",
         "client_class",
         "from_master",
         "monitor",
         "user",
         "authenticated",
-        "name",
-        "library_name",
-        "library_version",
-        "no_touch",
-        "no_evict",
-        "read_only",
-        "follows_redirects",
+        "info",
+        "modes",
         "asking",
         "is_proxy",
         "is_congested",
@@ -134,9 +121,7 @@ class Session:
         "query_size",
         "query_reserved",
         "out_size",
-        "soft_limit_since",
-        "counted",
-        "counted_as",
+        "account",
     )
 
     def __init__(self, engine: Engine, id: int, db: Database) -> None:
@@ -164,12 +149,8 @@ class Session:
         self.reply_mode = REPLY_ON  # GATE_REPLY is set while this is anything else
 
         # The connection. The hub sets these fields when a client connects. The link to a master
-        # sets only `close` and the addresses.
-        self.fd = -1  # the socket's descriptor; negative without a socket
-        self.address = b""  # of the client, as ``ip:port``
-        self.local_address = b""
-        self.unix_socket = False
-        self.secure = False  # the connection is encrypted by TLS
+        # sets only `close` and `socket`.
+        self.socket = ClientSocket()
         # Makes the hub attend to the client, after a message was queued or a wait has ended.
         self.wake: Callable[[], None] | None = None
         self.close: Callable[[], None] | None = None  # disconnects the client at once
@@ -180,24 +161,19 @@ class Session:
         self.closing = False  # execute nothing more, and disconnect when all replies are sent
         self.killed = False  # disconnect without waiting for unsent replies
 
-        # The transaction.
-        self.queue: list[Queued] | None = None  # None outside MULTI
-        self.queue_memory = 0  # bytes
-        self.queue_flags = 0  # the flags of all queued commands, combined
-        self.queue_failed = False  # a command could not be queued, so EXEC must fail
+        # Transactions and scripts.
+        # None outside MULTI. GATE_MULTI is set if and only if there is one.
+        self.transaction: Transaction | None = None
         self.in_exec = False  # EXEC is running the queued commands
         self.exec_length = 0  # the number of commands of the last transaction
         self.exec_size = 0  # bytes of their replies so far, kept by the meter while it measures all
         # The client whose script is running, if this is the one that scripts call commands with.
         self.caller: Session | None = None
         self.watched = WatchedKeys()
-        self.tracker: Tracker | None = None  # None before the first CLIENT TRACKING ON
 
-        # Subscriptions, in order. GATE_SUBSCRIBED is set if there are any.
-        self.channels: dict[bytes, None] = {}
-        self.patterns: dict[bytes, None] = {}
-        self.shard_channels: dict[bytes, None] = {}
-        self.channel_memory = 0  # bytes of their names
+        # Messages that the client has asked for.
+        self.tracker: Tracker | None = None  # None before the first CLIENT TRACKING ON
+        self.subscriptions = ClientSubscriptions()
 
         # What kind of client it is.
         self.client_class = CLASS_NORMAL  # CLASS_REPLICA for replicas; nothing else is stored
@@ -206,15 +182,10 @@ class Session:
         # GATE_RESTRICTED is set if the client's requests must be checked against the user's rights.
         self.user: User = engine.users.default
         self.authenticated = True  # if not, GATE_UNAUTHENTICATED is set
-        self.name = b""  # CLIENT SETNAME
-        self.library_name = b""  # CLIENT SETINFO
-        self.library_version = b""
+        self.info = ClientInfo()
 
-        # Modes that the client has chosen.
-        self.no_touch = False  # CLIENT NO-TOUCH; GATE_NO_TOUCH is set as well
-        self.no_evict = False  # CLIENT NO-EVICT
-        self.read_only = False  # READONLY: a replica serves reads instead of redirecting them
-        self.follows_redirects = False  # CLIENT CAPA redirect, outside of a cluster
+        # What the client has chosen.
+        self.modes = ClientModes()
         self.asking = False  # ASKING: holds for the next command or transaction
         self.is_proxy = False  # HELLO with PROXY, see :mod:`.proxies`
         self.is_congested = False  # a proxy's next requests wait until its replies are sent
@@ -228,11 +199,7 @@ class Session:
         self.query_size = 0  # bytes of requests that are incomplete or held back
         self.query_reserved = 0  # bytes allocated for the rest of a large argument
         self.out_size = 0  # bytes of replies that the connection has taken but not sent
-        # When `out_size` reached the soft output limit, in Unix seconds. 0: it is below the limit.
-        self.soft_limit_since = 0.0
-        # The bytes and the kind that :mod:`.census` has last counted for this session.
-        self.counted = 0
-        self.counted_as = -1
+        self.account = ClientAccount()
 
     # For handlers.
 
@@ -303,21 +270,28 @@ class Session:
 
     # Transactions.
 
+    @property
+    def queued_flags(self) -> int:
+        """The flags of all commands that are queued for EXEC, combined. 0 outside MULTI."""
+        return 0 if self.transaction is None else self.transaction.flags
+
+    @property
+    def queued_memory(self) -> int:
+        """The bytes of the commands that are queued for EXEC. 0 outside MULTI."""
+        return 0 if self.transaction is None else self.transaction.memory
+
     def discard_transaction(self) -> None:
         """Leave MULTI, discard the queued commands, and remove all watches."""
-        if self.queue is not None:
-            self.exec_length = len(self.queue)
+        if self.transaction is not None:
+            self.exec_length = len(self.transaction.queue)
             self.exec_size = 0
-        self.queue = None
-        self.queue_memory = 0
-        self.queue_flags = 0
-        self.queue_failed = False
+        self.transaction = None
         self.set_gate(GATE_MULTI, False)
         self.watched.reset()
 
     def end_caching(self, command: Command | None) -> None:
         """End what CLIENT CACHING has chosen for one command or transaction, if this was it."""
-        if self.queue is None:
+        if self.transaction is None:
             container = None if command is None else command.container
             if container is None or container.name != b"client":
                 self.gate ^= GATE_CACHING | GATE_READS
@@ -335,16 +309,11 @@ class Session:
         It consists of pending requests, queued commands, unsent replies, the names of watched keys
         and subscriptions, and a fixed part.
         """
-        size = SESSION_MEMORY + self.query_size + self.query_reserved + self.queue_memory
+        size = SESSION_MEMORY + self.query_size + self.query_reserved + self.queued_memory
         if self.blocked is not None:
             size += self.blocked.size
         if self.promises is not None:
             size += self.promises.request_size + self.promises.reply_size
-        if self.secure:
+        if self.socket.is_tls:
             size += TLS_MEMORY
-        return size + self.watched.memory + self.channel_memory + self.out_size
-
-    @property
-    def subscriptions(self) -> int:
-        """The number of subscribed channels and patterns, without shard channels."""
-        return len(self.channels) + len(self.patterns)
+        return size + self.watched.memory + self.subscriptions.memory + self.out_size

@@ -122,8 +122,8 @@ class Loading(Component):
             return LOADING_ERROR if command.flags & NO_ASYNC_LOADING else None
         if not command.flags & LOADING:
             return LOADING_ERROR
-        if command.name == b"exec" and session.queue is not None:
-            for queued in session.queue:
+        if command.name == b"exec" and session.transaction is not None:
+            for queued in session.transaction.queue:
                 if not queued.command.flags & LOADING:
                     return LOADING_ERROR
         return None

@@ -17,7 +17,7 @@ def refuse_changes(session: Session, command: Command, text: bytes) -> Reply:
         return None
     flags = command.flags
     if command.name == b"exec":
-        flags = session.queue_flags
+        flags = session.queued_flags
     if flags & WRITE or command.name == b"ping":
         return Error(text)
     return None

@@ -113,7 +113,7 @@ class Acknowledgements(Component):
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes while there are too few good replicas."""
-        flags = session.queue_flags if command.name == b"exec" else command.flags
+        flags = session.queued_flags if command.name == b"exec" else command.flags
         if flags & WRITE and self.count_good() < self._least:
             return NO_REPLICAS
         return None

@@ -22,7 +22,8 @@ from sentrio.node.engine.admission import UNQUEUED
 from sentrio.node.engine.command import WRITE, Command, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_DISK
-from sentrio.node.engine.session import Queued, Session
+from sentrio.node.engine.session import Session
+from sentrio.node.engine.transaction import Queued
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.protocol.resp import Error
 from sentrio.node.replication.stream import StreamParser
@@ -137,8 +138,8 @@ class Execution:
         session.last_command = command
         if self._disk_fails and command.flags & WRITE:
             self._write_in_vain()
-        if session.queue is not None and command.name not in UNQUEUED:
-            session.queue.append(Queued(command, argv))
+        if session.transaction is not None and command.name not in UNQUEUED:
+            session.transaction.queue.append(Queued(command, argv))
             return
         reply = engine.call(session, command, argv)
         if type(reply) is Error:
@@ -193,7 +194,7 @@ class Execution:
         parser = self._parser
         data = parser.data
         executed = used
-        if self.session.queue is not None:
+        if self.session.transaction is not None:
             # Leave out the open transaction. Its MULTI is in this portion, or in an earlier one.
             begun = len(requests) - 1
             while begun >= 0 and (not requests[begun] or requests[begun][0].lower() != MULTI):

@@ -734,11 +734,11 @@ class Link:
         session = self.session = engine.open_session()
         session.from_master = True
         session.db = engine.keyspace.databases[self._selected]
-        session.address = f"{self.host}:{self.port}".encode()
+        session.socket.address = f"{self.host}:{self.port}".encode()
         sock = socket_of(stream)
         if sock is not None:
-            session.fd = sock.fileno()
-            session.local_address = format_address(sock.getsockname())
+            session.socket.fd = sock.fileno()
+            session.socket.local_address = format_address(sock.getsockname())
         session.close = self._lose
         self._dirty = engine.keyspace.dirty
         self.state = CONNECTED

@@ -409,9 +409,9 @@ class MasterSide(Component):
         session.reply_mode = REPLY_NEVER
         self._hub.prefer(session, True)
         self._feed.replicas[session.id] = replica
-        if self._config.boolean("repl-disable-tcp-nodelay") and not session.unix_socket:
+        if self._config.boolean("repl-disable-tcp-nodelay") and not session.socket.is_unix:
             with contextlib.suppress(OSError):
-                self._hub.connections[session.fd].sock.setsockopt(
+                self._hub.connections[session.socket.fd].sock.setsockopt(
                     socket.IPPROTO_TCP, socket.TCP_NODELAY, 0
                 )
 
@@ -421,7 +421,7 @@ class MasterSide(Component):
         Called only once the replica has loaded its data: until then it may read nothing for a long
         time, which is no outage.
         """
-        connection = self._hub.connections.get(replica.session.fd)
+        connection = self._hub.connections.get(replica.session.socket.fd)
         if connection is not None:
             resume_soon(connection.sock)
 
@@ -510,7 +510,7 @@ class MasterSide(Component):
         if lags or kept >= self._feed.limit:
             self.engine.statistics.output_limit_cuts += 1
             self._log.warning(
-                f"Client id={session.id} addr={session.address.decode(errors='replace')} "
+                f"Client id={session.id} addr={session.socket.address.decode(errors='replace')} "
                 f"omem={kept} scheduled to be closed ASAP for overcoming of output buffer limits."
             )
             replica.cut()

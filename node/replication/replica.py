@@ -111,7 +111,7 @@ class Replica:
     @property
     def name(self) -> str:
         """The replica's name in log lines."""
-        if self.session.unix_socket:
+        if self.session.socket.is_unix:
             return f"client id #{self.session.id}"
         return f"{self.host}:{self.port or '<unknown-replica-port>'}"
 
@@ -120,7 +120,7 @@ class Replica:
         """The address that it has announced, or else that of its connection."""
         if self.address:
             return self.address
-        return self.session.address.rpartition(b":")[0].decode(errors="replace").strip("[]")
+        return self.session.socket.address.rpartition(b":")[0].decode(errors="replace").strip("[]")
 
     def is_at(self, host: str, port: int) -> bool:
         """Return whether this is the replica's address."""

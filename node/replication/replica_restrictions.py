@@ -97,20 +97,20 @@ class ReplicaRestrictions(Component):
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes, or everything that needs current data, as configured."""
         flags = command.flags
-        if session.follows_redirects and not self._role.clustered:
-            wanted = flags | session.queue_flags if command.name == b"exec" else flags
+        if session.modes.follows_redirects and not self._role.clustered:
+            wanted = flags | session.queued_flags if command.name == b"exec" else flags
             if self._failover.state == IN_PROGRESS:
                 return None  # The target is no master yet. Writes are paused until it is.
-            if wanted & WRITE or (wanted & READONLY and not session.read_only):
+            if wanted & WRITE or (wanted & READONLY and not session.modes.read_only):
                 return self._redirect(session, command)
         if self._read_only and not session.from_master:
-            if flags & WRITE or (command.name == b"exec" and session.queue_flags & WRITE):
+            if flags & WRITE or (command.name == b"exec" and session.queued_flags & WRITE):
                 return READ_ONLY
         if not self._serves_stale and not self._link.connected:
             if not flags & STALE:
                 return MASTER_DOWN
-            if command.name == b"exec" and session.queue is not None:
-                if not all(queued.command.flags & STALE for queued in session.queue):
+            if command.name == b"exec" and session.transaction is not None:
+                if not all(queued.command.flags & STALE for queued in session.transaction.queue):
                     return MASTER_DOWN
         return None
 

@@ -264,7 +264,7 @@ class Replication(Component):
         """Redirect or disconnect blocked clients, since the server is no longer a master."""
         for wait in list(self.engine.blocking.waits):
             session = wait.session
-            if session.follows_redirects and wait.keys and not self.role.clustered:
+            if session.modes.follows_redirects and wait.keys and not self.role.clustered:
                 self.engine.blocking.unblock(session, redirect_to(host, port).text)
             elif not session.from_master:
                 self.engine.blocking.unblock(session, UNBLOCKED)

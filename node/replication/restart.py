@@ -145,8 +145,8 @@ class Restart(Component):
         if command.name == b"ping" and self._claims:
             return Error(BEHIND)
         commands = [command]
-        if command.name == b"exec" and session.queue is not None:
-            commands += [queued.command for queued in session.queue]
+        if command.name == b"exec" and session.transaction is not None:
+            commands += [queued.command for queued in session.transaction.queue]
         if command.name == b"psync" or not any(map(_needs_data, commands)):
             return None
         return WITHHELD

@@ -151,7 +151,7 @@ class Runner:
         self.run: Run | None = None  # the running or suspended script
         # The client of commands that scripts call.
         self.client = Session(engine, 0, engine.keyspace.databases[0])
-        self.client.address = b"?:0"
+        self.client.socket.address = b"?:0"
         self.client.in_exec = True
         # The hash slot of a key. None: the server is not in a cluster.
         self.find_slot: Callable[[bytes], int] | None = None
@@ -195,7 +195,7 @@ class Runner:
         client.db = caller.db
         client.protocol = 2
         client.user = caller.user
-        client.read_only = caller.read_only
+        client.modes.read_only = caller.modes.read_only
         client.from_master = caller.from_master
         client.caller = caller
         client.gate = caller.gate & (GATE_READS | GATE_RESTRICTED)

@@ -45,8 +45,8 @@ class Connection:
         self.hub = hub
         self.sock = sock
         self.wire: Wire = wire or hub.open_wire(sock)
-        # The key in `Hub.connections`, equal to `session.fd`. It is the socket's descriptor, or
-        # negative if the socket was closed while requests are still being executed.
+        # The key in `Hub.connections`, equal to `session.socket.fd`. It is the socket's descriptor,
+        # or negative if the socket was closed while requests are still being executed.
         self.fd = sock.fileno()
         self.session = session
         self.parser = RequestParser(hub.limits.bulk_size)

@@ -216,22 +216,22 @@ class Hub:
         """Set the session's fields that describe the connection, and start reading from it."""
         sock = connection.sock
         session = connection.session
-        session.fd = connection.fd
+        session.socket.fd = connection.fd
         session.wake = connection.wake
         session.close = connection.close
         session.retry = connection.retry
         if sock.family == socket.AF_UNIX:
-            session.unix_socket = True
+            session.socket.is_unix = True
             path = sock.getsockname()
-            session.address = session.local_address = b"%b:0" % path.encode(
+            session.socket.address = session.socket.local_address = b"%b:0" % path.encode(
                 errors="surrogateescape"
             )
         else:
             with contextlib.suppress(OSError):  # the client may already have disconnected
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             set_keep_alive(sock, self.limits.keep_alive)
-            session.address = format_address(peer)
-            session.local_address = format_address(sock.getsockname())
+            session.socket.address = format_address(peer)
+            session.socket.local_address = format_address(sock.getsockname())
         self.statistics.accepted += 1
         if outbound:
             self._watch(connection, READABLE)
@@ -256,7 +256,7 @@ class Hub:
             self._preferred.pop(connection.fd, None)
             connection.close_socket()
             self._socketless += 1
-            connection.fd = connection.session.fd = -connection.session.id
+            connection.fd = connection.session.socket.fd = -connection.session.id
             self.connections[connection.fd] = connection
             return
 
@@ -266,7 +266,7 @@ class Hub:
 
     def prefer(self, session: Session, preferred: bool) -> None:
         """Serve a client before others whenever a turn is too short for all, or stop doing so."""
-        connection = self.connections.get(session.fd)
+        connection = self.connections.get(session.socket.fd)
         if connection is None or connection.session is not session:
             return
         if preferred:
@@ -482,7 +482,7 @@ class Hub:
         if (
             parser.size > READ_SIZE
             or session.query_size
-            or session.queue_memory
+            or session.transaction is not None
             or parser.argument is not None
         ):
             self._check_query_limit(connection)
@@ -658,7 +658,7 @@ class Hub:
         """Reply to a protocol error, and disconnect the client."""
         session = connection.session
         self.engine.log.verbose(
-            f"Protocol error from client: {session.address.decode(errors='replace')}: "
+            f"Protocol error from client: {session.socket.address.decode(errors='replace')}: "
             f"{error.decode(errors='replace')}"
         )
         session.out.append(encode_error(b"ERR " + error))
@@ -670,11 +670,11 @@ class Hub:
             return
         connection.weigh()
         session = connection.session
-        if session.query_size + session.queue_memory > self.limits.query_buffer:
+        if session.query_size + session.queued_memory > self.limits.query_buffer:
             self.statistics.query_limit_cuts += 1
             self.engine.log.warning(
                 "Closing client that reached max query buffer length: "
-                f"{session.address.decode(errors='replace')}"
+                f"{session.socket.address.decode(errors='replace')}"
             )
             self.drop(connection)
 

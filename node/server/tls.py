@@ -88,7 +88,7 @@ class Tls:
 
     def admit(self, session: Session, wire: TlsWire) -> None:
         """Note that a client has completed its handshake."""
-        session.secure = True
+        session.socket.is_tls = True
         if self._config.text("tls-auth-clients-user") == "CN":
             name = wire.name_client()
             if name:

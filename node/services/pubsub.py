@@ -192,22 +192,22 @@ class PubSub(Component):
 
     def subscribe(self, session: Session, channel: bytes) -> None:
         """Subscribe a client to a channel."""
-        if channel not in session.channels:
-            session.channels[channel] = None
+        if channel not in session.subscriptions.channels:
+            session.subscriptions.channels[channel] = None
             self.channels.setdefault(channel, {})[session] = None
             begin_subscription(session, channel)
 
     def unsubscribe(self, session: Session, channel: bytes) -> None:
         """Unsubscribe a client from a channel."""
-        if channel in session.channels:
-            del session.channels[channel]
+        if channel in session.subscriptions.channels:
+            del session.subscriptions.channels[channel]
             _remove(self.channels, channel, session)
             end_subscription(session, channel)
 
     def subscribe_pattern(self, session: Session, text: bytes) -> None:
         """Subscribe a client to all channels that match a pattern."""
-        if text not in session.patterns:
-            session.patterns[text] = None
+        if text not in session.subscriptions.patterns:
+            session.subscriptions.patterns[text] = None
             pattern = self.patterns.get(text)
             if pattern is None:
                 pattern = self.patterns[text] = Pattern(text)
@@ -216,8 +216,8 @@ class PubSub(Component):
 
     def unsubscribe_pattern(self, session: Session, text: bytes) -> None:
         """Unsubscribe a client from a pattern."""
-        if text in session.patterns:
-            del session.patterns[text]
+        if text in session.subscriptions.patterns:
+            del session.subscriptions.patterns[text]
             pattern = self.patterns[text]
             del pattern.listeners[session]
             if not pattern.listeners:
@@ -226,15 +226,15 @@ class PubSub(Component):
 
     def subscribe_shard(self, session: Session, channel: bytes) -> None:
         """Subscribe a client to a shard channel."""
-        if channel not in session.shard_channels:
-            session.shard_channels[channel] = None
+        if channel not in session.subscriptions.shard_channels:
+            session.subscriptions.shard_channels[channel] = None
             self.shard_channels.setdefault(channel, {})[session] = None
             begin_subscription(session, channel)
 
     def unsubscribe_shard(self, session: Session, channel: bytes) -> None:
         """Unsubscribe a client from a shard channel."""
-        if channel in session.shard_channels:
-            del session.shard_channels[channel]
+        if channel in session.subscriptions.shard_channels:
+            del session.subscriptions.shard_channels[channel]
             _remove(self.shard_channels, channel, session)
             end_subscription(session, channel)
 
@@ -242,7 +242,11 @@ class PubSub(Component):
         """Unsubscribe all clients from a shard channel, and notify them."""
         for session in list(self.shard_channels.get(channel, ())):
             self.unsubscribe_shard(session, channel)
-            session.send(confirm(session, b"sunsubscribe", channel, len(session.shard_channels)))
+            session.send(
+                confirm(
+                    session, b"sunsubscribe", channel, len(session.subscriptions.shard_channels)
+                )
+            )
 
     def session_closed(self, session: Session) -> None:
         if session.gate & GATE_SUBSCRIBED:
@@ -252,11 +256,11 @@ class PubSub(Component):
         """Unsubscribe the client from everything, without notifying it."""
         if session.promises is not None:
             return  # it has subscribed at other servers
-        for channel in list(session.channels):
+        for channel in list(session.subscriptions.channels):
             self.unsubscribe(session, channel)
-        for text in list(session.patterns):
+        for text in list(session.subscriptions.patterns):
             self.unsubscribe_pattern(session, text)
-        for channel in list(session.shard_channels):
+        for channel in list(session.subscriptions.shard_channels):
             self.unsubscribe_shard(session, channel)
 
     # Commands.
@@ -275,7 +279,7 @@ class PubSub(Component):
         replies = []
         for channel in argv[1:]:
             self.subscribe(ctx, channel)
-            replies.append(confirm(ctx, b"subscribe", channel, ctx.subscriptions))
+            replies.append(confirm(ctx, b"subscribe", channel, ctx.subscriptions.count))
         return answer(ctx, replies)
 
     @GROUP.command(
@@ -290,11 +294,11 @@ class PubSub(Component):
     def unsubscribe_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a confirmation for each channel, or a single one with a null if there is none."""
         replies = []
-        for channel in argv[1:] or list(ctx.channels):
+        for channel in argv[1:] or list(ctx.subscriptions.channels):
             self.unsubscribe(ctx, channel)
-            replies.append(confirm(ctx, b"unsubscribe", channel, ctx.subscriptions))
+            replies.append(confirm(ctx, b"unsubscribe", channel, ctx.subscriptions.count))
         if not replies:
-            replies.append(confirm(ctx, b"unsubscribe", None, ctx.subscriptions))
+            replies.append(confirm(ctx, b"unsubscribe", None, ctx.subscriptions.count))
         return answer(ctx, replies)
 
     @GROUP.command(
@@ -311,7 +315,7 @@ class PubSub(Component):
         replies = []
         for text in argv[1:]:
             self.subscribe_pattern(ctx, text)
-            replies.append(confirm(ctx, b"psubscribe", text, ctx.subscriptions))
+            replies.append(confirm(ctx, b"psubscribe", text, ctx.subscriptions.count))
         return answer(ctx, replies)
 
     @GROUP.command(
@@ -329,11 +333,11 @@ class PubSub(Component):
     def punsubscribe_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return confirmations as UNSUBSCRIBE does."""
         replies = []
-        for text in argv[1:] or list(ctx.patterns):
+        for text in argv[1:] or list(ctx.subscriptions.patterns):
             self.unsubscribe_pattern(ctx, text)
-            replies.append(confirm(ctx, b"punsubscribe", text, ctx.subscriptions))
+            replies.append(confirm(ctx, b"punsubscribe", text, ctx.subscriptions.count))
         if not replies:
-            replies.append(confirm(ctx, b"punsubscribe", None, ctx.subscriptions))
+            replies.append(confirm(ctx, b"punsubscribe", None, ctx.subscriptions.count))
         return answer(ctx, replies)
 
     @GROUP.command(
@@ -351,7 +355,9 @@ class PubSub(Component):
         replies = []
         for channel in argv[1:]:
             self.subscribe_shard(ctx, channel)
-            replies.append(confirm(ctx, b"ssubscribe", channel, len(ctx.shard_channels)))
+            replies.append(
+                confirm(ctx, b"ssubscribe", channel, len(ctx.subscriptions.shard_channels))
+            )
         return answer(ctx, replies)
 
     @GROUP.command(
@@ -367,9 +373,11 @@ class PubSub(Component):
     def sunsubscribe_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return confirmations as UNSUBSCRIBE does, but count only shard channels."""
         replies = []
-        for channel in argv[1:] or list(ctx.shard_channels):
+        for channel in argv[1:] or list(ctx.subscriptions.shard_channels):
             self.unsubscribe_shard(ctx, channel)
-            replies.append(confirm(ctx, b"sunsubscribe", channel, len(ctx.shard_channels)))
+            replies.append(
+                confirm(ctx, b"sunsubscribe", channel, len(ctx.subscriptions.shard_channels))
+            )
         if not replies:
             replies.append(confirm(ctx, b"sunsubscribe", None, 0))
         return answer(ctx, replies)
@@ -532,14 +540,14 @@ def answer(session: Session, replies: list[bytes]) -> Reply:
 
 def begin_subscription(session: Session, name: bytes) -> None:
     """Account for a subscription that has been added to one of the session's lists."""
-    session.channel_memory += len(name) + CHANNEL_MEMORY
+    session.subscriptions.memory += len(name) + CHANNEL_MEMORY
     session.set_gate(GATE_SUBSCRIBED, True)
 
 
 def end_subscription(session: Session, name: bytes) -> None:
     """Account for a subscription that has been removed from one of the session's lists."""
-    session.channel_memory -= len(name) + CHANNEL_MEMORY
-    if not (session.channels or session.patterns or session.shard_channels):
+    session.subscriptions.memory -= len(name) + CHANNEL_MEMORY
+    if session.subscriptions.is_empty:
         session.set_gate(GATE_SUBSCRIBED, False)
 
 

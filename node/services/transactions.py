@@ -14,13 +14,8 @@ from sentrio.node.acl.user import CHANNEL, COMMAND, KEY
 from sentrio.node.engine.command import SKIP_MONITOR, Group, key
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import OVERSIZED, reply_size
-from sentrio.node.engine.session import (
-    GATE_MULTI,
-    GATE_NO_TOUCH,
-    GATE_RESTRICTED,
-    Queued,
-    Session,
-)
+from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_RESTRICTED, Session
+from sentrio.node.engine.transaction import Queued, Transaction
 from sentrio.node.protocol.resp import NULL_ARRAY, OK, Encoded, Error, Reply, ReplyError, encode
 
 if TYPE_CHECKING:
@@ -64,9 +59,9 @@ class Transactions(Component):
     )
     def multi(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Start queueing commands."""
-        if ctx.queue is not None:
+        if ctx.transaction is not None:
             raise ReplyError(b"ERR MULTI calls can not be nested")
-        ctx.queue = []
+        ctx.transaction = Transaction()
         ctx.set_gate(GATE_MULTI, True)
         return OK
 
@@ -80,7 +75,7 @@ class Transactions(Component):
     )
     def discard(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Discard the queued commands and unwatch all keys."""
-        if ctx.queue is None:
+        if ctx.transaction is None:
             raise ReplyError(b"ERR DISCARD without MULTI")
         ctx.discard_transaction()
         return OK
@@ -97,7 +92,7 @@ class Transactions(Component):
     )
     def watch(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Watch the keys."""
-        if ctx.queue is not None:
+        if ctx.transaction is not None:
             raise ReplyError(b"ERR WATCH inside MULTI is not allowed")
         for name in argv[1:]:
             ctx.watched.add(ctx.db, name)
@@ -126,20 +121,19 @@ class Transactions(Component):
     )
     def exec(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the replies of all queued commands, or null if a watched key has changed."""
-        queue = ctx.queue
-        if queue is None:
+        transaction = ctx.transaction
+        if transaction is None:
             raise ReplyError(b"ERR EXEC without MULTI")
-        failed = ctx.queue_failed
-        has_scripts = ctx.queue_flags & SKIP_MONITOR
+        queue = transaction.queue
         dirty = ctx.watched.has_change()
         # The transaction ends here in any case. Unwatch the keys before its own commands change
         # them.
         ctx.discard_transaction()
-        if failed:
+        if transaction.has_failed:
             raise ReplyError(b"EXECABORT Transaction discarded because of previous errors.")
         if dirty:
             return NULL_ARRAY
-        if has_scripts:  # they may take long
+        if transaction.flags & SKIP_MONITOR:  # it has scripts, which may take long
             return self.engine.suspension.run(ctx, argv, lambda: self._run_scripts(ctx, queue))
         return self._run(ctx, queue)
 

@@ -16,7 +16,7 @@ OF_THE_OPERATOR = {b"migrate", b"restore-asking"}
 
 def test_every_command_that_writes_keys_takes_part() -> None:
     """If this fails, add the command to a table in `tests/differential/families`."""
-    commands = list(get_engine().commands.values())
+    commands = list(get_engine().table.commands.values())
     commands += [each for command in commands for each in (command.subcommands or {}).values()]
     wanted = {command.name for command in commands if command.flags & WRITE and command.spec.keys}
     for family, table in TABLES.items():

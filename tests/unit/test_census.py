@@ -127,7 +127,7 @@ def test_the_periodic_work_counts_everybody(server: LocalServer) -> None:
     """With maxmemory, it counts the memory of all clients without an inquiry."""
     client = server.connect()
     client("CONFIG", "SET", "maxmemory", "1gb")
-    client.session.channel_memory = 5000
+    client.session.subscriptions.memory = 5000
     server.advance(0.1)
     assert server.engine.census.clients_memory == SESSION_MEMORY + 5000
 

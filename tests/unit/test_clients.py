@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.node.engine.session import GATE_NO_TOUCH
 from sentrio.node.server.connection import Connection
 from sentrio.node.services.clients.commands import HELP
 from sentrio.node.services.clients.pause import Pause
@@ -40,8 +41,8 @@ class Visitor(LocalClient):
 
     def __init__(self, server: LocalServer, address: bytes, protocol: int = 2) -> None:
         super().__init__(server.engine, protocol)
-        self.session.address = address
-        self.session.local_address = b"127.0.0.1:6379"
+        self.session.socket.address = address
+        self.session.socket.local_address = b"127.0.0.1:6379"
         self.session.close = self.close
 
 
@@ -259,7 +260,7 @@ def test_names_and_library(server: LocalServer) -> None:
     assert client("CLIENT", "GETNAME") == NULL_BULK
     assert client("CLIENT", "SETINFO", "LIB-NAME", "x") == OK
     assert client("CLIENT", "SETINFO", "LIB-NAME", "") == OK
-    assert client.session.library_name == b""
+    assert client.session.info.library_name == b""
     assert client("CLIENT", "SETINFO", "nosuch", "x") == Error(b"ERR Unrecognized option 'nosuch'")
 
 
@@ -622,7 +623,7 @@ class Arrival(Visitor):
         self.ends = socket.socketpair()
         hub = server.server.hub
         self.connection = Connection(hub, self.ends[0], self.session)
-        self.session.fd = self.connection.fd
+        self.session.socket.fd = self.connection.fd
         assert hub.on_accept is not None
         self.welcome = hub.on_accept(self.connection)
         hub.connections[self.connection.fd] = self.connection
@@ -630,7 +631,7 @@ class Arrival(Visitor):
     def close(self) -> None:
         """Disconnect the client."""
         super().close()
-        self.connection.hub.connections.pop(self.session.fd, None)
+        self.connection.hub.connections.pop(self.session.socket.fd, None)
         for end in self.ends:
             end.close()
 
@@ -678,7 +679,7 @@ def test_hello_before_authentication(locked: LocalServer) -> None:
     assert client("HELLO", 3, "AUTH", "default", "wrong") == WRONGPASS
     assert client.session.protocol == 2
     assert isinstance(client("HELLO", 3, "SETNAME", "me", "AUTH", "default", "secret"), Map)
-    assert client.session.name == b"me"
+    assert client.session.info.name == b"me"
     client.close()
 
 
@@ -751,11 +752,11 @@ def test_reset(server: LocalServer) -> None:
         client.read()
     assert client("RESET") == Simple(b"RESET")
     session = client.session
-    assert (session.protocol, session.db.index, session.name) == (2, 0, b"")
+    assert (session.protocol, session.db.index, session.info.name) == (2, 0, b"")
     assert session.gate == 0
-    assert (session.no_evict, session.no_touch, session.monitor) == (False, False, False)
+    assert not any((session.modes.no_evict, session.gate & GATE_NO_TOUCH, session.monitor))
     assert not session.watched.watches
-    assert session.library_name == b"x"
+    assert session.info.library_name == b"x"
     assert listing(client)[0]["flags"] == "N"
     assert not server.engine.guards.is_active
     client.send("CLIENT", "REPLY", "OFF")
@@ -792,8 +793,8 @@ def test_monitor_shows_commands(server: LocalServer) -> None:
     client("EXEC")
     client("AUTH", "default", "secret")
     client("HELLO", "2", "AUTH", "default", "secret", "SETNAME", "me")
-    client.session.unix_socket = True
-    client.session.address = b"/tmp/socket:0"
+    client.session.socket.is_unix = True
+    client.session.socket.address = b"/tmp/socket:0"
     client("PING")
     origin = "[0 127.0.0.1:1001]"
     there = "[3 127.0.0.1:1001]"

@@ -105,7 +105,7 @@ def test_directives_have_both_names(plain: LocalServer) -> None:
 
 def test_entries(node: LocalServer) -> None:
     client = node.connect()
-    client.session.address = b"1.2.3.4:5"
+    client.session.socket.address = b"1.2.3.4:5"
     client("CLIENT", "SETNAME", "me")
     client("SET", "key", "x" * 200)
     seconds = int(node.clock.wall())

@@ -179,7 +179,10 @@ async def test_one_client_holds_up_no_other(tmp_path: Path, behind: bytes) -> No
             statistics = server.engine.statistics
 
             def count() -> int:
-                queued = [session.queue or () for session in server.engine.sessions.values()]
+                queued = [
+                    each.transaction.queue if each.transaction else ()
+                    for each in server.engine.sessions.values()
+                ]
                 return statistics.executed + statistics.errors + sum(map(len, queued))
 
             most = 0

@@ -253,9 +253,9 @@ async def test_a_subscriber_that_has_closed_its_side_hears_nothing_more(tmp_path
         stream = await desk.connect()
         await stream.send_all(b"GET large\r\nSUBSCRIBE news\r\n")
         await end_input(stream)
-        while any(session.channels for session in desk.server.engine.sessions.values()) or not any(
-            session.closing for session in desk.server.engine.sessions.values()
-        ):
+        while any(
+            session.subscriptions.channels for session in desk.server.engine.sessions.values()
+        ) or not any(session.closing for session in desk.server.engine.sessions.values()):
             await trio.lowlevel.checkpoint()
         await desk.ask("PUBLISH news x", ":0")
         head = b"$%d\r\n" % size

@@ -41,7 +41,7 @@ def test_slowlog_keeps_what_is_slow(make: Make) -> None:
     node = make("--slowlog-log-slower-than", "100000")
     client = node.connect()
     client("CLIENT", "SETNAME", "me")
-    client.session.address = b"1.2.3.4:5"
+    client.session.socket.address = b"1.2.3.4:5"
     client("DEBUG", "SLEEP", "0.09")
     client("DEBUG", "SLEEP", "0.1")
     client("debug", "sleep", "2")

@@ -196,7 +196,7 @@ def test_nothing_is_left_of_a_subscriber(server: LocalServer, end: str) -> None:
     client.send("SSUBSCRIBE", "s")
     read_all(client)
     assert publisher("PUBSUB", "CHANNELS") == [b"a", b"b"]
-    assert client.session.channel_memory > 0
+    assert client.session.subscriptions.memory > 0
     if end == "close":
         client.close()
     elif end == "RESET":
@@ -206,7 +206,7 @@ def test_nothing_is_left_of_a_subscriber(server: LocalServer, end: str) -> None:
         client.send("PUNSUBSCRIBE", "p*")
         client.send("SUNSUBSCRIBE", "s")
     assert (parts.channels, parts.patterns, parts.shard_channels) == ({}, {}, {})
-    assert client.session.channel_memory == 0
+    assert client.session.subscriptions.memory == 0
     assert client.session.gate == 0
     assert publisher("PUBLISH", "a", "x") == 0
     assert publisher("PUBSUB", "NUMPAT") == 0

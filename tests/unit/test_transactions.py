@@ -192,7 +192,7 @@ def test_watches_end(server: LocalServer, end: str) -> None:
     assert watched_keys(server) == 1
     assert not client.session.watched.watches
     assert client.session.watched.memory == 0
-    assert client.session.queue_memory == 0
+    assert client.session.queued_memory == 0
 
 
 def test_watch_in_one_database_only(server: LocalServer) -> None:
@@ -329,10 +329,10 @@ def test_memory_of_the_queue_is_counted(server: LocalServer) -> None:
     client = server.connect()
     client("MULTI")
     client("SET", "key", "x" * 10_000)
-    assert client.session.queue_memory > 10_000
+    assert client.session.queued_memory > 10_000
     assert client.session.memory > 10_000
     client("DISCARD")
-    assert client.session.queue_memory == 0
+    assert client.session.queued_memory == 0
 
 
 def test_out_of_memory() -> None:

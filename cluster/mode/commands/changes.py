@@ -159,9 +159,9 @@ class ClusterCommands(ClusterFamily):
     )
     def readonly(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK."""
-        if not ctx.follows_redirects:
+        if not ctx.modes.follows_redirects:
             self._mode  # noqa: B018 raises
-        ctx.read_only = True
+        ctx.modes.read_only = True
         return OK
 
     @GROUP.command(
@@ -175,14 +175,14 @@ class ClusterCommands(ClusterFamily):
     )
     def readwrite(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK."""
-        if not ctx.follows_redirects:
+        if not ctx.modes.follows_redirects:
             self._mode  # noqa: B018 raises
-        ctx.read_only = False
+        ctx.modes.read_only = False
         return OK
 
     def session_reset(self, session: Session) -> None:
         session.asking = False
-        session.read_only = False
+        session.modes.read_only = False
 
     # Slots.
 

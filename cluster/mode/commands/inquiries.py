@@ -108,7 +108,7 @@ class ClusterInquiries(ClusterFamily):
         """Return a line for each node."""
         state = self._mode.state
         audience = find_audience(state, ctx)
-        return Verbatim(describe_nodes(state, tls=ctx.secure, audience=audience).encode())
+        return Verbatim(describe_nodes(state, tls=ctx.socket.is_tls, audience=audience).encode())
 
     @GROUP.command(
         "cluster|replicas",
@@ -128,7 +128,7 @@ class ClusterInquiries(ClusterFamily):
             raise ReplyError(b"ERR The specified node is not a master")
         audience = find_audience(state, ctx)
         return [
-            describe_node(state, replica, tls=ctx.secure, audience=audience).encode()
+            describe_node(state, replica, tls=ctx.socket.is_tls, audience=audience).encode()
             for replica in node.replicas
         ]
 
@@ -268,7 +268,7 @@ class ClusterInquiries(ClusterFamily):
             raise ReplyError(DISABLED)
         router = self._router
         audience = find_audience(self._mode.state, ctx)
-        return self._topology.tell_slots(router.endpoint, ctx.protocol, ctx.secure, audience)
+        return self._topology.tell_slots(router.endpoint, ctx.protocol, ctx.socket.is_tls, audience)
 
     @GROUP.command(
         "cluster|shards",

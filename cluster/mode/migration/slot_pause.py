@@ -46,10 +46,10 @@ class SlotPause:
             return None
         requests = [(command, argv)]
         flags = command.flags
-        if command.name == b"exec" and session.queue is not None:
-            flags |= session.queue_flags
-            requests = [(queued.command, queued.argv) for queued in session.queue]
-        elif session.queue is not None:
+        if command.name == b"exec" and session.transaction is not None:
+            flags |= session.queued_flags
+            requests = [(queued.command, queued.argv) for queued in session.transaction.queue]
+        elif session.transaction is not None:
             return None  # it is queued
         if not flags & CHANGES:
             return None

@@ -564,7 +564,7 @@ def _has_excess(session: Session) -> bool:
     """Return whether the client has a subscription that its user may not have."""
     allows = session.user.allows_subscription
     return not (
-        all(allows(pattern, True) for pattern in session.patterns)
-        and all(allows(channel, False) for channel in session.channels)
-        and all(allows(channel, False) for channel in session.shard_channels)
+        all(allows(pattern, True) for pattern in session.subscriptions.patterns)
+        and all(allows(channel, False) for channel in session.subscriptions.channels)
+        and all(allows(channel, False) for channel in session.subscriptions.shard_channels)
     )

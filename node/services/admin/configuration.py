@@ -172,4 +172,4 @@ def _compile(glob: bytes) -> pattern.Matcher:
 
 
 def _is_local(session: Session) -> bool:
-    return session.unix_socket or session.address.startswith((b"127.", b"[::1]", b"::1"))
+    return session.socket.is_unix or session.socket.address.startswith((b"127.", b"[::1]", b"::1"))

@@ -206,7 +206,7 @@ class Clients(Component):
     )
     def get_name(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the connection's name, or null if it has none."""
-        return ctx.name or None
+        return ctx.info.name or None
 
     @GROUP.command(
         "client|setname",
@@ -243,9 +243,9 @@ class Clients(Component):
                 b"ERR %b cannot contain spaces, newlines or special characters." % argv[2]
             )
         if attribute == b"lib-name":
-            ctx.library_name = argv[3]
+            ctx.info.library_name = argv[3]
         else:
-            ctx.library_version = argv[3]
+            ctx.info.library_version = argv[3]
         return OK
 
     @GROUP.command(
@@ -286,7 +286,7 @@ class Clients(Component):
     )
     def no_evict(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Exclude the connection from client eviction (ON), or include it again (OFF)."""
-        ctx.no_evict = parse_switch(argv[2])
+        ctx.modes.no_evict = parse_switch(argv[2])
         return OK
 
     @GROUP.command(
@@ -300,8 +300,7 @@ class Clients(Component):
     )
     def no_touch(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Stop (ON) or resume (OFF) updating the access statistics of keys that are used."""
-        ctx.no_touch = parse_switch(argv[2])
-        ctx.set_gate(GATE_NO_TOUCH, ctx.no_touch)
+        ctx.set_gate(GATE_NO_TOUCH, parse_switch(argv[2]))
         return OK
 
     @GROUP.command(
@@ -316,7 +315,7 @@ class Clients(Component):
     def announce_capabilities(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. Unknown capabilities are ignored, so that newer clients can send them."""
         if any(word.lower() == b"redirect" for word in argv[2:]):
-            ctx.follows_redirects = True
+            ctx.modes.follows_redirects = True
         return OK
 
     # Commands that affect other clients.

@@ -107,7 +107,7 @@ def _make_greeting(protocol: int, mode: bytes, role: bytes, zone: bytes) -> list
 
 def is_local(session: Session) -> bool:
     """Return whether the client's address is a local one: loopback or a Unix socket."""
-    return session.unix_socket or session.address.startswith((b"127.", b"[::1]:"))
+    return session.socket.is_unix or session.socket.address.startswith((b"127.", b"[::1]:"))
 
 
 def name_client(hub: Hub, session: Session, name: bytes) -> None:
@@ -115,7 +115,7 @@ def name_client(hub: Hub, session: Session, name: bytes) -> None:
 
     The hub serves sentinels first under high load, because a sentinel considers a slow server down.
     """
-    session.name = name
+    session.info.name = name
     hub.prefer(session, SENTINEL_NAME.fullmatch(name) is not None)
 
 
@@ -179,7 +179,7 @@ class Connections(Component):
             self._update(session)
 
     def _update(self, session: Session) -> None:
-        connection = self._hub.connections.get(session.fd)
+        connection = self._hub.connections.get(session.socket.fd)
         if connection is not None and connection.session is not session:
             connection = None
         self._classify(session, connection)
@@ -361,7 +361,7 @@ class Connections(Component):
         ctx.db = engine.keyspace.databases[0]
         ctx.protocol = 2
         name_client(self._hub, ctx, b"")
-        ctx.asking = ctx.read_only = ctx.no_touch = ctx.no_evict = ctx.is_proxy = False
+        ctx.asking = ctx.modes.read_only = ctx.modes.no_evict = ctx.is_proxy = False
         ctx.set_gate(GATE_NO_TOUCH | GATE_STOPPED, False)
         ctx.reply_mode = REPLY_ON
         ctx.set_gate(GATE_REPLY, False)

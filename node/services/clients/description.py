@@ -11,6 +11,7 @@ from sentrio.node.engine.session import (
     CLASS_NORMAL,
     CLASS_PUBSUB,
     CLASS_REPLICA,
+    GATE_NO_TOUCH,
     GATE_SUBSCRIBED,
     Session,
 )
@@ -60,7 +61,7 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     until they are sent completely.
     """
     now: i64 = session.engine.keyspace.now // 1000
-    connection = hub.connections.get(session.fd)
+    connection = hub.connections.get(session.socket.fd)
     running_memory: i64 = 0
     if argv is not None:
         for word in argv:
@@ -94,13 +95,13 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     out.write(b"id=")
     write_number(out, session.id)
     out.write(b" addr=")
-    out.write(session.address)
+    out.write(session.socket.address)
     out.write(b" laddr=")
-    out.write(session.local_address)
+    out.write(session.socket.local_address)
     out.write(b" fd=")
-    write_number(out, max(session.fd, -1))
+    write_number(out, max(session.socket.fd, -1))
     out.write(b" name=")
-    out.write(session.name)
+    out.write(session.info.name)
     out.write(b" age=")
     write_number(out, now - created)
     out.write(b" idle=")
@@ -110,20 +111,20 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     out.write(b" db=")
     write_number(out, session.db.index)
     out.write(b" sub=")
-    write_number(out, len(session.channels))
+    write_number(out, len(session.subscriptions.channels))
     out.write(b" psub=")
-    write_number(out, len(session.patterns))
+    write_number(out, len(session.subscriptions.patterns))
     out.write(b" ssub=")
-    write_number(out, len(session.shard_channels))
+    write_number(out, len(session.subscriptions.shard_channels))
     out.write(b" multi=")
-    write_number(out, -1 if session.queue is None else len(session.queue))
+    write_number(out, -1 if session.transaction is None else len(session.transaction.queue))
     out.write(b" qbuf=")
     write_number(out, query)
     out.write(b" qbuf-free=0 argv-mem=")
     blocked = session.blocked
     write_number(out, parsed + (running_memory if blocked is None else blocked.size))
     out.write(b" multi-mem=")
-    write_number(out, session.queue_memory)
+    write_number(out, session.queued_memory)
     out.write(b" rbs=0 rbp=0 obl=")
     write_number(out, replied)
     out.write(b" oll=")
@@ -143,9 +144,9 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     out.write(b" resp=")
     write_number(out, session.protocol)
     out.write(b" lib-name=")
-    out.write(session.library_name)
+    out.write(session.info.library_name)
     out.write(b" lib-ver=")
-    out.write(session.library_version)
+    out.write(session.info.library_version)
 
 
 def describe_state(session: Session) -> bytes:
@@ -157,7 +158,7 @@ def describe_state(session: Session) -> bytes:
         flags += b"M"
     if session.gate & GATE_SUBSCRIBED:
         flags += b"P"
-    if session.queue is not None:
+    if session.transaction is not None:
         flags += b"x"
     if session.blocked is not None:
         flags += b"b"
@@ -174,12 +175,12 @@ def describe_state(session: Session) -> bytes:
         flags += b"c"
     if session.killed:
         flags += b"A"
-    if session.unix_socket:
+    if session.socket.is_unix:
         flags += b"U"
-    if session.read_only:
+    if session.modes.read_only:
         flags += b"r"
-    if session.no_evict:
+    if session.modes.no_evict:
         flags += b"e"
-    if session.no_touch:
+    if session.gate & GATE_NO_TOUCH:
         flags += b"T"
     return flags or b"N"

@@ -181,7 +181,7 @@ def parse_kind(name: bytes) -> Filter:
 
 
 def has_address(wanted: bytes, session: Session) -> bool:
-    return session.address == wanted
+    return session.socket.address == wanted
 
 
 def _read_number(name: bytes, value: bytes) -> int:
@@ -225,31 +225,31 @@ def _has_flags(wanted: bytes, session: Session) -> bool:
 
 
 def _has_capabilities(wanted: bytes, session: Session) -> bool:
-    return not wanted or session.follows_redirects
+    return not wanted or session.modes.follows_redirects
 
 
 def _has_local_address(wanted: bytes, session: Session) -> bool:
-    return session.local_address == wanted
+    return session.socket.local_address == wanted
 
 
 def _has_ip(wanted: bytes, session: Session) -> bool:
-    ip = session.address.rpartition(b":")[0].strip(b"[]")
-    return ip == wanted and not session.unix_socket
+    ip = session.socket.address.rpartition(b":")[0].strip(b"[]")
+    return ip == wanted and not session.socket.is_unix
 
 
 # An empty name is none, and no filter finds it.
 
 
 def _has_name(wanted: bytes, session: Session) -> bool:
-    return session.name == wanted != b""
+    return session.info.name == wanted != b""
 
 
 def _has_library_name(wanted: bytes, session: Session) -> bool:
-    return session.library_name == wanted != b""
+    return session.info.library_name == wanted != b""
 
 
 def _has_library_version(wanted: bytes, session: Session) -> bool:
-    return session.library_version == wanted != b""
+    return session.info.library_version == wanted != b""
 
 
 _KINDS: Final = {

@@ -135,7 +135,7 @@ class ClientLimits(Component):
             if census.evictable_memory < self.limit:
                 return
             session = connection.session
-            if session.no_evict or session.counted_as != CLIENT:
+            if session.modes.no_evict or session.account.counted_as != CLIENT:
                 continue
             self._report_eviction(session)
             self._hub.drop(connection)

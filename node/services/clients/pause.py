@@ -129,8 +129,8 @@ class Pause(Component):
 
     def _may_write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         flags = self.engine.table.find_flags(command, argv)
-        if command.name == b"exec":
-            for queued in session.queue or ():
+        if command.name == b"exec" and session.transaction is not None:
+            for queued in session.transaction.queue:
                 flags |= self.engine.table.find_flags(queued.command, queued.argv)
         return flags & (WRITE | MAY_REPLICATE) != 0
 

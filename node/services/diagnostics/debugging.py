@@ -496,7 +496,7 @@ class Debugging(Component):
             raise ReplyError(b"ERR maxmemory-clients is disabled.")
         found: dict[int, list[int]] = {}
         for session in self.engine.sessions.values():
-            size = session.out_size + session.query_size + session.queue_memory
+            size = session.out_size + session.query_size + session.queued_memory
             found.setdefault(size.bit_length(), []).append(size)
         lines = [
             f"bucket {power}: below {1 << power} bytes, {len(sizes)} clients, {sum(sizes)} bytes\n"

@@ -72,10 +72,10 @@ class Monitor(Component):
         if command.flags & (ADMIN | SKIP_MONITOR):
             return
         microseconds = int(self.engine.clock.wall() * 1_000_000)
-        source = session.address
+        source = session.socket.address
         if not session.id:
             source = b"lua"  # the client of commands that scripts call
-        elif session.unix_socket:
+        elif session.socket.is_unix:
             source = b"unix:" + source.removesuffix(b":0")
         line = b"+%d.%06d [%d %b] %b\r\n" % (
             microseconds // 1_000_000,

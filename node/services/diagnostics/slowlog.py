@@ -100,7 +100,14 @@ class Log:
             client = session.caller or session
             arguments = shorten(argv, self.max_arguments, self.max_bytes)
             self.entries.appendleft(
-                Entry(self._next_id, int(now), value, arguments, client.address, client.name)
+                Entry(
+                    self._next_id,
+                    int(now),
+                    value,
+                    arguments,
+                    client.socket.address,
+                    client.info.name,
+                )
             )
             self._next_id += 1
         while len(self.entries) > self.most:

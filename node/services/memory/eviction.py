@@ -208,8 +208,8 @@ class Eviction(Component):
             self._work.set()
         elif result == IN_VAIN:
             # Redis 7.0 refuses to queue any command. That includes a sentinel's REPLICAOF.
-            is_exec = session.queue is not None and command.name == b"exec"
-            if (session.queue_flags if is_exec else command.flags) & DENYOOM:
+            is_exec = session.transaction is not None and command.name == b"exec"
+            if (session.queued_flags if is_exec else command.flags) & DENYOOM:
                 return Error(OOM)
         return None
 

@@ -323,7 +323,7 @@ def test_each_client_is_redirected_to_an_address_of_its_network(node: ClusterNod
     announced = parse_addresses("for=10.0.0.0/8,10.0.0.2,7002;for=0.0.0.0/0,out.example,9002,9003")
     node.state.set_client_addresses(node.other, announced)
     near, far = node.connect(), node.connect()
-    near.session.address, far.session.address = b"10.1.2.3:50000", b"192.0.2.9:50000"
+    near.session.socket.address, far.session.socket.address = b"10.1.2.3:50000", b"192.0.2.9:50000"
     slot = key_slot(THEIRS.encode())
     for client, host in ((near, b"10.0.0.2:7002"), (far, b"out.example:9002")):
         there = Error(b"MOVED %d %b" % (slot, host))
@@ -337,7 +337,7 @@ def test_each_client_is_redirected_to_an_address_of_its_network(node: ClusterNod
         assert client("GET", MINE) == Error(b"ASK %d %b" % (key_slot(MINE.encode()), host))
         node.state.migrating.clear()
         queueing = node.connect()
-        queueing.session.address = client.session.address
+        queueing.session.socket.address = client.session.socket.address
         queueing("MULTI")
         queueing("GET", MINE)
         client.send("BLPOP", MINE, 0)
@@ -346,7 +346,7 @@ def test_each_client_is_redirected_to_an_address_of_its_network(node: ClusterNod
         gone = Error(b"MOVED %d %b" % (key_slot(MINE.encode()), host))
         assert client.read() == queueing("EXEC") == gone
         node.state.move(1 << key_slot(MINE.encode()), mine)
-    far.session.secure = True
+    far.session.socket.is_tls = True
     assert far("GET", THEIRS) == Error(b"MOVED %d out.example:9003" % slot)
 
 

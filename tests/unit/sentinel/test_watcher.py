@@ -240,7 +240,7 @@ def test_clients_get_addresses_that_they_can_reach(tmp_path: Path) -> None:
     )
     desk = Desk(tmp_path / "sentinel.conf", MASTER + "\n".join(lines))
     near, far = desk.client, LocalClient(desk.server.engine)
-    near.session.address, far.session.address = b"10.0.0.9:1", b"192.0.2.1:1"
+    near.session.socket.address, far.session.socket.address = b"10.0.0.9:1", b"192.0.2.1:1"
     for client, master, replica, peer in (
         (near, (b"127.0.0.1", b"7000"), (b"127.0.0.1", b"7001"), (b"127.0.0.1", b"26380")),
         (far, (b"203.0.113.1", b"7000"), (b"203.0.113.2", b"9001"), (b"203.0.113.1", b"26380")),

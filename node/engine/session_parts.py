@@ -1,0 +1,73 @@
+"""The parts of a session that ordinary requests do not use, by subject."""
+
+from __future__ import annotations
+
+
+class ClientSocket:
+    """Where a client is connected. The owner of the connection sets it before the first request."""
+
+    __slots__ = ("fd", "address", "local_address", "is_unix", "is_tls")
+
+    def __init__(self) -> None:
+        self.fd = -1  # the descriptor; negative without a socket, or once it has been closed
+        self.address = b""  # of the client, as ``ip:port``
+        self.local_address = b""
+        self.is_unix = False
+        self.is_tls = False
+
+
+class ClientInfo:
+    """What a client says about itself. It has no effect on its commands."""
+
+    __slots__ = ("name", "library_name", "library_version")
+
+    def __init__(self) -> None:
+        self.name = b""  # CLIENT SETNAME
+        self.library_name = b""  # CLIENT SETINFO
+        self.library_version = b""
+
+
+class ClientModes:
+    """The modes that a client has chosen."""
+
+    __slots__ = ("no_evict", "read_only", "follows_redirects")
+
+    def __init__(self) -> None:
+        self.no_evict = False  # CLIENT NO-EVICT
+        self.read_only = False  # READONLY: a replica serves reads instead of redirecting them
+        self.follows_redirects = False  # CLIENT CAPA redirect, outside of a cluster
+
+
+class ClientSubscriptions:
+    """A client's subscriptions, each kind in order. GATE_SUBSCRIBED is set if there are any."""
+
+    __slots__ = ("channels", "patterns", "shard_channels", "memory")
+
+    def __init__(self) -> None:
+        self.channels: dict[bytes, None] = {}
+        self.patterns: dict[bytes, None] = {}
+        self.shard_channels: dict[bytes, None] = {}
+        self.memory = 0  # bytes of all their names
+
+    @property
+    def count(self) -> int:
+        """The number that SUBSCRIBE confirms: channels and patterns, without shard channels."""
+        return len(self.channels) + len(self.patterns)
+
+    @property
+    def is_empty(self) -> bool:
+        """True if there is no subscription of any kind."""
+        return not (self.channels or self.patterns or self.shard_channels)
+
+
+class ClientAccount:
+    """What the periodic checks of a client's memory remember between their runs."""
+
+    __slots__ = ("counted", "counted_as", "soft_limit_since")
+
+    def __init__(self) -> None:
+        # The bytes and the kind with which the client is included in the totals of :mod:`.census`.
+        self.counted = 0
+        self.counted_as = -1
+        # When its output reached the soft limit, in Unix seconds. 0: it is below the limit.
+        self.soft_limit_since = 0.0

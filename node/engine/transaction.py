@@ -1,0 +1,38 @@
+"""The commands that a client has queued since MULTI."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.command import Command
+
+ARGUMENT_MEMORY: Final = 64  # bytes of a queued argument, besides its length
+
+
+class Queued:
+    """A command that is queued for EXEC."""
+
+    __slots__ = ("command", "argv")
+
+    def __init__(self, command: Command, argv: list[bytes]) -> None:
+        self.command = command
+        self.argv = argv
+
+
+class Transaction:
+    """An open transaction. It exists from MULTI until EXEC begins or it is discarded."""
+
+    __slots__ = ("queue", "flags", "memory", "has_failed")
+
+    def __init__(self) -> None:
+        self.queue: list[Queued] = []
+        self.flags = 0  # the flags of all commands that were added, combined
+        self.memory = 0  # bytes of their arguments
+        self.has_failed = False  # a command could not be queued, so EXEC must fail
+
+    def add(self, command: Command, argv: list[bytes]) -> None:
+        """Queue a client's request."""
+        self.queue.append(Queued(command, argv))
+        self.memory += sum(map(len, argv)) + ARGUMENT_MEMORY * len(argv)
+        self.flags |= command.flags
