@@ -17,19 +17,19 @@ from itertools import cycle
 from pathlib import Path
 from typing import Final
 
-from sentrio.testing.processes import Processes
+from sentrio.testing.launcher import Launcher
 
 POLL_SECONDS: Final = 0.005
 
 
 @cache
-def _start_fork_servers() -> Iterator[Processes]:
+def _start_fork_servers() -> Iterator[Launcher]:
     """Return two fork servers in turn.
 
     Forks share the seed of Python's hashes. A master and the replica that is started next must not,
     or a result that depends on the order of a table would be the same on both by accident.
     """
-    both = Processes(), Processes()
+    both = Launcher(), Launcher()
     for processes in both:
         processes.preload()
     return cycle(both)

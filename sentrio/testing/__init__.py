@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from sentrio.testing.cluster import Cluster, Shard
     from sentrio.testing.errors import NotWhole, StartFailed, Unsupported
-    from sentrio.testing.node import Node
     from sentrio.testing.outages import Outage
+    from sentrio.testing.process import Node
     from sentrio.testing.sentinels import Sentinels
     from sentrio.testing.server import Server
 

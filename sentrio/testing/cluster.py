@@ -10,11 +10,11 @@ from sentrio.node.client.codec import Reply, parse_pairs, raise_if_error
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
-from sentrio.testing.engines import Directives
-from sentrio.testing.formation import WHOLE_LIMIT, Formation, Obstacle, await_condition
-from sentrio.testing.node import Node
+from sentrio.testing.group import WHOLE_LIMIT, Obstacle, ServerGroup, await_condition
 from sentrio.testing.ports import HOST
-from sentrio.testing.target import Target
+from sentrio.testing.process import Node
+from sentrio.testing.programs import Directives
+from sentrio.testing.target import FaultTarget
 
 if TYPE_CHECKING:
     import redis.asyncio
@@ -25,7 +25,7 @@ NAME: Final = "sentrio"
 NODE_TIMEOUT: Final = 2000
 
 
-class Shard(Target):
+class Shard(FaultTarget):
     """A master and its replicas, as they were when the test asked for them."""
 
     def __init__(self, cluster: Cluster, master: Node, replicas: Sequence[Node]) -> None:
@@ -42,7 +42,7 @@ class Shard(Target):
         self._cluster.wait_until_whole(limit)
 
 
-class Cluster(Formation):
+class Cluster(ServerGroup):
     """Masters that share the keys, their replicas, and sentinels that replace failed masters.
 
     ```python

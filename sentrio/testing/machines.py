@@ -18,8 +18,8 @@ from sentrio.testing.faults import (
 from sentrio.testing.outages import Outage, end_processes, start_processes
 
 if TYPE_CHECKING:
-    from sentrio.testing.node import Node
-    from sentrio.testing.target import Target
+    from sentrio.testing.process import Node
+    from sentrio.testing.target import FaultTarget
 
 POLL_INTERVAL: Final = 0.01
 
@@ -50,7 +50,7 @@ class ClockShift(Outage):
 
     isolates = False
 
-    def __init__(self, target: Target, seconds: float) -> None:
+    def __init__(self, target: FaultTarget, seconds: float) -> None:
         super().__init__(target)
         self._seconds = seconds
         self._others = [node for node in self.nodes if not node.is_ours]

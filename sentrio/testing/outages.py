@@ -7,12 +7,12 @@ import signal
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.testing.processes import get_processes
+from sentrio.testing.launcher import get_launcher
 from sentrio.testing.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from sentrio.testing.node import Node
-    from sentrio.testing.target import Target
+    from sentrio.testing.process import Node
+    from sentrio.testing.target import FaultTarget
 
 
 class Outage(abc.ABC):
@@ -25,7 +25,7 @@ class Outage(abc.ABC):
     isolates = True
     """Whether the others have to do without these servers."""
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: FaultTarget) -> None:
         self.nodes: Final = list(target.members)
         self._target = target
 
@@ -97,18 +97,18 @@ class Cut(Outage):
     clients.
     """
 
-    def __init__(self, target: Target, others: Iterable[Target]) -> None:
+    def __init__(self, target: FaultTarget, others: Iterable[FaultTarget]) -> None:
         super().__init__(target)
         self._others = find_routes(node for other in others for node in other.members) or None
         self._number = 0
 
     def _cause(self) -> None:
-        self._number = get_processes().relay.cut(
+        self._number = get_launcher().proxy.cut(
             find_routes(self.nodes), self._others, clients=not self._others
         )
 
     def _remove(self) -> None:
-        get_processes().relay.heal(self._number)
+        get_launcher().proxy.heal(self._number)
 
 
 class Delay(Cut):
@@ -116,13 +116,15 @@ class Delay(Cut):
 
     isolates = False
 
-    def __init__(self, target: Target, others: Iterable[Target], milliseconds: float) -> None:
+    def __init__(
+        self, target: FaultTarget, others: Iterable[FaultTarget], milliseconds: float
+    ) -> None:
         super().__init__(target, others)
         self._milliseconds = milliseconds
 
     def _cause(self) -> None:
-        # The relay delays the request and the reply.
-        self._number = get_processes().relay.slow(
+        # The proxy delays the request and the reply.
+        self._number = get_launcher().proxy.slow(
             find_routes(self.nodes),
             self._milliseconds / 2,
             self._others,
@@ -131,7 +133,7 @@ class Delay(Cut):
 
 
 def find_routes(nodes: Iterable[Node]) -> list[str]:
-    """Return the names of servers for the relay. Raises Unsupported."""
+    """Return the names of servers for the proxy. Raises Unsupported."""
     return [node.route for node in nodes]
 
 
@@ -157,5 +159,5 @@ def start_processes(nodes: Iterable[Node]) -> None:
 
 def find_running(nodes: Iterable[Node]) -> list[Node]:
     """Return those servers whose processes run."""
-    codes = get_processes().look()
+    codes = get_launcher().look()
     return [node for node in nodes if node.pid and node.find_code(codes) is None]

@@ -1,6 +1,6 @@
 """Which server a connection comes from: the process that owns its other end.
 
-The relay has to know the sender of each connection. The protocols do not tell it reliably: a
+The proxy has to know the sender of each connection. The protocols do not tell it reliably: a
 replica names its port only after a few requests, a sentinel names only its run ID, MIGRATE names
 nothing, and TLS hides the rest. `bind-source-addr` would tell it by the address, but macOS has
 only one loopback address, and MIGRATE ignores the directive. The operating system always knows, and
@@ -10,7 +10,7 @@ A server is the process that listens on its port. So restarts need not be report
 server in its own process (`embedded.py`), connections between the two come from the same process
 that they lead to, and count as a client's.
 
-Only the standard library may be imported here: the relay starts without the package.
+Only the standard library may be imported here: the proxy starts without the package.
 """
 
 from __future__ import annotations

@@ -15,9 +15,9 @@ import pytest
 
 if TYPE_CHECKING:
     from sentrio.testing import Cluster, Sentinels, Server
-    from sentrio.testing.lender import Lender
+    from sentrio.testing.pool import FixturePool
 
-_FORMATIONS = "sentrio.testing.formation"
+_FORMATIONS = "sentrio.testing.group"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -40,49 +40,49 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 
 
 @pytest.fixture(scope="session")
-def _sentrio_lender(pytestconfig: pytest.Config) -> Iterator[Lender]:
-    from sentrio.testing.engines import set_default_engine
-    from sentrio.testing.lender import Lender
+def _sentrio_pool(pytestconfig: pytest.Config) -> Iterator[FixturePool]:
+    from sentrio.testing.pool import FixturePool
+    from sentrio.testing.programs import set_default_engine
 
     engine = pytestconfig.getoption("sentrio_engine") or pytestconfig.getini("sentrio_engine")
     if engine:
         set_default_engine(engine)
-    lender = Lender()
-    yield lender
-    lender.close()
+    pool = FixturePool()
+    yield pool
+    pool.close()
 
 
 @pytest.fixture
-def sentrio_server(_sentrio_lender: Lender) -> Iterator[Server]:
+def sentrio_server(_sentrio_pool: FixturePool) -> Iterator[Server]:
     """An empty server (`sentrio.testing.Server`), the same process for all tests."""
     from sentrio.testing import Server
 
-    with _sentrio_lender.lend(Server) as server:
+    with _sentrio_pool.acquire(Server) as server:
         yield server
 
 
 @pytest.fixture
-def sentrio_sentinels(_sentrio_lender: Lender) -> Iterator[Sentinels]:
+def sentrio_sentinels(_sentrio_pool: FixturePool) -> Iterator[Sentinels]:
     """An empty master with two replicas and three sentinels (`sentrio.testing.Sentinels`)."""
     from sentrio.testing import Sentinels
 
-    with _sentrio_lender.lend(Sentinels) as sentinels:
+    with _sentrio_pool.acquire(Sentinels) as sentinels:
         yield sentinels
 
 
 @pytest.fixture
-def sentrio_cluster(_sentrio_lender: Lender) -> Iterator[Cluster]:
+def sentrio_cluster(_sentrio_pool: FixturePool) -> Iterator[Cluster]:
     """An empty cluster of three masters with a replica each, and three sentinels
     (`sentrio.testing.Cluster`).
     """
     from sentrio.testing import Cluster
 
-    with _sentrio_lender.lend(Cluster) as cluster:
+    with _sentrio_pool.acquire(Cluster) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def start_sentrio_server(_sentrio_lender: Lender) -> Iterator[Callable[..., Server]]:
+def start_sentrio_server(_sentrio_pool: FixturePool) -> Iterator[Callable[..., Server]]:
     """A function that starts a server for this test alone.
 
     Its arguments are those of `sentrio.testing.Server`: ``directives``, ``password``,
@@ -95,7 +95,7 @@ def start_sentrio_server(_sentrio_lender: Lender) -> Iterator[Callable[..., Serv
 
 
 @pytest.fixture
-def start_sentrio_sentinels(_sentrio_lender: Lender) -> Iterator[Callable[..., Sentinels]]:
+def start_sentrio_sentinels(_sentrio_pool: FixturePool) -> Iterator[Callable[..., Sentinels]]:
     """A function that starts a master, replicas and sentinels for this test alone.
 
     Its arguments are those of `sentrio.testing.Sentinels`: ``replicas``, ``sentinels`` ...
@@ -107,7 +107,7 @@ def start_sentrio_sentinels(_sentrio_lender: Lender) -> Iterator[Callable[..., S
 
 
 @pytest.fixture
-def start_sentrio_cluster(_sentrio_lender: Lender) -> Iterator[Callable[..., Cluster]]:
+def start_sentrio_cluster(_sentrio_pool: FixturePool) -> Iterator[Callable[..., Cluster]]:
     """A function that starts a cluster for this test alone.
 
     Its arguments are those of `sentrio.testing.Cluster`: ``shards``, ``replicas`` ...

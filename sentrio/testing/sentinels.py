@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.client.codec import parse_pairs, raise_if_error
 from sentrio.node.client.info import parse_info
-from sentrio.testing.engines import Directives
-from sentrio.testing.formation import Formation, Obstacle, await_condition
-from sentrio.testing.node import Node
+from sentrio.testing.group import Obstacle, ServerGroup, await_condition
 from sentrio.testing.ports import HOST
+from sentrio.testing.process import Node
+from sentrio.testing.programs import Directives
 
 if TYPE_CHECKING:
     import redis
@@ -21,7 +21,7 @@ SERVICE: Final = "sentrio"
 """The name under which sentinels know the master."""
 
 
-class Sentinels(Formation):
+class Sentinels(ServerGroup):
     """A master, its replicas, and sentinels that replace the master when it fails.
 
     ```python

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from sentrio.testing.formation import Formation, Obstacle
-from sentrio.testing.node import Node
+from sentrio.testing.group import Obstacle, ServerGroup
+from sentrio.testing.process import Node
 
 if TYPE_CHECKING:
     import redis
     import redis.asyncio
 
 
-class Server(Formation):
+class Server(ServerGroup):
     """A data server without replicas.
 
     ```python

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from sentrio.testing.outages import Cut, Delay, Kill, Outage, Pause
 
 if TYPE_CHECKING:
-    from sentrio.testing.node import Node
+    from sentrio.testing.process import Node
 
 
-class Target(abc.ABC):
+class FaultTarget(abc.ABC):
     """One or several servers, with the faults that tests can cause.
 
     Each fault lasts as long as a `with` block, or in trio and asyncio an `async with` block. At the
@@ -39,7 +39,7 @@ class Target(abc.ABC):
         """Suspend the servers (SIGSTOP). They keep their connections, but do not answer."""
         return Pause(self)
 
-    def cut_off(self, *others: Target) -> Outage:
+    def cut_off(self, *others: FaultTarget) -> Outage:
         """Let no bytes pass between these servers and ``others``; by default, all other servers and
         all clients.
 
@@ -48,7 +48,7 @@ class Target(abc.ABC):
         """
         return Cut(self, others)
 
-    def slowed(self, milliseconds: float, *others: Target) -> Outage:
+    def slowed(self, milliseconds: float, *others: FaultTarget) -> Outage:
         """Let each request between these servers and ``others`` take longer; by default, all other
         servers and all clients.
         """

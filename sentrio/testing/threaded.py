@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING
 
 from sentrio.testing.embedded import EmbeddedError, EmbeddedNode
 from sentrio.testing.errors import StartFailed, Unsupported
-from sentrio.testing.node import Node
+from sentrio.testing.process import Node
 
 if TYPE_CHECKING:
-    from sentrio.testing.formation import Formation
+    from sentrio.testing.group import ServerGroup
 
 
 class ThreadedNode(Node):
     """A node that runs in a thread, with the faults that are possible there."""
 
-    def __init__(self, formation: Formation, name: str, program: str) -> None:
+    def __init__(self, formation: ServerGroup, name: str, program: str) -> None:
         super().__init__(formation, name, program)
         self._thread = EmbeddedNode(self.folder, port=self.own_port)
 
@@ -28,7 +28,7 @@ class ThreadedNode(Node):
         raise self._refuse("disconnected")
 
     def open_ways(self) -> None:
-        """Connect directly: the relay could not tell this node from its clients."""
+        """Connect directly: the proxy could not tell this node from its clients."""
         self.port, self.bus_port = self.own_port, self.own_bus_port
 
     def close_ways(self) -> None:

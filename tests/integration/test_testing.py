@@ -355,10 +355,10 @@ def test_servers_end_with_their_keeper() -> None:
     program = """
         import os, signal
         from sentrio.testing import Server
-        from sentrio.testing.processes import get_processes
+        from sentrio.testing.launcher import get_launcher
         server = Server().start()
         print(server.pid, flush=True)
-        os.kill(get_processes().pid, signal.SIGKILL)
+        os.kill(get_launcher().pid, signal.SIGKILL)
         """
     pid = int(_run(program))
     wait_until(lambda: not psutil.pid_exists(pid), "the end of the server")

@@ -189,14 +189,14 @@ def test_no_process_is_left(run_project: RunProject, pytester: pytest.Pytester, 
         f"""
         import os, signal, time
         from pathlib import Path
-        from sentrio.testing.processes import get_processes
+        from sentrio.testing.launcher import get_launcher
 
         def test_it(sentrio_server, start_sentrio_sentinels):
             shop = start_sentrio_sentinels(replicas=1, sentinels=1)
             nodes = [*sentrio_server.nodes, *shop.nodes, *shop.sentinels]
-            processes = get_processes()
-            folders = [str(processes.folder), str(Path(processes.relay.address).parent)]
-            pids = [processes.pid, processes.relay.pid, *(node.pid for node in nodes)]
+            processes = get_launcher()
+            folders = [str(processes.folder), str(Path(processes.proxy.address).parent)]
+            pids = [processes.pid, processes.proxy.pid, *(node.pid for node in nodes)]
             Path("pids").write_text(" ".join(map(str, pids)))
             Path("folders").write_text(" ".join(folders))
             nodes[0].paused().begin()  # a stopped process must end, too

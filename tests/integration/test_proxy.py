@@ -1,4 +1,4 @@
-"""The relay that cuts and slows connections between servers (sentrio.testing.relay)."""
+"""The proxy that cuts and slows connections between servers (sentrio.testing.proxy)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing.relay import CLIENTS, Relay, RelayError
+from sentrio.testing.proxy import CLIENTS, Proxy, ProxyError
 from tests.clusters import Node, wait_for_state
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.pace import patience
@@ -42,13 +42,13 @@ KINDS = pytest.mark.parametrize("kind", ["ours", "redis", long("redis-8"), long(
 
 
 @pytest.fixture(params=["linux", "portable"])
-def relay(request: pytest.FixtureRequest) -> Iterator[Relay]:
+def proxy(request: pytest.FixtureRequest) -> Iterator[Proxy]:
     if request.param == "portable":
-        with Relay("--portable") as relay:
-            yield relay
+        with Proxy("--portable") as proxy:
+            yield proxy
     elif sys.platform == "linux":
-        with Relay() as relay:
-            yield relay
+        with Proxy() as proxy:
+            yield proxy
     else:
         pytest.skip("needs Linux")
 
@@ -64,9 +64,9 @@ def connect(port: int) -> socket.socket:
     return socket.create_connection((HOST, port), timeout=patience(10))
 
 
-def pair(relay: Relay, listener: socket.socket) -> tuple[socket.socket, socket.socket]:
-    """Return both ends of a connection through the relay."""
-    (port,) = relay.add("a", [listener.getsockname()[1]])
+def pair(proxy: Proxy, listener: socket.socket) -> tuple[socket.socket, socket.socket]:
+    """Return both ends of a connection through the proxy."""
+    (port,) = proxy.add("a", [listener.getsockname()[1]])
     client = connect(port)
     server, _ = listener.accept()
     server.settimeout(patience(10))
@@ -105,8 +105,8 @@ def resident(pid: int) -> int:
 # Forwarding.
 
 
-def test_each_direction_ends_by_itself(relay: Relay, listener: socket.socket) -> None:
-    client, server = pair(relay, listener)
+def test_each_direction_ends_by_itself(proxy: Proxy, listener: socket.socket) -> None:
+    client, server = pair(proxy, listener)
     with client, server:
         client.sendall(b"question")
         client.shutdown(socket.SHUT_WR)
@@ -117,10 +117,10 @@ def test_each_direction_ends_by_itself(relay: Relay, listener: socket.socket) ->
 
 
 @pytest.mark.parametrize("delay", [0, 5])
-def test_much_data_in_both_directions(relay: Relay, listener: socket.socket, delay: int) -> None:
-    client, server = pair(relay, listener)
+def test_much_data_in_both_directions(proxy: Proxy, listener: socket.socket, delay: int) -> None:
+    client, server = pair(proxy, listener)
     if delay:
-        relay.slow(["a"], delay)
+        proxy.slow(["a"], delay)
     there, back = os.urandom(12_000_000), os.urandom(8_000_000)
     received: dict[str, bytes] = {}
 
@@ -149,62 +149,62 @@ def test_much_data_in_both_directions(relay: Relay, listener: socket.socket, del
 @pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="reads memory from /proc")
 @pytest.mark.parametrize("delay", [0, 5])
 def test_a_slow_reader_holds_its_sender_back(
-    relay: Relay, listener: socket.socket, delay: int
+    proxy: Proxy, listener: socket.socket, delay: int
 ) -> None:
-    client, server = pair(relay, listener)
+    client, server = pair(proxy, listener)
     if delay:
-        relay.slow(["a"], delay)
+        proxy.slow(["a"], delay)
     with client, server:
-        before = resident(relay.pid)
+        before = resident(proxy.pid)
         client.settimeout(0.3)
         sent = 0
         with suppress(TimeoutError):
             while sent < 100_000_000:
                 sent += client.send(bytes(1 << 20))
         assert sent < 100_000_000
-        assert resident(relay.pid) - before < 12_000_000
+        assert resident(proxy.pid) - before < 12_000_000
         client.shutdown(socket.SHUT_WR)
         assert len(read_all(server)) == sent
 
 
-def test_a_server_that_does_not_listen(relay: Relay) -> None:
-    (port,) = relay.add("a", [free_port()])
+def test_a_server_that_does_not_listen(proxy: Proxy) -> None:
+    (port,) = proxy.add("a", [free_port()])
     assert_refused(port)
 
 
-def test_ports_can_be_chosen(relay: Relay) -> None:
+def test_ports_can_be_chosen(proxy: Proxy) -> None:
     port = free_port()
-    assert relay.add("a", [free_port()], [port]) == [port]
-    with pytest.raises(RelayError, match="in use"):
-        relay.add("b", [free_port()], [port])
-    relay.remove("a")
-    assert relay.add("b", [free_port()], [port]) == [port]
+    assert proxy.add("a", [free_port()], [port]) == [port]
+    with pytest.raises(ProxyError, match="in use"):
+        proxy.add("b", [free_port()], [port])
+    proxy.remove("a")
+    assert proxy.add("b", [free_port()], [port]) == [port]
 
 
-def test_relay_leaves_nothing_behind() -> None:
-    relay = Relay()
-    os.kill(relay.pid, signal.SIGINT)
-    relay.heal()
-    os.kill(relay.pid, signal.SIGTERM)
-    wait_until(lambda: not Path(relay.address).parent.exists(), "the end")
-    relay.close()
+def test_proxy_leaves_nothing_behind() -> None:
+    proxy = Proxy()
+    os.kill(proxy.pid, signal.SIGINT)
+    proxy.heal()
+    os.kill(proxy.pid, signal.SIGTERM)
+    wait_until(lambda: not Path(proxy.address).parent.exists(), "the end")
+    proxy.close()
     with pytest.raises(ProcessLookupError):
-        os.kill(relay.pid, 0)
-    with pytest.raises(RelayError, match="has ended"):
-        relay.heal()
+        os.kill(proxy.pid, 0)
+    with pytest.raises(ProxyError, match="has ended"):
+        proxy.heal()
 
 
 # Faults between a server and clients.
 
 
-def test_a_cut_is_silent_and_loses_nothing(relay: Relay, listener: socket.socket) -> None:
-    client, server = pair(relay, listener)
+def test_a_cut_is_silent_and_loses_nothing(proxy: Proxy, listener: socket.socket) -> None:
+    client, server = pair(proxy, listener)
     port = client.getpeername()[1]
     with client, server:
-        relay.cut(["a"])  # from other servers only
+        proxy.cut(["a"])  # from other servers only
         client.sendall(b"1")
         assert server.recv(1) == b"1"
-        cut = relay.cut(["a"], clients=True)
+        cut = proxy.cut(["a"], clients=True)
         client.sendall(b"2")
         server.sendall(b"3")
         assert is_silent(server)
@@ -214,7 +214,7 @@ def test_a_cut_is_silent_and_loses_nothing(relay: Relay, listener: socket.socket
             hasty.sendall(b"5")
             hasty.close()
             assert is_silent(late)
-            relay.heal(cut)
+            proxy.heal(cut)
             assert (server.recv(2), client.recv(2)) == (b"2", b"3")
             accepted, _ = listener.accept()
             with accepted:
@@ -227,24 +227,24 @@ def test_a_cut_is_silent_and_loses_nothing(relay: Relay, listener: socket.socket
             listener.accept()
 
 
-def test_a_cut_can_refuse(relay: Relay, listener: socket.socket) -> None:
-    client, server = pair(relay, listener)
+def test_a_cut_can_refuse(proxy: Proxy, listener: socket.socket) -> None:
+    client, server = pair(proxy, listener)
     port = client.getpeername()[1]
     with client, server:
-        cut = relay.cut(["a"], [CLIENTS], refuse=True)
+        cut = proxy.cut(["a"], [CLIENTS], refuse=True)
         for sock in (client, server):
             with pytest.raises(ConnectionResetError):
                 sock.recv(1)
         assert_refused(port)
-        relay.heal(cut)
+        proxy.heal(cut)
         with connect(port), listener.accept()[0]:
             pass
 
 
-def test_a_delay_affects_both_directions(relay: Relay, listener: socket.socket) -> None:
-    client, server = pair(relay, listener)
+def test_a_delay_affects_both_directions(proxy: Proxy, listener: socket.socket) -> None:
+    client, server = pair(proxy, listener)
     with client, server:
-        relay.slow(["a"], 50)
+        proxy.slow(["a"], 50)
         began = time.monotonic()
         client.sendall(b"1")
         client.sendall(b"2")
@@ -254,7 +254,7 @@ def test_a_delay_affects_both_directions(relay: Relay, listener: socket.socket) 
         server.sendall(b"3")
         assert client.recv(1) == b"3"
         assert time.monotonic() - began >= 0.1
-        relay.heal()
+        proxy.heal()
         began = time.monotonic()
         server.sendall(b"4")
         assert client.recv(1) == b"4"
@@ -264,8 +264,8 @@ def test_a_delay_affects_both_directions(relay: Relay, listener: socket.socket) 
 # Faults among servers.
 
 
-def announcing(command: list[str], relay: Relay, name: str, *directives: str) -> Server:
-    """Return a server, not started yet, that announces a port of the relay."""
+def announcing(command: list[str], proxy: Proxy, name: str, *directives: str) -> Server:
+    """Return a server, not started yet, that announces a port of the proxy."""
     quick = (
         "--repl-timeout",
         "3",
@@ -276,16 +276,16 @@ def announcing(command: list[str], relay: Relay, name: str, *directives: str) ->
     )
     server = Server(command, *quick, *directives, name=name)
     server.port = free_port()
-    (port,) = relay.add(name, [server.port])
+    (port,) = proxy.add(name, [server.port])
     server.directives += ["--replica-announce-port", str(port)]
     return server
 
 
 @KINDS
-def test_a_cut_between_two_of_three_servers(kind: str, relay: Relay) -> None:
+def test_a_cut_between_two_of_three_servers(kind: str, proxy: Proxy) -> None:
     command = commands(kind)
     with ExitStack() as stack:
-        servers = [announcing(command, relay, name) for name in "abc"]
+        servers = [announcing(command, proxy, name) for name in "abc"]
         ports = {s.name: s.directives[-1] for s in servers}
         clients = []
         for server in servers:
@@ -302,14 +302,14 @@ def test_a_cut_between_two_of_three_servers(kind: str, relay: Relay) -> None:
         for replica in (b, c):
             replica("REPLICAOF", HOST, ports["a"])
         wait_until(lambda: link(b) == link(c) == "up", "two replicas")
-        cut = relay.cut(["a"], ["b"])
+        cut = proxy.cut(["a"], ["b"])
         wait_until(lambda: link(b) == "down", "the timeout")
         assert link(c) == "up"
         with Client((HOST, int(ports["a"]))) as client:
             assert client("SET", "k", "v") == OK
         wait_until(lambda: c("GET", "k") == b"v", "the other replica")
         assert b("GET", "k") == NOTHING
-        relay.heal(cut)
+        proxy.heal(cut)
         wait_until(lambda: b("GET", "k") == b"v", "the end of the cut")
 
 
@@ -317,13 +317,13 @@ def test_a_cut_between_two_of_three_servers(kind: str, relay: Relay) -> None:
 def test_a_cluster_replaces_a_master_that_is_cut_off(kind: str) -> None:
     command = commands(kind)
     with ExitStack() as stack:
-        relay = stack.enter_context(Relay())
+        proxy = stack.enter_context(Proxy())
         nodes = []
         for number in range(4):
             node = Node(command, "--cluster-node-timeout", "500", name=f"{kind}-{number}")
             node.port = free_port()
             bus = int(node.directives[node.directives.index("--cluster-port") + 1])
-            ports = relay.add(node.name, [node.port, bus])
+            ports = proxy.add(node.name, [node.port, bus])
             node.directives += ["--cluster-announce-port", str(ports[0])]
             node.directives += ["--cluster-announce-bus-port", str(ports[1])]
             node.directives += ["--replica-announce-port", str(ports[0])]
@@ -333,7 +333,7 @@ def test_a_cluster_replaces_a_master_that_is_cut_off(kind: str) -> None:
         for node in nodes:
             node.await_ready()
             if node is not nodes[0]:
-                node("CLUSTER", "MEET", HOST, *relay_ports(nodes[0]))
+                node("CLUSTER", "MEET", HOST, *proxy_ports(nodes[0]))
         masters, replica = nodes[:3], nodes[3]
         for number, master in enumerate(masters):
             master("CLUSTER", "ADDSLOTSRANGE", number * 5462, min(number * 5462 + 5461, 16383))
@@ -341,15 +341,15 @@ def test_a_cluster_replaces_a_master_that_is_cut_off(kind: str) -> None:
         replica("CLUSTER", "REPLICATE", masters[0].id)
         wait_for_state(nodes)
         wait_until(lambda: info(replica.client)["master_link_status"] == "up", "the replica")
-        cut = relay.cut([masters[0].name])
+        cut = proxy.cut([masters[0].name])
         wait_until(lambda: info(replica.client)["role"] == "master", "the failover")
         wait_until(lambda: masters[0].state() == "fail", "the minority")
-        relay.heal(cut)
+        proxy.heal(cut)
         wait_until(lambda: info(masters[0].client)["role"] == "slave", "the end of the cut")
         wait_for_state(nodes)
 
 
-def relay_ports(node: Node) -> list[str]:
+def proxy_ports(node: Node) -> list[str]:
     """Return the ports that a node announces: for clients, and for the bus."""
     words = node.directives
     return [words[words.index(f"--cluster-announce-{kind}") + 1] for kind in ("port", "bus-port")]
@@ -359,14 +359,14 @@ def relay_ports(node: Node) -> list[str]:
 def test_sentinels_replace_a_master_that_is_cut_off(kind: str) -> None:
     command = commands(kind)
     with ExitStack() as stack:
-        relay = stack.enter_context(Relay())
-        servers = [announcing(command, relay, name) for name in ("a", "b")]
+        proxy = stack.enter_context(Proxy())
+        servers = [announcing(command, proxy, name) for name in ("a", "b")]
         ports = [int(server.directives[-1]) for server in servers]
         servers[1].directives += ["--replicaof", f"{HOST} {ports[0]}"]
         sentinels = []
         for name in ("s0", "s1", "s2"):
             port = free_port()
-            (announced,) = relay.add(name, [port])
+            (announced,) = proxy.add(name, [port])
             statements = [
                 f"monitor {NAME} {HOST} {ports[0]} 2",
                 f"down-after-milliseconds {NAME} 1000",
@@ -406,13 +406,13 @@ def test_sentinels_replace_a_master_that_is_cut_off(kind: str) -> None:
             )
 
         wait_until(lambda: see("master", 0), "the introduction", 60)
-        cut = relay.cut(["a"])
+        cut = proxy.cut(["a"])
         wait_until(lambda: role(servers[1]) == "master", "the failover", 60)
         assert role(servers[0]) == "master"
-        relay.heal(cut)
+        proxy.heal(cut)
         wait_until(lambda: role(servers[0]) == "slave", "the end of the cut", 60)
         wait_until(lambda: see("master", 1), "agreement", 60)
-        relay.cut(["s0"])
+        proxy.cut(["s0"])
         wait_until(lambda: "s_down" in str(watchers[0]("SENTINEL", "MASTER", NAME)), "solitude")
         assert see_master(watchers[1]) == "master"
 

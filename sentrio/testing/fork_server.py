@@ -44,7 +44,7 @@ ROUTER: Final = "router"
 OWN_PROGRAMS: Final = {NODE: "run_node", SENTINEL: "run_sentinel", ROUTER: "run_router"}
 
 
-class Keeper:
+class ForkServer:
     """Starts and ends processes.
 
     ``folder`` is removed in the end, and others that it is told of. Exit codes are those of
@@ -190,7 +190,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, _exit)
     signal.signal(signal.SIGHUP, _exit)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    Keeper(socket.socket(fileno=int(sys.argv[1])), Path(sys.argv[2])).serve()
+    ForkServer(socket.socket(fileno=int(sys.argv[1])), Path(sys.argv[2])).serve()
 
 
 if __name__ == "__main__":

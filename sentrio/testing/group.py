@@ -20,7 +20,13 @@ from sentrio.node.client.codec import Reply, Word, parse_pairs
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.words import quote
 from sentrio.testing.access import Access
-from sentrio.testing.engines import (
+from sentrio.testing.errors import NotWhole, StartFailed
+from sentrio.testing.fork_server import SENTINEL
+from sentrio.testing.launcher import get_launcher
+from sentrio.testing.outages import end_processes, find_running, start_processes
+from sentrio.testing.ports import HOST
+from sentrio.testing.process import LOG_TAIL, Node
+from sentrio.testing.programs import (
     EMBEDDED,
     OURS,
     Directives,
@@ -28,13 +34,7 @@ from sentrio.testing.engines import (
     find_program,
     list_words,
 )
-from sentrio.testing.errors import NotWhole, StartFailed
-from sentrio.testing.keeper import SENTINEL
-from sentrio.testing.node import LOG_TAIL, Node
-from sentrio.testing.outages import end_processes, find_running, start_processes
-from sentrio.testing.ports import HOST
-from sentrio.testing.processes import get_processes
-from sentrio.testing.target import Target
+from sentrio.testing.target import FaultTarget
 from sentrio.testing.threads import run_in_thread
 
 POLL_INTERVAL: Final = 0.005
@@ -67,7 +67,7 @@ VARYING: Final = frozenset(("slaveof", "replicaof"))
 
 _numbers = itertools.count(1)
 
-running: list[Formation] = []
+running: list[ServerGroup] = []
 """All formations that have been started and not yet stopped."""
 
 
@@ -75,7 +75,7 @@ class Obstacle(Exception):
     """The message says why a formation is not whole yet."""
 
 
-class Formation(Target):
+class ServerGroup(FaultTarget):
     """A context manager that starts servers, and stops them at the end of the block.
 
     In trio and asyncio, use `async with`. ``nodes`` are the data servers.
@@ -146,7 +146,7 @@ class Formation(Target):
 
     def start(self) -> Self:
         """Start all servers, and wait until they work together. Raises StartFailed, NotWhole."""
-        processes = get_processes()
+        processes = get_launcher()
         if self.engine == OURS or self._has_sentinels():
             processes.preload()
         self.folder = processes.folder / f"{type(self).__name__.lower()}-{next(_numbers)}"

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from sentrio.testing.errors import StartFailed
-from sentrio.testing.keeper import NODE
+from sentrio.testing.fork_server import NODE
 
 OURS: Final = "sentrio"
 EMBEDDED: Final = "embedded"

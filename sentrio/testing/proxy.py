@@ -1,7 +1,7 @@
 """Cuts and slows connections between servers, without root, on Linux and macOS.
 
-Each server announces ports of a relay instead of its own, so that the others, and clients that
-follow MOVED, CLUSTER SLOTS or a sentinel, connect through the relay:
+Each server announces ports of a proxy instead of its own, so that the others, and clients that
+follow MOVED, CLUSTER SLOTS or a sentinel, connect through the proxy:
 
 - a node: `cluster-announce-port`, `cluster-announce-bus-port` and `replica-announce-port`
 - a replica without a cluster: `replica-announce-port`
@@ -10,23 +10,23 @@ follow MOVED, CLUSTER SLOTS or a sentinel, connect through the relay:
 Commands that introduce servers to each other (CLUSTER MEET, REPLICAOF, SENTINEL MONITOR) must name
 these ports, too.
 
-Clients pass through the relay as well, so that a test can cut them off. That adds 40 microseconds
+Clients pass through the proxy as well, so that a test can cut them off. That adds 40 microseconds
 to a GET. Valkey 9.1 could give them other ports than nodes (`cluster-announce-client-port`), but
 neither Redis nor sentinels can. The servers' own ports remain open, and no fault affects them:
 there, a test can ask a server what it thinks while it is cut off.
 
-Two things differ from a direct connection. A server sees the relay's port as that of its client.
+Two things differ from a direct connection. A server sees the proxy's port as that of its client.
 And when a server has ended, new connections to it are reset instead of refused.
 
-    with Relay() as relay:
-        port, bus_port = relay.add("a", [7000, 17000])
+    with Proxy() as proxy:
+        port, bus_port = proxy.add("a", [7000, 17000])
         ...
-        cut = relay.cut(["a"], clients=True)
+        cut = proxy.cut(["a"], clients=True)
         ...
-        relay.heal(cut)
+        proxy.heal(cut)
 
-The relay is a process (`forwarder.py`), so that a busy test does not slow the cluster down. It ends
-when the process that has started it ends.
+The proxy is a process (`proxy_server.py`), so that a busy test does not slow the cluster down. It
+ends when the process that has started it ends.
 """
 
 from __future__ import annotations
@@ -43,28 +43,28 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from sentrio.testing.forwarder import CLIENTS
+from sentrio.testing.proxy_server import CLIENTS
 
-__all__ = ["CLIENTS", "Relay", "RelayError"]
+__all__ = ["CLIENTS", "Proxy", "ProxyError"]
 
-# The package itself would take longer to import than the relay takes to start.
+# The package itself would take longer to import than the proxy takes to start.
 PROGRAM: Final = """
 import sys, types
 folder = sys.argv.pop()
 for name, path in (("sentrio", folder), ("sentrio.testing", folder + "/testing")):
     sys.modules[name] = types.ModuleType(name)
     sys.modules[name].__path__ = [path]
-from sentrio.testing.forwarder import main
+from sentrio.testing.proxy_server import main
 main()
 """
 
 
-class RelayError(Exception):
-    """The relay cannot do what it was told. The message says why."""
+class ProxyError(Exception):
+    """The proxy cannot do what it was told. The message says why."""
 
 
-class Relay:
-    """The relay of a cluster.
+class Proxy:
+    """The proxy of a cluster.
 
     Servers have any names that the caller gives them. All methods take about a millisecond, and
     have taken effect when they return. Threads may call them at once.
@@ -72,7 +72,7 @@ class Relay:
 
     def __init__(self, *options: str) -> None:
         # A short path, since that of a socket may have only about a hundred characters.
-        self._folder = Path(tempfile.mkdtemp(prefix="sentrio-relay-"))
+        self._folder = Path(tempfile.mkdtemp(prefix="sentrio-proxy-"))
         self.address = str(self._folder / "control")
         package = str(Path(__file__).parents[1])
         self._process = subprocess.Popen(
@@ -84,15 +84,15 @@ class Relay:
         try:
             assert self._process.stdout is not None
             if not self._process.stdout.readline():
-                raise RelayError("The relay has ended at its start. Its error is printed above.")
+                raise ProxyError("The proxy has ended at its start. Its error is printed above.")
             self._sock.connect(self.address)
         except BaseException:
             self.close()
             raise
         self._answers = self._sock.makefile("rb")
-        self._lock = threading.Lock()  # held from an order to its answer
+        self._lock = threading.Lock()  # held from a request to its answer
 
-    def __enter__(self) -> Relay:
+    def __enter__(self) -> Proxy:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -100,11 +100,11 @@ class Relay:
 
     @property
     def pid(self) -> int:
-        """The ID of the relay's process."""
+        """The ID of the proxy's process."""
         return self._process.pid
 
     def close(self) -> None:
-        """End the relay and all connections through it."""
+        """End the proxy and all connections through it."""
         self._sock.close()
         assert self._process.stdin is not None
         assert self._process.stdout is not None
@@ -114,18 +114,18 @@ class Relay:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def add(self, server: str, targets: Collection[int], ports: Collection[int] = ()) -> list[int]:
-        """Open a port of the relay for each port of a server, and return them.
+        """Open a port of the proxy for each port of a server, and return them.
 
-        The server need not run yet, and may restart at any time. ``ports`` are the relay's ports;
-        by default they are free ones. Raises RelayError if one is in use.
+        The server need not run yet, and may restart at any time. ``ports`` are the proxy's ports;
+        by default they are free ones. Raises ProxyError if one is in use.
         """
-        result = self._order("add", server=server, targets=list(targets), ports=list(ports))
+        result = self._request("add", server=server, targets=list(targets), ports=list(ports))
         assert isinstance(result, list)
         return result
 
     def remove(self, server: str) -> None:
         """Close a server's ports and its connections through them."""
-        self._order("remove", server=server)
+        self._request("remove", server=server)
 
     def cut(
         self,
@@ -162,7 +162,7 @@ class Relay:
 
     def heal(self, fault: int | None = None) -> None:
         """End a fault, or all of them. It may have ended before."""
-        self._order("heal", number=fault)
+        self._request("heal", number=fault)
 
     def _begin(
         self,
@@ -173,7 +173,7 @@ class Relay:
         delay: float = 0.0,
         refuse: bool = False,
     ) -> int:
-        result = self._order(
+        result = self._request(
             "begin",
             side=list(side),
             others=None if others is None else list(others),
@@ -184,14 +184,14 @@ class Relay:
         assert isinstance(result, int)
         return result
 
-    def _order(self, name: str, **arguments: object) -> object:
+    def _request(self, name: str, **arguments: object) -> object:
         answer = b""
         with self._lock, suppress(OSError):
-            self._sock.sendall(json.dumps({"order": name, **arguments}).encode() + b"\n")
+            self._sock.sendall(json.dumps({"request": name, **arguments}).encode() + b"\n")
             answer = self._answers.readline()
         if not answer:
-            raise RelayError("The relay has ended. Was its process killed?")
+            raise ProxyError("The proxy has ended. Was its process killed?")
         reply = json.loads(answer)
         if "error" in reply:
-            raise RelayError(reply["error"])
+            raise ProxyError(reply["error"])
         return reply["result"]

@@ -1,14 +1,14 @@
-"""The relay's process: forwards the connections of a cluster, and holds them back.
+"""The proxy's process: forwards the connections of a cluster, and holds them back.
 
 One loop in one thread. As long as no fault is in force, a connection costs two system calls for
-each piece in each direction, without a look at where it comes from.
+each chunk in each direction, without a look at where it comes from.
 
 A cut does what a broken network does: connections stay open and silent, and what was sent arrives
-after the cut, unless its sender has given up. The kernel accepts new connections before the relay
+after the cut, unless its sender has given up. The kernel accepts new connections before the proxy
 can prevent it. They stay silent, where a broken network would not even establish them.
 
 Only the standard library may be imported here: the process starts in a few hundredths of a second,
-without the package (`relay.py`).
+without the package (`proxy.py`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from typing import IO, Any, Final
 from sentrio.testing.owners import NoOwners, open_owners, read_lsof, start_lsof
 
 CLIENTS: Final = ""
-"""The name that stands for all that are not servers of the relay."""
+"""The name that stands for all that are not servers of the proxy."""
 HOST: Final = "127.0.0.1"
 
 IN: Final = select.POLLIN
@@ -43,14 +43,14 @@ GONE: Final = getattr(select, "EPOLLRDHUP", 0)
 does not report it, connections that were opened during a cut and given up still reach the server.
 """
 
-CHUNK: Final = 256 * 1024
+CHUNK_BYTES: Final = 256 * 1024
 """The most bytes that wait in a direction without a delay."""
-DELAYED: Final = 8 * 1024 * 1024
+MAX_DELAYED_BYTES: Final = 8 * 1024 * 1024
 """The most bytes that wait in a direction with a delay."""
 RESET: Final = struct.pack("ii", 1, 0)
 """The value of SO_LINGER with which closing a socket resets the connection."""
 
-MOST_FILES: Final = 10240
+MAX_FILES: Final = 10240
 """The limit of open files that the process asks for. macOS allows no more."""
 
 PORTABLE: Final = "--portable"
@@ -60,7 +60,7 @@ FREE: Final = 0
 HELD: Final = 1
 REFUSED: Final = 2
 
-_buffer: Final = bytearray(CHUNK)
+_buffer: Final = bytearray(CHUNK_BYTES)
 _view: Final = memoryview(_buffer)
 
 
@@ -71,7 +71,7 @@ Find = Callable[
 """See `LinuxOwners.find`."""
 
 
-class Fault:
+class NetworkFault:
     """A cut or a delay between servers.
 
     side     the names of the servers that it hits
@@ -106,7 +106,7 @@ class Fault:
         return other not in self.side and (other != CLIENTS or self.clients)
 
 
-class End:
+class LinkEnd:
     """One of the two sockets of a connection, and the bytes on their way to it."""
 
     __slots__ = (
@@ -114,9 +114,11 @@ class End:
         *("queue", "queued", "waking", "finished", "closing"),
     )
 
-    peer: End
+    peer: LinkEnd
 
-    def __init__(self, sock: socket.socket, link: Link, react: Callable[[int], object]) -> None:
+    def __init__(
+        self, sock: socket.socket, link: ProxyLink, react: Callable[[int], object]
+    ) -> None:
         self.sock = sock
         self.descriptor = sock.fileno()
         self.link = link
@@ -127,7 +129,7 @@ class End:
         self.rest = b""  # is being sent to this end
         self.queue: deque[tuple[float, bytes]] = deque()  # will be sent: when, and what
         self.queued = 0  # bytes in the queue
-        self.waking = False  # the relay will call `release`
+        self.waking = False  # the proxy will call `release`
         self.finished = False  # nothing more can be read from this end
         self.closing = False  # nothing more can be sent to this end
 
@@ -174,7 +176,7 @@ class End:
             due = max(due, self.queue[-1][0])  # a shorter delay must not change the order
         self.queue.append((due, chunk))
         self.queued += len(chunk)
-        self.link.relay.wake(self)
+        self.link.proxy.wake(self)
         self.link.watch()
 
     def release(self) -> None:
@@ -189,7 +191,7 @@ class End:
             else:
                 self.finish()
         if self.queue and not self.rest:
-            self.link.relay.wake(self)
+            self.link.proxy.wake(self)
         self.link.watch()
 
     def flush(self) -> None:
@@ -222,16 +224,18 @@ class End:
         self.link.watch()
 
 
-class Link:
-    """A connection to a server: the accepted one, and the relay's own to the server."""
+class ProxyLink:
+    """A connection to a server: the accepted one, and the proxy's own to the server."""
 
-    def __init__(self, relay: Relay, near: socket.socket, source: int, way: Way) -> None:
-        self.relay = relay
-        self.way = way
+    def __init__(
+        self, proxy: ProxyServer, near: socket.socket, source: int, route: ProxyRoute
+    ) -> None:
+        self.proxy = proxy
+        self.route = route
         self.source = source  # the port from which the connection comes
         self.owner: str | None = None  # the server at that port; None: not known yet
-        self.near = End(near, self, self._abandon)
-        self.far: End | None = None  # None: not connected yet
+        self.near = LinkEnd(near, self, self._abandon)
+        self.far: LinkEnd | None = None  # None: not connected yet
         self.connected = False
         self.state = HELD
         self.delay = 0.0
@@ -255,10 +259,10 @@ class Link:
         sock = socket.socket()
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.far = far = End(sock, self, self._begin)
+        self.far = far = LinkEnd(sock, self, self._begin)
         far.peer = self.near
         self.near.peer = far
-        if sock.connect_ex((HOST, self.way.target)) in (0, errno.EINPROGRESS):
+        if sock.connect_ex((HOST, self.route.target)) in (0, errno.EINPROGRESS):
             self.watch()
         else:
             self.close(reset=True)
@@ -271,7 +275,7 @@ class Link:
             return
         self.connected = True
         for end in (self.near, self.far):
-            self.relay.watch(end, 0)
+            self.proxy.watch(end, 0)
             end.react = end.handle
         self.watch()
 
@@ -285,40 +289,40 @@ class Link:
         if self.closed:
             return
         if far is None:
-            self.relay.watch(near, GONE)
+            self.proxy.watch(near, GONE)
         elif not self.connected:
-            self.relay.watch(near, 0)
-            self.relay.watch(far, OUT)
+            self.proxy.watch(near, 0)
+            self.proxy.watch(far, OUT)
         elif self.state == HELD:
-            self.relay.watch(near, 0)
-            self.relay.watch(far, 0)
+            self.proxy.watch(near, 0)
+            self.proxy.watch(far, 0)
         elif near.finished and far.finished and near.closing and far.closing:
             self.close()
         else:
             for end in (near, far):
                 peer = end.peer
                 events = OUT if end.rest else 0
-                if not (end.finished or peer.rest) and peer.queued < DELAYED:
+                if not (end.finished or peer.rest) and peer.queued < MAX_DELAYED_BYTES:
                     events |= IN
-                self.relay.watch(end, events)
+                self.proxy.watch(end, events)
 
     def close(self, reset: bool = False) -> None:
         """Close both connections."""
         if self.closed:
             return
         self.closed = True
-        self.relay.links.discard(self)
+        self.proxy.links.discard(self)
         for end in (self.near, self.far):
             if end is not None:
-                self.relay.watch(end, 0)
+                self.proxy.watch(end, 0)
                 if reset:
                     with suppress(OSError):
                         end.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
-                self.relay.close_later(end.sock)
+                self.proxy.close_later(end.sock)
 
 
-class Way:
-    """A port of the relay, and the port of the server to which it leads."""
+class ProxyRoute:
+    """A port of the proxy, and the port of the server to which it leads."""
 
     def __init__(self, server: str, target: int, listener: socket.socket) -> None:
         self.server = server
@@ -327,23 +331,25 @@ class Way:
         self.port: int = listener.getsockname()[1]
 
 
-class Relay:
-    """All ways, connections and faults of a cluster."""
+class ProxyServer:
+    """All routes, connections and faults of a cluster."""
 
     def __init__(self, portable: bool = False) -> None:
         self._owners = None if portable else open_owners()
         self._poller, self._unit = open_poller(portable)
         self._handlers: dict[int, Callable[[int], object]] = {}
-        self._alarms: list[tuple[float, int, End]] = []  # when to call `End.release`
-        self._alarm_count = 0
+        self._timers: list[tuple[float, int, LinkEnd]] = []  # when to call `LinkEnd.release`
+        self._timer_count = 0
         self._closed: list[Closable] = []
         self._fault_count = 0
-        self.ways: list[Way] = []
-        self.links: set[Link] = set()
-        self.faults: dict[int, Fault] = {}
-        self._fresh: list[Link] = []  # new connections that wait for a judgement
+        self.routes: list[ProxyRoute] = []
+        self.links: set[ProxyLink] = set()
+        self.faults: dict[int, NetworkFault] = {}
+        self._fresh: list[
+            ProxyLink
+        ] = []  # new connections to which the faults have yet to be applied
         self._searching = False  # `lsof` is running
-        # Called when all connections are judged.
+        # Called when the faults apply to all connections.
         self._waiting: list[Callable[[], None]] = []
 
     # The loop.
@@ -354,44 +360,44 @@ class Relay:
         handlers = self._handlers
         while True:
             wait = None
-            if self._alarms:
-                wait = max(0.0, self._alarms[0][0] - time.monotonic()) * self._unit
+            if self._timers:
+                wait = max(0.0, self._timers[0][0] - time.monotonic()) * self._unit
             for descriptor, events in poll(wait):
                 handler = handlers.get(descriptor)
                 if handler is not None:
                     handler(events)
-            if self._alarms:
-                self._ring()
+            if self._timers:
+                self._run_timers()
             if self._fresh:
                 fresh, self._fresh = self._fresh, []
-                self._judge(fresh)
+                self._apply_faults(fresh)
             if self._closed:
                 for sock in self._closed:
                     sock.close()
                 self._closed.clear()
 
-    def _ring(self) -> None:
+    def _run_timers(self) -> None:
         now = time.monotonic()
-        while self._alarms and self._alarms[0][0] <= now:
-            end = heapq.heappop(self._alarms)[2]
+        while self._timers and self._timers[0][0] <= now:
+            end = heapq.heappop(self._timers)[2]
             end.waking = False
             if end.link.state == FREE and not end.link.closed:
                 end.release()
 
-    def wake(self, end: End) -> None:
+    def wake(self, end: LinkEnd) -> None:
         """Call `end.release` when the first chunk of its queue is due."""
         if not end.waking:
             end.waking = True
-            self._alarm_count += 1
-            heapq.heappush(self._alarms, (end.queue[0][0], self._alarm_count, end))
+            self._timer_count += 1
+            heapq.heappush(self._timers, (end.queue[0][0], self._timer_count, end))
 
-    def attend(self, descriptor: int, handler: Callable[[int], object]) -> None:
+    def register(self, descriptor: int, handler: Callable[[int], object]) -> None:
         """Call the handler whenever something can be read."""
         self._handlers[descriptor] = handler
         self._poller.register(descriptor, IN)
 
-    def leave(self, sock: Closable) -> None:
-        """Close what is attended to."""
+    def unregister(self, sock: Closable) -> None:
+        """Close what is registered."""
         del self._handlers[sock.fileno()]
         self._poller.unregister(sock.fileno())
         self.close_later(sock)
@@ -400,7 +406,7 @@ class Relay:
         """Close a socket when all events of this round are handled, one of which may name it."""
         self._closed.append(sock)
 
-    def watch(self, end: End, events: int) -> None:
+    def watch(self, end: LinkEnd, events: int) -> None:
         """Report these events of a connection from now on.
 
         Without any, the socket is forgotten: the poller would report its end again and again.
@@ -417,42 +423,42 @@ class Relay:
             self._poller.register(end.descriptor, events)
         end.events = events
 
-    # Ways.
+    # Routes.
 
     def add(self, server: str, targets: Collection[int], ports: Collection[int]) -> list[int]:
-        """Open a way to each port of a server, and return the relay's ports."""
+        """Open a route to each port of a server, and return the proxy's ports."""
         added = []
         try:
             for target, port in zip(targets, ports or [0] * len(targets), strict=True):
                 listener = socket.create_server((HOST, port), backlog=511)
                 listener.setblocking(False)
-                added.append(Way(server, target, listener))
+                added.append(ProxyRoute(server, target, listener))
         except OSError:
-            for way in added:
-                way.listener.close()
+            for route in added:
+                route.listener.close()
             raise
-        for way in added:
-            self.attend(way.listener.fileno(), partial(self._accept, way))
-        self.ways += added
-        return [way.port for way in added]
+        for route in added:
+            self.register(route.listener.fileno(), partial(self._accept, route))
+        self.routes += added
+        return [route.port for route in added]
 
     def remove(self, server: str) -> None:
-        """Close all ways to a server and their connections."""
-        for way in [way for way in self.ways if way.server == server]:
-            self.ways.remove(way)
-            self.leave(way.listener)
-        for link in [link for link in self.links if link.way.server == server]:
+        """Close all routes to a server and their connections."""
+        for route in [route for route in self.routes if route.server == server]:
+            self.routes.remove(route)
+            self.unregister(route.listener)
+        for link in [link for link in self.links if link.route.server == server]:
             link.close()
 
-    def _accept(self, way: Way, events: int) -> None:
+    def _accept(self, route: ProxyRoute, events: int) -> None:
         while True:
             try:
-                near, (_, port) = way.listener.accept()
+                near, (_, port) = route.listener.accept()
             except OSError:
                 return
             near.setblocking(False)
             near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            link = Link(self, near, port, way)
+            link = ProxyLink(self, near, port, route)
             self.links.add(link)
             if self.faults:
                 link.watch()
@@ -462,7 +468,7 @@ class Relay:
 
     # Faults.
 
-    def _judge(self, links: Iterable[Link]) -> None:
+    def _apply_faults(self, links: Iterable[ProxyLink]) -> None:
         """Apply all faults to connections whose sender is known, and look for the others'."""
         if self.faults:
             self._identify()
@@ -471,7 +477,7 @@ class Relay:
                 continue
             state, delay = FREE, 0.0
             for fault in self.faults.values():
-                if fault.hits(link.owner or CLIENTS, link.way.server):
+                if fault.hits(link.owner or CLIENTS, link.route.server):
                     if fault.delay:
                         delay = max(delay, fault.delay)
                     else:
@@ -483,7 +489,7 @@ class Relay:
                 function()
             self._waiting.clear()
 
-    def when_judged(self, function: Callable[[], None]) -> None:
+    def when_applied(self, function: Callable[[], None]) -> None:
         """Call a function when the faults are applied to all connections."""
         if self._searching:
             self._waiting.append(function)
@@ -506,32 +512,32 @@ class Relay:
         output = process.stdout
 
         def read(_: int) -> None:
-            piece = os.read(output.fileno(), 65536)
-            text.extend(piece)
-            if not piece:
-                self.leave(output)
+            chunk = os.read(output.fileno(), 65536)
+            text.extend(chunk)
+            if not chunk:
+                self.unregister(output)
                 process.wait()
                 self._searching = False
                 self._learn(unknown, partial(read_lsof, text.decode()))
-                self._judge(list(self.links))
+                self._apply_faults(list(self.links))
 
-        self.attend(output.fileno(), read)
+        self.register(output.fileno(), read)
 
-    def _learn(self, links: Sequence[Link], find: Find) -> None:
+    def _learn(self, links: Sequence[ProxyLink], find: Find) -> None:
         servers: dict[str, list[int]] = {}
-        for way in self.ways:
-            servers.setdefault(way.server, []).append(way.target)
-        found = find([(link.source, link.way.port) for link in links], servers)
+        for route in self.routes:
+            servers.setdefault(route.server, []).append(route.target)
+        found = find([(link.source, link.route.port) for link in links], servers)
         for link in links:
-            owners = found.get((link.source, link.way.port), set())
-            link.owner = CLIENTS if not owners or link.way.server in owners else min(owners)
+            owners = found.get((link.source, link.route.port), set())
+            link.owner = CLIENTS if not owners or link.route.server in owners else min(owners)
 
-    def begin(self, fault: Fault) -> int:
+    def begin(self, fault: NetworkFault) -> int:
         """Begin a fault, and return its number. Raises NoOwners."""
         self._fault_count += 1
         self.faults[self._fault_count] = fault
         try:
-            self._judge(list(self.links))
+            self._apply_faults(list(self.links))
         except NoOwners:
             del self.faults[self._fault_count]
             raise
@@ -543,7 +549,7 @@ class Relay:
             self.faults.clear()
         else:
             self.faults.pop(number, None)
-        self._judge(list(self.links))
+        self._apply_faults(list(self.links))
 
 
 def open_poller(portable: bool) -> tuple[select.epoll | select.poll, int]:
@@ -553,73 +559,73 @@ def open_poller(portable: bool) -> tuple[select.epoll | select.poll, int]:
     return select.poll(), 1000
 
 
-class Control:
-    """The socket by which the relay gets its orders, one line of JSON each."""
+class ControlSocket:
+    """The socket by which the proxy gets its requests, one line of JSON each."""
 
-    def __init__(self, relay: Relay, listener: socket.socket) -> None:
-        self._relay = relay
+    def __init__(self, proxy: ProxyServer, listener: socket.socket) -> None:
+        self._relay = proxy
         self._listener = listener
-        relay.attend(listener.fileno(), self._accept)
+        proxy.register(listener.fileno(), self._accept)
 
     def _accept(self, events: int) -> None:
         sock, _ = self._listener.accept()
-        self._relay.attend(sock.fileno(), partial(self._read, sock, bytearray()))
+        self._relay.register(sock.fileno(), partial(self._read, sock, bytearray()))
 
     def _read(self, sock: socket.socket, text: bytearray, events: int) -> None:
-        piece = b""
+        chunk = b""
         with suppress(OSError):
-            piece = sock.recv(65536)
-        if not piece:
-            self._relay.leave(sock)
+            chunk = sock.recv(65536)
+        if not chunk:
+            self._relay.unregister(sock)
             return
-        text += piece
+        text += chunk
         while b"\n" in text:
             line, _, rest = bytes(text).partition(b"\n")
             text[:] = rest
-            answer = json.dumps(self._obey(json.loads(line))).encode() + b"\n"
-            self._relay.when_judged(partial(self._answer, sock, answer))
+            answer = json.dumps(self._execute(json.loads(line))).encode() + b"\n"
+            self._relay.when_applied(partial(self._answer, sock, answer))
 
     def _answer(self, sock: socket.socket, answer: bytes) -> None:
         with suppress(OSError):
             sock.sendall(answer)
 
-    def _obey(self, order: dict[str, Any]) -> dict[str, object]:
-        relay = self._relay
-        name = order.pop("order")
+    def _execute(self, request: dict[str, Any]) -> dict[str, object]:
+        proxy = self._relay
+        name = request.pop("request")
         result: object = None
         try:
             if name == "add":
-                result = relay.add(**order)
+                result = proxy.add(**request)
             elif name == "remove":
-                relay.remove(**order)
+                proxy.remove(**request)
             elif name == "begin":
-                result = relay.begin(Fault(**order))
+                result = proxy.begin(NetworkFault(**request))
             else:
-                relay.heal(**order)
+                proxy.heal(**request)
         except (OSError, NoOwners) as error:
             return {"error": str(error)}
         return {"result": result}
 
 
 def main() -> None:
-    """Run the relay. It ends when its standard input does, so it does not outlive its starter."""
+    """Run the proxy. It ends when its standard input does, so it does not outlive its starter."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the tests, which then clean up
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for files in (MOST_FILES, hard):  # macOS reports no limit, but has one
+    for files in (MAX_FILES, hard):  # macOS reports no limit, but has one
         with suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
             break
-    relay = Relay(PORTABLE in sys.argv)
+    proxy = ProxyServer(PORTABLE in sys.argv)
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(sys.argv[1])
     listener.listen()
-    Control(relay, listener)
-    relay.attend(0, lambda _: sys.exit())
+    ControlSocket(proxy, listener)
+    proxy.register(0, lambda _: sys.exit())
     sys.stdout.write("ready\n")
     sys.stdout.flush()
     try:
-        relay.run()
+        proxy.run()
     finally:
         os.unlink(sys.argv[1])  # noqa: PTH108 - pathlib takes long to import
         os.rmdir(os.path.dirname(sys.argv[1]))  # noqa: PTH106, PTH120

@@ -9,22 +9,22 @@ from typing import Final, TypeVar
 
 from sentrio.node.client.errors import ErrorReply
 from sentrio.testing.errors import NotWhole, StartFailed
-from sentrio.testing.formation import Formation, Obstacle
+from sentrio.testing.group import Obstacle, ServerGroup
 
-F = TypeVar("F", bound=Formation)
+F = TypeVar("F", bound=ServerGroup)
 
 LONGEST: Final = 200
 """Characters of an error in a warning."""
 
 
-class Lender:
+class FixturePool:
     """Has one formation of each kind, which starts when a test first needs it."""
 
     def __init__(self) -> None:
-        self._formations: dict[type[Formation], Formation] = {}
+        self._formations: dict[type[ServerGroup], ServerGroup] = {}
 
     @contextmanager
-    def lend(self, kind: type[F]) -> Iterator[F]:
+    def acquire(self, kind: type[F]) -> Iterator[F]:
         """Lend a formation to a test, as if it were new.
 
         If an earlier test has broken it so that it cannot be repaired, this is a new one.

@@ -1,4 +1,4 @@
-"""The test process's side of the keeper (:mod:`.keeper`), of which it has one."""
+"""The test process's side of the keeper (:mod:`.fork_server`), of which it has one."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
-from sentrio.testing import keeper
-from sentrio.testing.relay import Relay
+from sentrio.testing import fork_server
+from sentrio.testing.proxy import Proxy
 
 END_LIMIT: Final = 30.0
 
 
-class Processes:
+class Launcher:
     """Starts and ends server processes through the keeper. Any thread may call its methods."""
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class Processes:
         self._channel, theirs = socket.socketpair()
         with theirs, (self.folder / "keeper.log").open("wb") as log:
             self._keeper = subprocess.Popen(
-                [sys.executable, keeper.__file__, str(theirs.fileno()), str(self.folder)],
+                [sys.executable, fork_server.__file__, str(theirs.fileno()), str(self.folder)],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
@@ -48,11 +48,11 @@ class Processes:
         atexit.register(self.close)
 
     @cached_property
-    def relay(self) -> Relay:
-        """Stands between all servers and their clients (:mod:`.relay`)."""
-        relay = Relay()
-        self._tell("adopt", str(Path(relay.address).parent))
-        return relay
+    def proxy(self) -> Proxy:
+        """Stands between all servers and their clients (:mod:`.proxy`)."""
+        proxy = Proxy()
+        self._tell("adopt", str(Path(proxy.address).parent))
+        return proxy
 
     @property
     def is_ours(self) -> bool:
@@ -66,7 +66,7 @@ class Processes:
     def start(
         self, program: str, words: Sequence[str], folder: Path, variables: Mapping[str, str]
     ) -> int:
-        """Start a process and return its ID (see `Keeper.start`). Raises OSError."""
+        """Start a process and return its ID (see `ForkServer.start`). Raises OSError."""
         pid: int = self._ask("start", program, [*words], str(folder), variables)
         return pid
 
@@ -82,8 +82,8 @@ class Processes:
         """End the keeper and with it all processes."""
         if not self.is_ours:
             return
-        if "relay" in self.__dict__:
-            self.relay.close()
+        if "proxy" in self.__dict__:
+            self.proxy.close()
         self._channel.shutdown(socket.SHUT_RDWR)
         self._channel.close()
         self._keeper.wait(END_LIMIT)
@@ -116,14 +116,14 @@ class Processes:
         return result
 
 
-_current: Processes | None = None
+_current: Launcher | None = None
 _lock = threading.Lock()
 
 
-def get_processes() -> Processes:
+def get_launcher() -> Launcher:
     """Return this process's servers. The keeper starts with the first call."""
     global _current
     with _lock:
         if _current is None or not _current.is_ours:
-            _current = Processes()
+            _current = Launcher()
         return _current

@@ -11,16 +11,16 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply
 from sentrio.testing.errors import StartFailed
 from sentrio.testing.faults import prepare_clock
-from sentrio.testing.keeper import LOG_NAME, OWN_PROGRAMS
+from sentrio.testing.fork_server import LOG_NAME, OWN_PROGRAMS
+from sentrio.testing.launcher import get_launcher
 from sentrio.testing.ports import HOST, release_port, reserve_port
-from sentrio.testing.processes import get_processes
-from sentrio.testing.target import Target
+from sentrio.testing.target import FaultTarget
 
 if TYPE_CHECKING:
     import redis
     import redis.asyncio
 
-    from sentrio.testing.formation import Formation
+    from sentrio.testing.group import ServerGroup
     from sentrio.testing.outages import Outage
 
 START_LIMIT: Final = 60.0
@@ -29,7 +29,7 @@ LOG_TAIL: Final = 3000
 """Characters of a log that errors and reports show."""
 
 
-class Node(Target):
+class Node(FaultTarget):
     """A server that runs as a process.
 
     name       in reports: `node-1`, `sentinel-2`
@@ -42,7 +42,7 @@ class Node(Target):
                ``variables``
     """
 
-    def __init__(self, formation: Formation, name: str, program: str) -> None:
+    def __init__(self, formation: ServerGroup, name: str, program: str) -> None:
         self.name = name
         self.folder = formation.folder / name
         self.folder.mkdir(parents=True)
@@ -65,24 +65,24 @@ class Node(Target):
         self.connection = formation.access.connect(self.own_port)
         """For the requests of the fixtures themselves."""
         self._formation = formation
-        self._processes = get_processes()
+        self._processes = get_launcher()
 
     def __repr__(self) -> str:
         return f"<{self.name} on port {self.port}>"
 
     @property
     def route(self) -> str:
-        """The name of the server for the relay."""
+        """The name of the server for the proxy."""
         return f"{self.folder.parent.name}/{self.name}"
 
     def open_ways(self) -> None:
-        """Let the relay lead to this server."""
+        """Let the proxy lead to this server."""
         targets = [self.own_port, self.own_bus_port]
-        self.port, self.bus_port = get_processes().relay.add(self.route, targets)
+        self.port, self.bus_port = get_launcher().proxy.add(self.route, targets)
 
     def close_ways(self) -> None:
-        """Close the ports of the relay."""
-        self._processes.relay.remove(self.route)
+        """Close the ports of the proxy."""
+        self._processes.proxy.remove(self.route)
 
     @property
     def members(self) -> Sequence[Node]:
