@@ -20,12 +20,12 @@ from redis.retry import Retry
 
 from sentrio.cluster.operator.tool.commands import cluster as tool_command
 from sentrio.cluster.operator.tool.view import View, parse_view
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.replicas import wait_until
 from tests.servers import Server, free_port
 from tests.wire import Client, Error, Reply
 
-NODE_TIMEOUT = round(patience(3000))
+NODE_TIMEOUT = round(scale_timeout(3000))
 
 
 class Node(Server):
@@ -181,7 +181,7 @@ class Books:
     def __exit__(self, *_: object) -> None:
         self._stop.set()
         for thread in self._threads:
-            thread.join(patience(60))
+            thread.join(scale_timeout(60))
 
     def audit(self, masters: Sequence[Node]) -> None:
         """Assert that no key is lost, duplicated or stale. The traffic must have ended."""
@@ -326,7 +326,7 @@ class _Worker:
         While the move of a slot is interrupted, requests for several of its keys fail with
         TRYAGAIN.
         """
-        deadline = time.monotonic() + patience(60)
+        deadline = time.monotonic() + scale_timeout(60)
         while True:
             try:
                 return request()

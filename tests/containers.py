@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import yaml
 
+from sentrio.testing import scale_timeout
 from tests.formations import ClusterNode
 from tests.installation import ROOT
-from tests.pace import patience
 from tests.servers import environment, free_port
 
 CONTAINER: Final = ROOT / "deploy" / "container"
@@ -101,7 +101,7 @@ class Programs:
             env=self.environment(**variables),
             capture_output=True,
             text=True,
-            timeout=patience(170),
+            timeout=scale_timeout(170),
             check=False,
             stdin=subprocess.DEVNULL,
         )

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.servers import Server
 
 # In seconds on a fast machine: how long a fault lasts, and how long the pause after it is.
@@ -65,19 +65,19 @@ class Faults:
         first fault kills a master for the longest time.
         """
         victims = draw.sample(list(favourites()), 1)
-        until = time.monotonic() + patience(seconds)
+        until = time.monotonic() + scale_timeout(seconds)
         self.hit(victims[0], stop=False)
-        time.sleep(patience(FAULTS[-1]))
+        time.sleep(scale_timeout(FAULTS[-1]))
         while True:
             for victim in draw.sample(victims, len(victims)):
                 self.mend(victim)
-            time.sleep(patience(draw.choice(PAUSES)))
+            time.sleep(scale_timeout(draw.choice(PAUSES)))
             if time.monotonic() > until:
                 return
             victims = _choose(everybody, favourites(), draw)
             for victim in victims:
                 self.hit(victim, stop=draw.random() < 0.4)
-            time.sleep(patience(draw.choice(FAULTS)))
+            time.sleep(scale_timeout(draw.choice(FAULTS)))
 
 
 def _choose(

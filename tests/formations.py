@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from sentrio.node.protocol.slots import SLOTS
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.replicas import wait_until
 from tests.servers import Server, free_port, node_command
 from tests.wire import Client, Closed, Error, Reply
@@ -17,7 +17,7 @@ from tests.wire import Client, Closed, Error, Reply
 OURS: Final = "ours"
 REAL: Final = "real"
 # Long enough for a busy machine.
-NODE_TIMEOUT: Final = round(patience(1500))
+NODE_TIMEOUT: Final = round(scale_timeout(1500))
 LIMIT: Final = 40.0
 LOG_TAIL: Final = 4000
 

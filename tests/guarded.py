@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.testing import scale_timeout
 from tests.formations import LIMIT, OURS, REAL, Cluster, ClusterNode
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.sentinels import Sentinel
 from tests.servers import Server, sentinel_command
@@ -17,10 +17,10 @@ from tests.wire import Closed, Error, Reply
 
 NAME: Final = "shop"
 # Long enough for a busy machine, and for nodes that are not compiled.
-DOWN_AFTER: Final = {REAL: round(patience(1000)), OURS: round(patience(2500))}
+DOWN_AFTER: Final = {REAL: round(scale_timeout(1000)), OURS: round(scale_timeout(2500))}
 # The nodes do not fail over by themselves, but must soon reconnect to each other.
 DIRECTIVES: Final = (
-    *("--cluster-node-timeout", str(round(patience(1500)))),
+    *("--cluster-node-timeout", str(round(scale_timeout(1500)))),
     *("--cluster-replica-no-failover", "yes"),
 )
 
@@ -137,7 +137,7 @@ def guard(entry: ClusterNode, quorum: int, number: int) -> Sentinel:
     statements = [
         f"monitor-cluster {NAME} 127.0.0.1 {entry.port} {quorum}",
         f"down-after-milliseconds {NAME} {DOWN_AFTER[entry.kind]}",
-        f"failover-timeout {NAME} {round(patience(5000))}",
+        f"failover-timeout {NAME} {round(scale_timeout(5000))}",
     ]
     return Sentinel(sentinel_command(), statements, name=f"sentinel-{number}")
 

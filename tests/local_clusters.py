@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.replicas import wait_until
 from tests.servers import LOWEST_PORT, SENTRIO, environment, is_free
 
@@ -52,7 +52,7 @@ class Up:
     def end(self, number: int = signal.SIGINT) -> int:
         """End the command with a signal, and return its exit code."""
         self.process.send_signal(number)
-        return self.process.wait(patience(LIMIT))
+        return self.process.wait(scale_timeout(LIMIT))
 
 
 def up_words(command: str, port: int | str, folder: Path) -> list[str]:
@@ -79,4 +79,4 @@ def up(
     finally:
         if process.poll() is None:
             process.terminate()
-            process.wait(patience(LIMIT))
+            process.wait(scale_timeout(LIMIT))

@@ -22,8 +22,8 @@ import click
 
 from sentrio import command_line
 from sentrio.help import Command
+from sentrio.testing import scale_timeout
 from tests.installation import ROOT
-from tests.pace import patience
 from tests.servers import environment
 
 PAGES: Final = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
@@ -196,7 +196,7 @@ def run_in_sandbox(
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             check=False,
-            timeout=patience(limit),
+            timeout=scale_timeout(limit),
         )
     problems = []
     for number, step in enumerate(steps):

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from redis import Redis
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.replicas import wait_until
 
 CLIENTS: Final = 4
@@ -25,7 +25,7 @@ Execute = Callable[[Sequence[Sequence[str]]], Sequence[str]]
 
 def use_redis_py(port: int) -> Execute:
     """Return a connection of redis-py."""
-    client: Any = Redis(port=port, socket_timeout=patience(60), decode_responses=True)
+    client: Any = Redis(port=port, socket_timeout=scale_timeout(60), decode_responses=True)
 
     def execute(requests: Sequence[Sequence[str]]) -> list[str]:
         pipe = client.pipeline(transaction=False)
@@ -46,7 +46,7 @@ def use_redis_cli(port: int) -> Execute:
             capture_output=True,
             check=True,
             text=True,
-            timeout=patience(60),
+            timeout=scale_timeout(60),
         )
         return [line for line in done.stdout.splitlines() if line]
 
@@ -120,7 +120,7 @@ class Worker:
 
     def end(self) -> None:
         """Wait until the last round is complete, and assert that all went well."""
-        self._thread.join(patience(60))
+        self._thread.join(scale_timeout(60))
         assert not self.failure, self.failure
         assert not self._thread.is_alive()
 

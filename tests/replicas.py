@@ -6,7 +6,7 @@ import random
 import time
 from collections.abc import Callable
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.servers import Server
 from tests.wire import Argument, Client, Closed, Error, Simple
 
@@ -24,7 +24,7 @@ def wait_until(
     or if its result is an error reply.
     """
     began = time.monotonic()
-    deadline = began + patience(limit)
+    deadline = began + scale_timeout(limit)
     while True:
         lost: Exception | None = None
         try:

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.replicas import wait_until
 from tests.servers import free_port
 
@@ -23,7 +23,7 @@ EXPORTER = "prometheus-redis-exporter"
 
 def ask(port: int, path: str) -> tuple[int, str]:
     """Send a GET request, and return the status and the body."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=patience(20))
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=scale_timeout(20))
     try:
         connection.request("GET", path)
         response = connection.getresponse()

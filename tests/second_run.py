@@ -24,7 +24,7 @@ from typing import cast
 
 import pytest
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 
 MOST_FLAKY = 5
 # More failures than this are not due to chance, and not worth the time.
@@ -105,7 +105,7 @@ class SecondRun:
         terminal = self._terminal
         terminal.ensure_newline()
         terminal.section("what failed, once more and alone")
-        end = time.monotonic() + patience(LIMIT)
+        end = time.monotonic() + scale_timeout(LIMIT)
         for test, reports in self._failures.items():
             passed, output = run_alone(self._config, test, end - time.monotonic())
             terminal.line(f"{'passed' if passed else 'FAILED'} {test}")

@@ -17,10 +17,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Self
 
+from sentrio.testing import scale_timeout
 from tests.forks import Fork
 from tests.installation import ROOT, installed_packages
 from tests.oracles import is_redis_7_0, use_fetched
-from tests.pace import patience
 from tests.wire import PONG, Client, Closed, Error
 
 # Where the program under test is installed; None if the checkout is tested.
@@ -224,7 +224,7 @@ class Server:
         """Wait until the process ends by itself, and return its exit code (minus the signal)."""
         if self.process is None:
             raise RuntimeError("not started")
-        return self.process.wait(patience(START_LIMIT))
+        return self.process.wait(scale_timeout(START_LIMIT))
 
     def kill(self) -> None:
         """Kill the process with SIGKILL. Its folder stays, and it can be launched again."""
@@ -277,7 +277,7 @@ class Server:
         process = self.process
         if process is None:
             raise RuntimeError("not started")
-        deadline = time.monotonic() + patience(limit)
+        deadline = time.monotonic() + scale_timeout(limit)
         while time.monotonic() < deadline:
             try:
                 with self.connect(timeout=5.0) as client:
@@ -303,7 +303,7 @@ class Server:
             return
         process.send_signal(signal.SIGTERM)
         try:
-            process.wait(patience(STOP_LIMIT))
+            process.wait(scale_timeout(STOP_LIMIT))
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 
 LIMIT: Final = 30.0
 AGAIN: Final = 1.0
@@ -34,7 +34,7 @@ class Terminal:
 
     def wait_for(self, text: str) -> None:
         """Wait until the program has written this text."""
-        end = time.monotonic() + patience(LIMIT)
+        end = time.monotonic() + scale_timeout(LIMIT)
         if not self._read(text, end):
             raise AssertionError(f"no {text!r} in {self.text!r}")
 
@@ -43,7 +43,7 @@ class Terminal:
 
         Python does not notice a Ctrl-C that arrives just before it reads the answer to a question.
         """
-        end = time.monotonic() + patience(LIMIT)
+        end = time.monotonic() + scale_timeout(LIMIT)
         while time.monotonic() < end:
             os.write(self._file, key.encode())
             if self._read(text, time.monotonic() + AGAIN):

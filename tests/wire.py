@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, TypeAlias
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 
 Argument: TypeAlias = bytes | str | int | float
 
@@ -157,7 +157,7 @@ class Client:
     ) -> None:
         family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
         self.socket = socket.socket(family, socket.SOCK_STREAM)
-        self.socket.settimeout(patience(timeout))
+        self.socket.settimeout(scale_timeout(timeout))
         self.socket.connect(address)
         if family == socket.AF_INET:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from sentrio.testing.process import Node
     from sentrio.testing.sentinels import Sentinels
     from sentrio.testing.server import Server
+    from sentrio.testing.waiting import scale_timeout
 
 __all__ = [
     "Cluster",
@@ -39,11 +40,12 @@ __all__ = [
     "Shard",
     "StartFailed",
     "Unsupported",
+    "scale_timeout",
 ]
 
 _MODULES: Final = {
     "Cluster": "cluster",
-    "Node": "node",
+    "Node": "process",
     "NotWhole": "errors",
     "Outage": "outages",
     "Sentinels": "sentinels",
@@ -51,6 +53,7 @@ _MODULES: Final = {
     "Shard": "cluster",
     "StartFailed": "errors",
     "Unsupported": "errors",
+    "scale_timeout": "waiting",
 }
 
 

@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.applications.catalogue import (
     OUR_CLUSTER,
     OURS,
@@ -29,7 +30,6 @@ from tests.conftest import require_oracle
 from tests.formations import OURS as OUR_NODES
 from tests.formations import REAL as REAL_NODES
 from tests.formations import Cluster
-from tests.pace import patience
 from tests.routers import Router
 from tests.servers import Server
 
@@ -124,7 +124,7 @@ def packages(pytestconfig: pytest.Config) -> Path:
                 cwd=folder,
                 capture_output=True,
                 text=True,
-                timeout=patience(INSTALLATION_LIMIT),
+                timeout=scale_timeout(INSTALLATION_LIMIT),
                 check=False,
             )
             if done.returncode:

@@ -12,9 +12,9 @@ from typing import Final, Protocol
 
 import psutil
 
+from sentrio.testing import scale_timeout
 from tests.applications.target import Target
 from tests.installation import ROOT
-from tests.pace import patience
 
 LOG_TAIL: Final = 4000
 
@@ -53,7 +53,7 @@ class Program:
 
     def wait(self, limit: float) -> None:
         """Wait until the program ends, and assert that it succeeds."""
-        code = self._process.wait(patience(limit))
+        code = self._process.wait(scale_timeout(limit))
         assert code == 0, f"{self.command} ended with {code}:\n{self.output[-LOG_TAIL:]}"
 
     def close(self) -> None:

@@ -6,13 +6,13 @@ import sys
 
 from celery import chord, group  # type: ignore[import-untyped]
 
+from sentrio.testing import scale_timeout
 from tests.applications.catalogue import CELERY, uses
 from tests.applications.celery_app import make_app
 from tests.applications.programs import Program, Programs
 from tests.applications.target import Target
-from tests.pace import patience
 
-LIMIT = patience(30)
+LIMIT = scale_timeout(30)
 
 
 def start_worker(programs: Programs, target: Target) -> Program:

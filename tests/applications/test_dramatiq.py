@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import sys
 
+from sentrio.testing import scale_timeout
 from tests.applications.catalogue import DRAMATIQ, uses
 from tests.applications.dramatiq_app import set_broker
 from tests.applications.programs import Program, Programs
 from tests.applications.target import Target
-from tests.pace import patience
 
-LIMIT = round(patience(30_000))
+LIMIT = round(scale_timeout(30_000))
 
 
 def start_worker(programs: Programs, target: Target) -> Program:

@@ -13,14 +13,14 @@ from redis.cache import CacheConfig, TrackingMode
 from redis.cluster import RedisCluster
 from redis.exceptions import LockNotOwnedError
 
+from sentrio.testing import scale_timeout
 from tests.applications.catalogue import REDIS_PY, uses
 from tests.applications.target import Target
-from tests.pace import patience
 from tests.replicas import wait_until
 
 THREADS = 3
 ROUNDS = 20
-LONG = patience(30)
+LONG = scale_timeout(30)
 
 
 def connect(target: Target, **options: Any) -> Any:

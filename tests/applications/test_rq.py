@@ -13,14 +13,14 @@ from rq.job import Job
 from rq.rate_limit import RateLimit
 from rq.registry import StartedJobRegistry
 
+from sentrio.testing import scale_timeout
 from tests.applications import tasks
 from tests.applications.catalogue import RQ, uses
 from tests.applications.programs import Program, Programs
 from tests.applications.target import Target
-from tests.pace import patience
 from tests.replicas import wait_until
 
-LIMIT = round(patience(30))
+LIMIT = round(scale_timeout(30))
 
 
 def start_worker(programs: Programs, target: Target) -> Program:

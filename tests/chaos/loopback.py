@@ -20,7 +20,7 @@ import trio
 from sentrio.cluster.operator.tool.connection import Address, Connection, Credentials, parse_info
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.network import SystemNetwork
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.servers import SENTRIO, Server, environment, free_port
 from tests.workload.platform import CONFIG_FILE, Contents, Program
 
@@ -72,7 +72,7 @@ class Host(Server):
 
     async def read_contents(self) -> Contents:
         address = Address(self.host, self.port)
-        connection = Connection(SystemNetwork(), address, Credentials(), patience(10))
+        connection = Connection(SystemNetwork(), address, Credentials(), scale_timeout(10))
         with contextlib.closing(connection):
             requests = [("MULTI",), ("INFO", "replication"), ("DEBUG", "DIGEST"), ("EXEC",)]
             text, digest = (await connection.pipeline(requests))[-1]
@@ -90,7 +90,7 @@ class Loopback:
         self.port, self.bus_port = free_port(), free_port()
         # On which the servers themselves listen, by the port that they announce.
         self.inner_ports = {self.port: free_port(), self.bus_port: free_port()}
-        self.timeout = patience(1.0)
+        self.timeout = scale_timeout(1.0)
         self.connector = SystemNetwork()
         self.processes: list[Host] = []
         self._nursery = nursery

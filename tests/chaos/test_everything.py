@@ -14,8 +14,8 @@ from typing import Final
 import pytest
 import trio
 
+from sentrio.testing import scale_timeout
 from tests.chaos.loopback import Host, Loopback
-from tests.pace import patience
 from tests.suites import long
 from tests.workload.deployment import Cluster, Deployment, Monitored
 from tests.workload.faults import DISRUPTIONS, OPERATIONS, find_impossible
@@ -23,7 +23,7 @@ from tests.workload.rounds import Workload, draw_deployment
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs many loopback addresses"),
-    pytest.mark.timeout(patience(600)),
+    pytest.mark.timeout(scale_timeout(600)),
 ]
 
 Plan = Sequence[Sequence[str]]

@@ -17,19 +17,19 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle
 from tests.faults import Faults
 from tests.formations import OURS, REAL
 from tests.guarded import guarded_cluster
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.sentinels import Guarded, check_logs
 from tests.servers import Server
 from tests.suites import long
 from tests.wire import OK, Client, Closed, Error
 
-DOWN_AFTER: Final = round(patience(400))
-FAILOVER_TIMEOUT: Final = round(patience(2500))
+DOWN_AFTER: Final = round(scale_timeout(400))
+FAILOVER_TIMEOUT: Final = round(scale_timeout(2500))
 SECONDS: Final = float(os.environ.get("SENTRIO_CHAOS_SECONDS", "8"))
 PATIENCE: Final = 120.0
 

@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle
 from tests.differential.grammar import (
     PROLOGUE,
@@ -44,7 +45,6 @@ from tests.differential.pair import (
     scores,
     start_both,
 )
-from tests.pace import patience
 from tests.servers import Server
 from tests.wire import QUEUED, Client, Closed, Error, Push, Reply
 
@@ -411,7 +411,7 @@ class Blocked:
         self.settle_all()
 
     def _has_replied(self, client: Client, onlooker: Client, number: int) -> bool:
-        deadline = time.monotonic() + patience(WAIT_LIMIT)
+        deadline = time.monotonic() + scale_timeout(WAIT_LIMIT)
         while time.monotonic() < deadline:
             if client.has_input():
                 return True

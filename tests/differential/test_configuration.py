@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.config.rewriting import rewrite_text
 from sentrio.programs import refuse_statement
+from sentrio.testing import scale_timeout
 from tests.conftest import (
     StartServer,
     require_newest,
@@ -20,7 +21,6 @@ from tests.conftest import (
     require_patched_oracle,
     require_valkey,
 )
-from tests.pace import patience
 from tests.servers import Server
 from tests.wire import OK, Client, Error, Map, Reply
 
@@ -260,7 +260,7 @@ def test_bad_lines(folder: Path, lines: list[str]) -> None:
         cwd=folder,
         text=True,
         check=False,
-        timeout=patience(20),
+        timeout=scale_timeout(20),
     )
     assert result.returncode == 1
     config = make_config(str(folder))

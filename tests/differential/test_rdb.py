@@ -18,9 +18,9 @@ from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
+from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle, require_program
 from tests.differential.families.dumps import REAL, signed
-from tests.pace import patience
 from tests.rdb_files import EDGES, SELECT_0, entry, file, old_values
 from tests.servers import Server
 from tests.wire import OK, Client, Simple
@@ -118,7 +118,7 @@ def check_file(server: Server) -> None:
     program = require_program("redis-check-rdb")
     path = server.folder / "dump.rdb"
     run = subprocess.run(
-        [program, path], capture_output=True, text=True, check=False, timeout=patience(60)
+        [program, path], capture_output=True, text=True, check=False, timeout=scale_timeout(60)
     )
     assert run.returncode == 0, run.stdout
     assert "RDB looks OK" in run.stdout

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer, require_oracle, require_program
 from tests.integration.test_snapshots import (
     DEBUG,
@@ -27,7 +28,6 @@ from tests.integration.test_snapshots import (
     info,
     messages,
 )
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.servers import Server, node_command
 from tests.wire import OK, Client, Closed, Error, Simple
@@ -147,7 +147,9 @@ def test_the_log_is_taken_back_to_a_moment(start_node: StartServer) -> None:
         str(first),
         str(folder / "appendonly.aof.manifest"),
     ]
-    run = subprocess.run(command, capture_output=True, text=True, check=False, timeout=patience(60))
+    run = subprocess.run(
+        command, capture_output=True, text=True, check=False, timeout=scale_timeout(60)
+    )
     assert run.returncode == 0, run.stdout
     assert "Successfully truncated" in run.stdout
     node.restart()
@@ -232,7 +234,7 @@ def test_clients_wait_while_it_is_loaded() -> None:
         with server.connect() as client:
             client.send("SHUTDOWN")
             assert server.process is not None
-            assert server.process.wait(patience(PATIENCE)) == 0
+            assert server.process.wait(scale_timeout(PATIENCE)) == 0
         assert (server.folder / LOG_FOLDER / "appendonly.aof.1.incr.aof").read_bytes() == before
 
 
@@ -436,7 +438,7 @@ def test_a_damaged_log_ends_the_start_with_1_and_stays(tmp_path: Path) -> None:
             ],
             capture_output=True,
             text=True,
-            timeout=patience(60),
+            timeout=scale_timeout(60),
             check=False,
         )
         assert process.returncode == 1

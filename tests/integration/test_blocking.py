@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.servers import Server
 from tests.wire import NULL, NULL_ARRAY, OK, PONG, Argument, Client, Error, Reply, encode
 
@@ -41,7 +41,7 @@ def blocked_clients(client: Client) -> int:
 
 def wait_for_blocked(client: Client, count: int) -> None:
     """Wait until exactly ``count`` clients are blocked."""
-    deadline = time.monotonic() + patience(WAIT_LIMIT)
+    deadline = time.monotonic() + scale_timeout(WAIT_LIMIT)
     while (found := blocked_clients(client)) != count:
         assert time.monotonic() < deadline, f"{found} clients are blocked instead of {count}"
 
@@ -76,7 +76,7 @@ def test_timeouts(server: Server, protocol: int, nothing: Reply) -> None:
         ):
             began = time.monotonic()
             assert client(*argv) == nothing
-            assert seconds - 0.0015 <= time.monotonic() - began < patience(WAIT_LIMIT)
+            assert seconds - 0.0015 <= time.monotonic() - began < scale_timeout(WAIT_LIMIT)
 
 
 def test_timeouts_end_in_their_order(server: Server) -> None:
@@ -254,7 +254,7 @@ def test_waiting_does_not_hold_up_the_end(start: Callable[..., Server]) -> None:
         assert onlooker.socket.fileno() >= 0
     assert server.process is not None
     server.process.terminate()
-    server.process.wait(patience(WAIT_LIMIT))
+    server.process.wait(scale_timeout(WAIT_LIMIT))
     for client in clients:
         assert client.read_rest() == b""
         client.close()

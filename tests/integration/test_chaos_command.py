@@ -18,8 +18,8 @@ from sentrio.cluster.operator.chaos.processes import CHAIN, FILL_NAME, LOSS
 from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, KILL, PARTITION, SLOW, STOP
 from sentrio.cluster.operator.up.processes import LOG_NAME
 from sentrio.node.system.clock import SHIFT_VARIABLE
+from sentrio.testing import scale_timeout
 from tests.local_clusters import free_ports, up
-from tests.pace import patience
 from tests.servers import SENTRIO, environment, node_command
 
 NODES = 6
@@ -43,7 +43,7 @@ done
 """
 
 pytestmark = [
-    pytest.mark.timeout(patience(400)),
+    pytest.mark.timeout(scale_timeout(400)),
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
 ]
 
@@ -56,7 +56,7 @@ def chaos(folder: Path, *words: str, before: Sequence[str] = ()) -> tuple[int, A
         capture_output=True,
         text=True,
         env=environment(),
-        timeout=patience(LIMIT),
+        timeout=scale_timeout(LIMIT),
         check=False,
     )
     return done.returncode, json.loads(done.stdout or "null"), done.stderr

@@ -10,8 +10,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.servers import Server
 from tests.wire import OK, PONG, Argument, Client, Closed, Error, Push, Simple, encode
@@ -102,7 +102,7 @@ def test_idle_clients_are_closed(start_node: StartServer) -> None:
     blocked.send("BLPOP", "list", 0)
     subscriber("SUBSCRIBE", "a")
     monitor("MONITOR")
-    ended = time.monotonic() + patience(LIMIT)
+    ended = time.monotonic() + scale_timeout(LIMIT)
     while not is_cut(idle):
         assert active("PING") == PONG
         assert time.monotonic() < ended
@@ -435,7 +435,7 @@ def test_a_pause_ends_by_itself(node: Server) -> None:
         began = time.monotonic()
         admin("CLIENT", "PAUSE", 150)
         assert client("SET", "key", "1") == OK
-        assert 0.14 < time.monotonic() - began < patience(LIMIT)
+        assert 0.14 < time.monotonic() - began < scale_timeout(LIMIT)
         assert admin("GET", "key") == b"1"
 
 

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_program, require_valkey
 from tests.formations import OURS, REAL, Cluster, ClusterNode, list_keys
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.wire import OK, Client, Error
 
@@ -142,7 +142,7 @@ def test_redis_cli_moves_slots_with_all_databases() -> None:
             ],
             capture_output=True,
             text=True,
-            timeout=patience(120),
+            timeout=scale_timeout(120),
             check=False,
         )
         assert done.returncode == 0, done.stdout + done.stderr

@@ -9,13 +9,13 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle, require_valkey
 from tests.formations import OURS, REAL, Cluster, ClusterNode
-from tests.pace import patience
 from tests.wire import OK, Client, Closed, Error, Reply
 
 KEY = "foo"  # slot 12182
-TIMEOUT = round(patience(1000))
+TIMEOUT = round(scale_timeout(1000))
 # A manual failover always times out after five seconds. On a slow machine, two of six may do so.
 TIMED_OUT = "Manual failover timed out"
 MOST_TIMED_OUT = 2
@@ -42,7 +42,7 @@ class Writer:
 
     def __exit__(self, *_: object) -> None:
         self._ended.set()
-        self._thread.join(patience(30))
+        self._thread.join(scale_timeout(30))
 
     def _write(self) -> None:
         client: Client | None = None

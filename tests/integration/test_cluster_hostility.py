@@ -11,8 +11,8 @@ import pytest
 
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.message import Gossip, Packet, encode
+from sentrio.testing import scale_timeout
 from tests.formations import OURS, Cluster, ClusterNode, parse_fields
-from tests.pace import patience
 
 ROUNDS = 40
 PACKETS = 60
@@ -125,7 +125,7 @@ def test_little_is_buffered_for_an_unknown_peer(pair: Cluster) -> None:
     long = Packet(message.PUBLISH, "e" * 40)
     long.channel, long.message = b"channel", bytes(30_000_000)
     data = encode(long)
-    with socket.create_connection(("127.0.0.1", node.bus_port), patience(20)) as line:
+    with socket.create_connection(("127.0.0.1", node.bus_port), scale_timeout(20)) as line:
         line.sendall(data[:100_000])
         pair.wait(lambda: measure_links(node) >= 100_000, "the count of the buffer")
         line.sendall(data[100_000:-1])

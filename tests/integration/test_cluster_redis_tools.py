@@ -13,9 +13,9 @@ import redis
 import redis.asyncio
 from redis.cluster import LoadBalancingStrategy, RedisCluster
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer, require_program
 from tests.formations import OURS, Cluster, ClusterNode
-from tests.pace import patience
 from tests.wire import OK
 
 KEYS = 300
@@ -62,7 +62,7 @@ def manage(*arguments: str, code: int = 0) -> str:
         [require_program("redis-cli"), "--cluster", *arguments, "--cluster-yes"],
         capture_output=True,
         text=True,
-        timeout=patience(120),
+        timeout=scale_timeout(120),
         check=False,
     )
     assert done.returncode == code, done.stdout + done.stderr
@@ -119,7 +119,7 @@ def test_interactive_client_follows_redirections(cluster: Cluster) -> None:
         input="\n".join([*lines, "MGET {a}1 {a}2", "DEL cli0"]),
         capture_output=True,
         text=True,
-        timeout=patience(60),
+        timeout=scale_timeout(60),
         check=True,
     )
     words = done.stdout.split()
@@ -166,7 +166,7 @@ def test_benchmark(cluster: Cluster) -> None:
         ],
         capture_output=True,
         text=True,
-        timeout=patience(120),
+        timeout=scale_timeout(120),
         check=True,
     )
     assert "Cluster has 3 master nodes" in done.stdout

@@ -19,9 +19,9 @@ import pytest
 from sentrio.cluster.operator.tool.connection import Connection
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.structures.collection import Limits
+from sentrio.testing import scale_timeout
 from tests.clusters import Books, Node, Outcome, nodes_running, run_tool, wait_for_state
 from tests.conftest import StartServer, require_oracle
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.servers import SENTRIO, environment, node_command
 from tests.suites import long
@@ -463,7 +463,7 @@ def test_a_master_fails_over_while_its_slots_move(
         wait_until(lambda: bool(source.view().migrating), "the move", 60)
         failed_over = run_tool("failover", replica.at, "--yes")
         assert failed_over.code == 0, failed_over
-        text, _ = process.communicate(timeout=patience(90))
+        text, _ = process.communicate(timeout=scale_timeout(90))
     finally:
         process.kill()
         process.wait()

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.containers import CONTAINER, ContainerNode, Programs, read_compose
 from tests.installation import ROOT
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.scraping import ask, find, scrape
 from tests.servers import free_port
@@ -241,7 +241,7 @@ esac
         },
         capture_output=True,
         text=True,
-        timeout=patience(60),
+        timeout=scale_timeout(60),
         check=True,
     )
     return done.stdout, requests.read_text().splitlines()
@@ -293,7 +293,7 @@ def test_a_sentinel_keeps_its_config_file(tmp_path: Path) -> None:
             assert find(scrape(metrics), "redis_sentinel_master_slaves", master_name="shop") == 0
         finally:
             process.send_signal(signal.SIGTERM)
-            assert process.wait(patience(30)) == 0
+            assert process.wait(scale_timeout(30)) == 0
         files.append((tmp_path / "sentinel.conf").read_text())
         variables["SENTINEL"] = "sentinel monitor another 127.0.0.1 1 1"
         variables["PASSWORD"] = "changed"

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
-from tests.pace import patience
 from tests.wire import OK, Client, encode
 
 KEYS = 1_000_000
@@ -43,14 +43,14 @@ def test_a_million_keys_expire_with_bounded_waits(start_node: StartServer) -> No
         assert database_size(client) == KEYS
         assert client("DEBUG", "SET-ACTIVE-EXPIRE", 1) == OK
         longest = 0.0
-        deadline = time.monotonic() + patience(PATIENCE)
+        deadline = time.monotonic() + scale_timeout(PATIENCE)
         left = KEYS
         while left and time.monotonic() < deadline:
             asked = time.monotonic()
             left = database_size(client)
             longest = max(longest, time.monotonic() - asked)
         assert left == 0, f"{left} keys are left after {PATIENCE:.0f} s"
-        assert longest < patience(LONGEST_WAIT), f"a request took {longest * 1e3:.0f} ms"
+        assert longest < scale_timeout(LONGEST_WAIT), f"a request took {longest * 1e3:.0f} ms"
         info = client("INFO", "stats")
         assert isinstance(info, bytes)
         assert b"expired_keys:%d" % KEYS in info

@@ -18,11 +18,11 @@ from hypothesis import strategies as st
 
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.handshake import Continue, FullSync
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer, require_oracle, require_program
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import Step, steps
 from tests.integration.test_replication_protocol import Link
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.servers import Server, node_command
 from tests.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode
@@ -227,7 +227,7 @@ def test_redis_cli_fetches_a_snapshot(start_node: StartServer) -> None:
                 [program, "-p", str(node.port), option, str(path)],
                 check=True,
                 capture_output=True,
-                timeout=patience(60),
+                timeout=scale_timeout(60),
             )
             wait_until(lambda: info(client)["connected_slaves"] == "0")
         client("CONFIG", "SET", "dbfilename", "all.rdb")
@@ -467,7 +467,7 @@ def test_silent_replicas_are_dropped(start_node: StartServer, diskless: str) -> 
 
 def test_a_replica_that_is_busy_loading_is_not_silent(start_node: StartServer) -> None:
     # Long enough that the newlines below arrive in time, even on a busy machine.
-    silence = round(patience(2))
+    silence = round(scale_timeout(2))
     node = start_node(*DEBUG, *AT_ONCE, "--repl-timeout", str(silence))
     with node.connect() as master:
         link = Link(node.address)
@@ -487,7 +487,7 @@ def test_signs_of_life(start_node: StartServer) -> None:
     node = start_node(
         *(*DEBUG, "--repl-diskless-sync-delay", "2"), *("--repl-ping-replica-period", "1")
     )
-    with socket.create_connection(node.address, timeout=patience(20)) as sock:
+    with socket.create_connection(node.address, timeout=scale_timeout(20)) as sock:
         sock.sendall(encode(["REPLCONF", "capa", "eof"]))
         assert sock.recv(5) == b"+OK\r\n"
         sock.sendall(encode(["PSYNC", "?", -1]))

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer, require_oracle
 from tests.integration.test_master import fill
-from tests.pace import patience
 from tests.replicas import digest, info, wait_for_equality, wait_for_link, wait_until
 from tests.servers import Server, free_port, node_command
 from tests.wire import Argument, Client, Error, Null, Reply, Simple
@@ -164,7 +164,7 @@ class Target:
 
     def __init__(self) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
-        self._listener.settimeout(patience(20))
+        self._listener.settimeout(scale_timeout(20))
         self.port: int = self._listener.getsockname()[1]
         self._links: list[socket.socket] = []
 
@@ -178,7 +178,7 @@ class Target:
 
     def accept(self) -> socket.socket:
         link, _ = self._listener.accept()
-        link.settimeout(patience(20))
+        link.settimeout(scale_timeout(20))
         self._links.append(link)
         return link
 

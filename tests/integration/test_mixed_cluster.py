@@ -13,9 +13,9 @@ from click.testing import CliRunner
 
 from sentrio.cluster.operator.tool.commands import cluster as tool
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle
 from tests.formations import LIMIT, NODE_TIMEOUT, OURS, REAL, Cluster, ClusterNode, connected
-from tests.pace import patience
 from tests.wire import OK, PONG, Error, Reply, render
 
 
@@ -210,7 +210,7 @@ def test_slots_move_under_load(mixed: Cluster) -> None:
             source.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
     finally:
         ended.set()
-        thread.join(patience(LIMIT))
+        thread.join(scale_timeout(LIMIT))
     assert not failures
     mixed.await_agreement()
     for key in keys:

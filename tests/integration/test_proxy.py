@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from sentrio.testing.proxy import CLIENTS, Proxy, ProxyError
 from tests.clusters import Node, wait_for_state
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.pace import patience
 from tests.replicas import info, wait_until
 from tests.sentinels import NAME, QUICK, Sentinel, fields
 from tests.servers import Server, free_port, node_command, sentinel_command
@@ -56,12 +56,12 @@ def proxy(request: pytest.FixtureRequest) -> Iterator[Proxy]:
 @pytest.fixture
 def listener() -> Iterator[socket.socket]:
     with socket.create_server((HOST, 0)) as listener:
-        listener.settimeout(patience(10))
+        listener.settimeout(scale_timeout(10))
         yield listener
 
 
 def connect(port: int) -> socket.socket:
-    return socket.create_connection((HOST, port), timeout=patience(10))
+    return socket.create_connection((HOST, port), timeout=scale_timeout(10))
 
 
 def pair(proxy: Proxy, listener: socket.socket) -> tuple[socket.socket, socket.socket]:
@@ -69,7 +69,7 @@ def pair(proxy: Proxy, listener: socket.socket) -> tuple[socket.socket, socket.s
     (port,) = proxy.add("a", [listener.getsockname()[1]])
     client = connect(port)
     server, _ = listener.accept()
-    server.settimeout(patience(10))
+    server.settimeout(scale_timeout(10))
     return client, server
 
 
@@ -87,7 +87,7 @@ def is_silent(sock: socket.socket, seconds: float = 0.1) -> bool:
     except TimeoutError:
         return True
     finally:
-        sock.settimeout(patience(10))
+        sock.settimeout(scale_timeout(10))
 
 
 def assert_refused(port: int) -> None:
@@ -258,7 +258,7 @@ def test_a_delay_affects_both_directions(proxy: Proxy, listener: socket.socket) 
         began = time.monotonic()
         server.sendall(b"4")
         assert client.recv(1) == b"4"
-        assert time.monotonic() - began < patience(0.05)
+        assert time.monotonic() - began < scale_timeout(0.05)
 
 
 # Faults among servers.

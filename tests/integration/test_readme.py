@@ -8,9 +8,9 @@ import subprocess
 
 import redis
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_program
 from tests.installation import ROOT
-from tests.pace import patience
 from tests.servers import Server
 
 PROMPT = re.compile(r"^127\.0\.0\.1:6379(?:\[\d+\])?(?:\(TX\))?> ", re.MULTILINE)
@@ -36,7 +36,7 @@ def test_tour(node: Server) -> None:
             input="\n".join(requests) + "\n",
             capture_output=True,
             text=True,
-            timeout=patience(60),
+            timeout=scale_timeout(60),
             check=False,
         )
         # redis-cli ends an error with an empty line when it is not interactive.

@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 from typing import Final
 
 from bench.crowd import SPARE_FILES, allow_files
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.sentinels import NAME, Guarded
 from tests.wire import OK, encode
 
@@ -84,8 +84,8 @@ def test_sentinels_do_not_take_a_busy_master_for_dead() -> None:
             stack,
             ["ours", "ours"],
             ["ours", "ours", "ours"],
-            down_after=round(patience(DOWN_AFTER) * 1000),
-            failover_timeout=round(patience(4 * DOWN_AFTER) * 1000),
+            down_after=round(scale_timeout(DOWN_AFTER) * 1000),
+            failover_timeout=round(scale_timeout(4 * DOWN_AFTER) * 1000),
             quick=True,
         )
         master = guarded.servers[0]
@@ -94,7 +94,7 @@ def test_sentinels_do_not_take_a_busy_master_for_dead() -> None:
             assert client("CONFIG", "SET", "maxclients", 2 * CROWD) == OK
         crowd = Crowd(master.port)
         stack.callback(crowd.leave)
-        crowd.visit(patience(STAY))
+        crowd.visit(scale_timeout(STAY))
         assert crowd.visits > 0
         for sentinel in guarded.sentinels:
             assert guarded.named(sentinel) == master.port

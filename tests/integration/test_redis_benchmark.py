@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_program
-from tests.pace import patience
 from tests.servers import Server
 
 DEFAULT_LIST = {
@@ -43,7 +43,7 @@ def run(server: Server, *arguments: str) -> str:
         [require_program("redis-benchmark"), "-p", str(server.port), *arguments],
         capture_output=True,
         text=True,
-        timeout=patience(150),
+        timeout=scale_timeout(150),
         check=False,
     )
     printed = done.stdout + done.stderr

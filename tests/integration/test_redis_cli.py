@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_program
-from tests.pace import patience
 from tests.servers import Server
 from tests.wire import encode
 
@@ -86,7 +86,7 @@ def run(program: str, server: Server, *arguments: str, text: str | bytes | None 
         [program, "-p", str(server.port), *arguments],
         input=data,
         capture_output=True,
-        timeout=patience(60),
+        timeout=scale_timeout(60),
         check=False,
         stdin=subprocess.DEVNULL if data is None else None,
     )
@@ -129,7 +129,7 @@ def test_pipe_counts_errors(program: str, node: Server) -> None:
         [program, "-p", str(node.port), "--pipe"],
         input=data,
         capture_output=True,
-        timeout=patience(60),
+        timeout=scale_timeout(60),
         check=False,
     )
     assert b"errors: 1, replies: 3" in done.stdout
@@ -176,7 +176,10 @@ def test_unix_socket(program: str, start_node: Callable[..., Server]) -> None:
     path = directory.folder / "socket"
     server = start_node("--unixsocket", str(path), "--unixsocketperm", "700")
     done = subprocess.run(
-        [program, "-s", str(path), "PING"], capture_output=True, timeout=patience(30), check=False
+        [program, "-s", str(path), "PING"],
+        capture_output=True,
+        timeout=scale_timeout(30),
+        check=False,
     )
     assert done.stdout == b"PONG\n"
     assert path.stat().st_mode & 0o777 == 0o700

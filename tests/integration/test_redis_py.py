@@ -11,7 +11,7 @@ import pytest
 import redis
 import redis.asyncio
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.servers import Server
 
 # redis-py's annotations give a union of the sync and async results for every command.
@@ -140,10 +140,10 @@ def test_pubsub(db: Redis) -> None:
     pubsub = db.pubsub()
     pubsub.subscribe("news")
     pubsub.psubscribe("n*")
-    assert pubsub.get_message(timeout=patience(5))["type"] == "subscribe"
-    assert pubsub.get_message(timeout=patience(5))["type"] == "psubscribe"
+    assert pubsub.get_message(timeout=scale_timeout(5))["type"] == "subscribe"
+    assert pubsub.get_message(timeout=scale_timeout(5))["type"] == "psubscribe"
     assert db.publish("news", "hello") == 2
-    kinds = {pubsub.get_message(timeout=patience(5))["type"] for _ in range(2)}
+    kinds = {pubsub.get_message(timeout=scale_timeout(5))["type"] for _ in range(2)}
     assert kinds == {"message", "pmessage"}
     assert db.pubsub_numsub("news") == [("news", 1)]
     assert db.pubsub_channels() == ["news"]
@@ -160,7 +160,7 @@ def test_blocking_pop_is_served(db: Redis, node: Server) -> None:
     while db.info("clients")["blocked_clients"] == 0:
         assert thread.is_alive()
     db.rpush("queue", "job")
-    thread.join(patience(20))
+    thread.join(scale_timeout(20))
     assert [tuple(each) for each in found] == [("queue", "job")]
     waiting.close()
 
@@ -224,9 +224,9 @@ def test_asyncio(node: Server, protocol: int) -> None:
             assert sorted([key async for key in db.scan_iter()]) == ["hash", "key", "n"]
             pubsub = db.pubsub()
             await pubsub.subscribe("news")
-            assert (await pubsub.get_message(timeout=patience(5)))["type"] == "subscribe"
+            assert (await pubsub.get_message(timeout=scale_timeout(5)))["type"] == "subscribe"
             assert await db.publish("news", "hello") == 1
-            assert (await pubsub.get_message(timeout=patience(5)))["data"] == "hello"
+            assert (await pubsub.get_message(timeout=scale_timeout(5)))["data"] == "hello"
             await pubsub.aclose()
             waiting = asyncio.create_task(db.blpop("queue", timeout=20))
             while (await db.info("clients"))["blocked_clients"] == 0:  # noqa: ASYNC110

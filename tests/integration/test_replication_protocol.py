@@ -10,15 +10,15 @@ import pytest
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.handshake import Continue, FullSync, Handshake, Introduction
 from sentrio.node.replication.payload import Payload
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
-from tests.pace import patience
 
 
 class Link:
     """A blocking connection to a master, driven by the state machines."""
 
     def __init__(self, address: tuple[str, int], id: bytes = b"", position: int = -1) -> None:
-        self.sock = socket.create_connection(address, timeout=patience(20))
+        self.sock = socket.create_connection(address, timeout=scale_timeout(20))
         self.data = b""
         handshake = self.handshake = Handshake(Introduction(7001, b"7.2.4"), id, position)
         self.sock.sendall(handshake.begin())

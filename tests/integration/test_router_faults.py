@@ -10,9 +10,9 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import FRESH_NS
+from sentrio.testing import scale_timeout
 from tests.clusters import run_tool
 from tests.formations import OURS, Cluster, ClusterNode
-from tests.pace import patience
 from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
 from tests.routers import Entrance, Router
 from tests.servers import free_port
@@ -152,7 +152,7 @@ def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
             assert client("SET", "a", "1") == OK
             node.kill()
             with socket.create_server(node.address) as proxy:
-                proxy.settimeout(patience(60))
+                proxy.settimeout(scale_timeout(60))
                 proxy.accept()[0].close()  # the router has noticed the loss, and asks for the slots
                 client.send("RPUSH", "list", "x")
                 for _ in range(20):

@@ -14,9 +14,9 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.relay import FEW_IDENTITIES
+from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle
 from tests.formations import OURS, REAL, Cluster, parse_fields
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.routers import Entrance, Router
 from tests.servers import free_port
@@ -307,7 +307,7 @@ def test_a_client_that_does_not_read_can_leave(router: Entrance, client: Client)
         number = leaving("CLIENT", "ID")
         assert isinstance(number, int)
         leaving.send("GET", "a")
-        assert leaving.has_input(patience(20))
+        assert leaving.has_input(scale_timeout(20))
         leaving.send("SET", "b", "last")
         wait_until(lambda: "flags=b" in repr(client("CLIENT", "LIST", "ID", number)), "its wait")
     wait_until(lambda: client("CLIENT", "LIST", "ID", number) == b"", "the end of the client")

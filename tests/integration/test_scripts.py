@@ -11,8 +11,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
-from tests.pace import patience
 from tests.replicas import digest, info, wait_for_equality, wait_for_link, wait_until
 from tests.servers import Server, node_command
 from tests.wire import OK, PONG, Client, Error, Map, Push, Simple
@@ -349,7 +349,7 @@ def test_greedy_scripts_leave_nothing_behind(small: Server) -> None:
         for number in range(20):
             reply = client("EVAL", f"local s = 'x' while true do s = s .. s end -- {number}", 0)
             assert isinstance(reply, Error)
-        assert time.monotonic() - began < patience(60)
+        assert time.monotonic() - began < scale_timeout(60)
         assert int(info(client, "memory")["used_memory_vm_eval"]) < 8 * 2**20
 
 

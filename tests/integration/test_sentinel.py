@@ -20,8 +20,8 @@ import redis.asyncio
 import redis.asyncio.sentinel
 import redis.sentinel
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle, require_oracle_sentinel, require_program
-from tests.pace import patience
 from tests.replicas import info, wait_until
 from tests.sentinels import NAME, Guarded, Sentinel, check_logs, fields
 from tests.servers import Server, sentinel_command
@@ -31,8 +31,8 @@ from tests.wire import OK, Closed, Error, Reply
 Finder: Any = redis.sentinel.Sentinel
 AsyncFinder: Any = redis.asyncio.sentinel.Sentinel
 
-DOWN_AFTER: Final = round(patience(1200))
-FAILOVER_TIMEOUT: Final = round(patience(4000))
+DOWN_AFTER: Final = round(scale_timeout(1200))
+FAILOVER_TIMEOUT: Final = round(scale_timeout(4000))
 LIMIT: Final = 60.0
 CANDIDATE: Final = "c" * 40
 RIVAL: Final = "d" * 40
@@ -381,7 +381,7 @@ def test_redis_cli_hears_the_events(guarded: Guarded, tmp_path: Path) -> None:
             [*command, "SENTINEL", "FAILOVER", NAME],
             capture_output=True,
             check=True,
-            timeout=patience(LIMIT),
+            timeout=scale_timeout(LIMIT),
         )
         assert done.stdout == b"OK\n"
         wait_until(lambda: b"+switch-master" in heard.read_bytes(), "the switch", LIMIT)
@@ -488,7 +488,7 @@ def test_endless_script_is_killed() -> None:
     with ExitStack() as stack:
         guarded = make(stack, ["ours"], ["ours"])
         (master,) = guarded.masters()
-        with master.connect(timeout=patience(LIMIT)) as client:
+        with master.connect(timeout=scale_timeout(LIMIT)) as client:
             assert client("CONFIG", "SET", "busy-reply-threshold", 100) == OK
             error = client("EVAL", "while true do end", 0)
             assert isinstance(error, Error)

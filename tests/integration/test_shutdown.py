@@ -12,8 +12,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
-from tests.pace import patience
 from tests.replicas import info, wait_until
 from tests.servers import STOP_LIMIT, Server
 from tests.wire import OK, Client, Closed, Error
@@ -26,12 +26,12 @@ LAST_LINE = "Sentrio is now ready to exit, bye bye..."
 def wait_for_end(server: Server) -> int:
     """Wait until the process exits, and return its exit code."""
     assert server.process is not None
-    return server.process.wait(patience(STOP_LIMIT))
+    return server.process.wait(scale_timeout(STOP_LIMIT))
 
 
 def await_line(server: Server, text: str) -> None:
     """Wait until the log contains a text."""
-    deadline = time.monotonic() + patience(STOP_LIMIT)
+    deadline = time.monotonic() + scale_timeout(STOP_LIMIT)
     while text not in server.log:
         assert time.monotonic() < deadline, server.log
         time.sleep(0.01)

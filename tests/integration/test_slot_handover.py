@@ -10,10 +10,10 @@ import pytest
 from sentrio.cluster.machine.message import PONG
 from sentrio.cluster.operator.tool import handover
 from sentrio.cluster.operator.tool.connection import Connection, Word
+from sentrio.testing import scale_timeout
 from tests.clusters import run_tool
 from tests.conftest import require_oracle
 from tests.formations import OURS, REAL, Cluster, ClusterNode
-from tests.pace import patience
 from tests.tags import tags_of
 
 KEY = b"{%b}" % tags_of([0])[0]
@@ -79,7 +79,7 @@ def test_source_hears_the_claim_before_the_tool(
 ) -> None:
     """Otherwise Redis 7.0.15 may delete the slot's keys when they come back."""
     source, target, _ = cluster.nodes
-    monkeypatch.setattr(handover, "GOSSIP_LIMIT", patience(30))
+    monkeypatch.setattr(handover, "GOSSIP_LIMIT", scale_timeout(30))
     seen: list[str] = []
 
     def miss_broadcast() -> None:

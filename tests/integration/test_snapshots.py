@@ -17,9 +17,9 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests import metered
 from tests.conftest import StartServer, require_oracle
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.servers import Server, node_command
 from tests.wire import OK, Argument, Client, Closed, Error, Simple
@@ -300,7 +300,7 @@ def loading_node(start_node: StartServer) -> Server:
 
 def connect(node: Server) -> Client:
     """Connect as soon as the node accepts connections."""
-    deadline = time.monotonic() + patience(PATIENCE)
+    deadline = time.monotonic() + scale_timeout(PATIENCE)
     while True:
         try:
             return node.connect()
@@ -389,13 +389,13 @@ def test_neither_forking_nor_loading_holds_the_server_up() -> None:
                 assert client("SET", "key", "value") == OK
             saved(client)
             longest, task = metered.longest_run(client)
-            assert longest < patience(FORK_LIMIT), task
+            assert longest < scale_timeout(FORK_LIMIT), task
         node.kill()
         node.launch()
         with connect(node) as client:
             wait_until(lambda: client("DBSIZE") != LOADING)
             longest, task = metered.longest_run(client)
-            assert longest < patience(PORTION_LIMIT), task
+            assert longest < scale_timeout(PORTION_LIMIT), task
             assert client("DBSIZE") == KEYS
 
 

@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests import metered
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.servers import Server
 from tests.wire import OK, Client, Error, Simple
@@ -73,7 +73,7 @@ def test_a_value_of_a_million_goes(server: Server, kind: str) -> None:
         wait_until(lambda: client("TYPE", "big") != Simple(kind.encode()), limit=PATIENCE)
         wait_until(lambda: not pending(client), limit=PATIENCE)
         longest, task = metered.longest_run(client)
-        assert longest < patience(LONGEST_RUN), task
+        assert longest < scale_timeout(LONGEST_RUN), task
 
 
 @pytest.mark.long
@@ -91,13 +91,13 @@ def test_many_keys_are_flushed_and_expire(server: Server) -> None:
         assert client("FLUSHDB", "ASYNC") == OK
         wait_until(lambda: not pending(client), limit=PATIENCE)
         longest, task = metered.longest_run(client)
-        assert longest < patience(LONGEST_RUN), task
+        assert longest < scale_timeout(LONGEST_RUN), task
 
         assert client("SELECT", 1) == OK
         assert client("DEBUG", "SET-ACTIVE-EXPIRE", 1) == OK
         wait_until(lambda: client("DBSIZE") == 0, limit=PATIENCE)
         longest, task = metered.longest_run(client)
-        assert longest < patience(LONGEST_RUN), task
+        assert longest < scale_timeout(LONGEST_RUN), task
         info = client("INFO", "stats")
         assert isinstance(info, bytes)
         assert b"expired_keys:%d\r\n" % KEYS in info

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
-from tests.pace import patience
 from tests.servers import Server, environment, free_port, node_command
 from tests.wire import OK, PONG, Client, Error
 
@@ -37,7 +37,7 @@ def run(
         text=True,
         cwd=folder,
         env={**environment(), **(variables or {})},
-        timeout=patience(LIMIT),
+        timeout=scale_timeout(LIMIT),
         check=False,
     )
 
@@ -66,7 +66,7 @@ def running(
     finally:
         process.terminate()
         try:
-            process.wait(patience(LIMIT))
+            process.wait(scale_timeout(LIMIT))
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -74,7 +74,7 @@ def running(
 
 def wait_for(path: Path, pattern: str) -> str:
     """Wait until a file contains a pattern, and return its text."""
-    deadline = time.monotonic() + patience(LIMIT)
+    deadline = time.monotonic() + scale_timeout(LIMIT)
     text = ""
     while time.monotonic() < deadline:
         text = path.read_text(errors="replace") if path.exists() else ""
@@ -220,7 +220,7 @@ def test_unix_socket_pid_file_and_clean_end(tmp_path: Path) -> None:
         with Client(str(path)) as client:
             assert client("PING") == PONG
         process.terminate()
-        assert process.wait(patience(LIMIT)) == 0
+        assert process.wait(scale_timeout(LIMIT)) == 0
         assert not pid_file.exists()
         assert not path.exists()
         text = output.read_text()
@@ -265,7 +265,7 @@ def test_systemd_is_told_when_clients_can_connect(tmp_path: Path) -> None:
     address = str(tmp_path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         notify.bind(address)
-        notify.settimeout(patience(LIMIT))
+        notify.settimeout(scale_timeout(LIMIT))
         arguments = (*directives(port), "--supervised", "systemd", "--daemonize", "yes")
         variables = {"NOTIFY_SOCKET": address}
         with running(*arguments, folder=tmp_path, variables=variables) as (process, _):
@@ -337,14 +337,14 @@ def test_bind_and_port_change_while_clients_stay(tmp_path: Path) -> None:
     port, other = free_port(), free_port()
     with running(*directives(port), folder=tmp_path) as (_, output):
         ready(output)
-        client = redis.Redis(port=port, socket_timeout=patience(20), decode_responses=True)
+        client = redis.Redis(port=port, socket_timeout=scale_timeout(20), decode_responses=True)
         # One of the new addresses is the old one.
         assert client.config_set("bind", "127.0.0.1 127.0.0.2") is True
-        assert redis.Redis("127.0.0.2", port, socket_timeout=patience(20)).ping() is True
+        assert redis.Redis("127.0.0.2", port, socket_timeout=scale_timeout(20)).ping() is True
         assert client.config_set("port", str(other)) is True
-        assert redis.Redis(port=other, socket_timeout=patience(20)).ping() is True
+        assert redis.Redis(port=other, socket_timeout=scale_timeout(20)).ping() is True
         with pytest.raises(redis.ConnectionError):
-            redis.Redis("127.0.0.2", port, socket_timeout=patience(20)).ping()
+            redis.Redis("127.0.0.2", port, socket_timeout=scale_timeout(20)).ping()
         with socket.socket() as taken:
             taken.bind(("127.0.0.1", 0))
             taken.listen()
@@ -357,7 +357,7 @@ def test_bind_and_port_change_while_clients_stay(tmp_path: Path) -> None:
             "port": str(other),
             "bind": "127.0.0.1 127.0.0.2",
         }
-        assert redis.Redis("127.0.0.2", other, socket_timeout=patience(20)).ping() is True
+        assert redis.Redis("127.0.0.2", other, socket_timeout=scale_timeout(20)).ping() is True
 
 
 def title_of(pid: int) -> str:

@@ -10,8 +10,8 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.installation import ROOT
-from tests.pace import patience
 from tests.servers import PACKAGES, environment
 
 PAGE: Final = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
@@ -72,7 +72,7 @@ def run_python(folder: Path, *words: str) -> None:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=patience(150),
+        timeout=scale_timeout(150),
         check=False,
         cwd=folder,
         # Options for this run are not for that of the example.

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import redis
 
+from sentrio.testing import scale_timeout
 from tests.certificates import Certificates
 from tests.conftest import StartServer, require_program
-from tests.pace import patience
 from tests.replicas import info, wait_for_link, wait_until
 from tests.servers import Server, free_port
 from tests.wire import OK, Client, Error
@@ -42,7 +42,7 @@ def call(connection: ssl.SSLSocket, *words: str) -> bytes:
 
 
 def connect(certificates: Certificates, port: int, name: str = "client") -> ssl.SSLSocket:
-    plain = socket.create_connection(("127.0.0.1", port), patience(10))
+    plain = socket.create_connection(("127.0.0.1", port), scale_timeout(10))
     return certificates.context(name).wrap_socket(plain, server_hostname="127.0.0.1")
 
 
@@ -57,7 +57,7 @@ def receive(connection: socket.socket, size: int) -> bytes:
 
 def run(*words: str, input: str = "") -> str:
     done = subprocess.run(
-        words, input=input, capture_output=True, text=True, timeout=patience(20), check=False
+        words, input=input, capture_output=True, text=True, timeout=scale_timeout(20), check=False
     )
     return done.stdout + done.stderr
 
@@ -118,7 +118,7 @@ def test_sessions_are_resumed(server: Server, certificates: Certificates, port: 
     context = certificates.context()
     session = None
     for attempt in range(2):
-        plain = socket.create_connection(("127.0.0.1", port), patience(10))
+        plain = socket.create_connection(("127.0.0.1", port), scale_timeout(10))
         with context.wrap_socket(plain, server_hostname="127.0.0.1", session=session) as client:
             assert call(client, "PING") == b"+PONG\r\n"
             assert client.session_reused == (attempt == 1)
@@ -129,7 +129,7 @@ def test_sessions_are_resumed(server: Server, certificates: Certificates, port: 
 
 
 def fail_plainly(certificates: Certificates, port: int) -> None:
-    with socket.create_connection(("127.0.0.1", port), patience(10)) as plain:
+    with socket.create_connection(("127.0.0.1", port), scale_timeout(10)) as plain:
         plain.sendall(b"PING\r\n")
         while plain.recv(100):
             pass
@@ -148,7 +148,7 @@ def fail_foreign(certificates: Certificates, port: int) -> None:
     foreign = Certificates(certificates.folder / "foreign")
     context = certificates.context("")
     context.load_cert_chain(foreign.folder / "client.crt", foreign.folder / "client.key")
-    plain = socket.create_connection(("127.0.0.1", port), patience(10))
+    plain = socket.create_connection(("127.0.0.1", port), scale_timeout(10))
     context.wrap_socket(plain, server_hostname="127.0.0.1").recv(1)
 
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.certificates import Certificates
 from tests.conftest import StartServer, require_oracle, require_oracle_sentinel
 from tests.formations import OURS, REAL, Cluster, ClusterNode
-from tests.pace import patience
 from tests.replicas import info, wait_for_link, wait_until
 from tests.sentinels import NAME, Sentinel, fields
 from tests.servers import SENTRIO, environment, free_port, sentinel_command
@@ -21,7 +21,7 @@ from tests.servers import SENTRIO, environment, free_port, sentinel_command
 
 def ask(certificates: Certificates, port: int, request: str) -> str:
     """Send an inline request over TLS, and return the reply."""
-    with socket.create_connection(("127.0.0.1", port), patience(10)) as plain:
+    with socket.create_connection(("127.0.0.1", port), scale_timeout(10)) as plain:
         client = certificates.context().wrap_socket(plain, server_hostname="127.0.0.1")
         client.sendall(request.encode() + b"\r\n")
         return client.recv(65536).decode()
@@ -135,7 +135,7 @@ def test_guarded_cluster_of_up(tmp_path: Path) -> None:
             env=environment(),
             capture_output=True,
             text=True,
-            timeout=patience(90),
+            timeout=scale_timeout(90),
             check=False,
         )
         assert done.returncode == 0, done.stdout + done.stderr
@@ -148,7 +148,7 @@ def test_guarded_cluster_of_up(tmp_path: Path) -> None:
         command = running["connect"]["command"].split()
         assert "--tls" in command
         done = subprocess.run(
-            [*command, "SET", "a", "1"], capture_output=True, timeout=patience(20), check=False
+            [*command, "SET", "a", "1"], capture_output=True, timeout=scale_timeout(20), check=False
         )
         assert done.stdout == b"OK\n"
         address = running["nodes"][0]["address"]

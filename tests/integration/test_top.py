@@ -20,9 +20,9 @@ from sentrio.cluster.operator.tool.connection import Address, Credentials
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import Event, Failover, Survey
 from sentrio.node.system.network import SystemNetwork
+from sentrio.testing import scale_timeout
 from tests.clusters import Node, nodes_running, run_tool, wait_for_state
 from tests.conftest import require_oracle
-from tests.pace import patience
 from tests.replicas import wait_for_link
 from tests.sentinels import Guarded
 from tests.servers import SENTRIO, Server, environment, node_command
@@ -39,7 +39,7 @@ def run_top(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         capture_output=True,
         text=True,
         env={**environment(), **variables},
-        timeout=patience(LIMIT),
+        timeout=scale_timeout(LIMIT),
         check=False,
     )
 
@@ -95,7 +95,7 @@ def observe(entry: Server, act: Any, is_done: Any) -> tuple[Survey, list[Event]]
         network = SystemNetwork()
         observer = Observer(network, [Address(*entry.address)], Credentials(), 5.0)
         observer.on_event = events.append
-        with trio.fail_after(patience(LIMIT)), trio.CancelScope() as scope:
+        with trio.fail_after(scale_timeout(LIMIT)), trio.CancelScope() as scope:
 
             def examine(survey: Survey) -> None:
                 is_well = all(node.state == "ok" for node in survey.all())
@@ -135,7 +135,7 @@ def test_failover_of_a_cluster_is_measured(cluster: Sequence[Node], number: int)
     assert not failover.is_planned
     # A cluster waits for its node timeout before it replaces a master.
     assert failover.seconds is not None
-    assert 1.0 < failover.seconds < patience(LIMIT)
+    assert 1.0 < failover.seconds < scale_timeout(LIMIT)
     texts = [event.text for event in events]
     state = "down" if number == signal.SIGKILL else "no answer"
     assert any(victims[0].at in text and text.endswith(state) for text in texts), texts
@@ -204,7 +204,7 @@ def test_terminal_is_left_clean(cluster: Sequence[Node], end: bytes | int) -> No
             process.send_signal(end)
         while LEAVE_SCREEN not in output or SHOW_CURSOR not in output.split(LEAVE_SCREEN)[-1]:
             output += os.read(terminal, 65536)
-        assert process.wait(patience(LIMIT)) == 0
+        assert process.wait(scale_timeout(LIMIT)) == 0
         assert termios.tcgetattr(far_end) == before
     finally:
         if process.poll() is None:

@@ -13,6 +13,7 @@ import redis.sentinel
 from redis.cluster import RedisCluster
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.testing import scale_timeout
 from tests.conftest import require_program
 from tests.containers import CONTAINER, Programs, read_compose, read_settings
 from tests.formations import Cluster, ClusterNode, parse_rows
@@ -24,7 +25,6 @@ from tests.hosts import (
     Network,
     find_obstacle,
 )
-from tests.pace import patience
 from tests.replicas import wait_for_link, wait_until
 from tests.sentinels import NAME, Sentinel
 from tests.servers import node_command, sentinel_command
@@ -41,7 +41,7 @@ class Side:
         self.places = {(entrance or node.ip, node.port) for node in cluster.nodes}
         self._entry = (entrance or cluster[1].ip, cluster[1].port)
         with host.inside():
-            self.client: Any = RedisCluster(*self._entry, socket_timeout=patience(5))
+            self.client: Any = RedisCluster(*self._entry, socket_timeout=scale_timeout(5))
 
     def write(self, key: str, value: str) -> bool:
         """Write a key. Return False if its master cannot be reached."""
@@ -69,7 +69,7 @@ class Side:
             self.host.wrap(command),
             capture_output=True,
             text=True,
-            timeout=patience(20),
+            timeout=scale_timeout(20),
             check=True,
         )
         return done.stdout.strip()
@@ -191,7 +191,7 @@ def test_sentinels_name_addresses_of_the_clients_network(network: Network) -> No
             wait_for_link(client)
         statements = [
             f"monitor {NAME} {hosts[0].ip} {first.port} 1",
-            f"down-after-milliseconds {NAME} {round(patience(1000))}",
+            f"down-after-milliseconds {NAME} {round(scale_timeout(1000))}",
             f"announce-for {gateway.ip} * * {outsider.entrance} *",
         ]
         sentinel = HostedSentinel(sentinel_command(), statements)
@@ -200,10 +200,10 @@ def test_sentinels_name_addresses_of_the_clients_network(network: Network) -> No
         outsider.let_in(sentinel.port, hosts[2])
         stack.enter_context(outsider.inside())
         entry = (outsider.entrance, sentinel.port)
-        finder: Any = redis.sentinel.Sentinel([entry], socket_timeout=patience(5))
+        finder: Any = redis.sentinel.Sentinel([entry], socket_timeout=scale_timeout(5))
         wait_until(lambda: finder.discover_slaves(NAME) == [(entry[0], second.port)], "a replica")
         assert finder.discover_master(NAME) == (entry[0], first.port)
-        listener = stack.enter_context(Client(entry, timeout=patience(60)))
+        listener = stack.enter_context(Client(entry, timeout=scale_timeout(60)))
         listener("SUBSCRIBE", "+switch-master")
         first.kill()
         places = f"{entry[0]} {first.port} {entry[0]} {second.port}"

@@ -22,10 +22,10 @@ import psutil
 import pytest
 from redis.cluster import RedisCluster
 
+from sentrio.testing import scale_timeout
 from tests.conftest import StartServer, require_oracle
 from tests.guarded import fields_of
 from tests.local_clusters import LIMIT, free_ports, up, up_words
-from tests.pace import patience
 from tests.replicas import info, wait_until
 from tests.servers import SENTRIO, Server, environment, is_free, node_command
 from tests.wire import OK, Client, Error
@@ -133,7 +133,7 @@ def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
             for n in range(50):
                 db.set(f"key:{n}", n)
         with up(command, port, folder) as second:
-            assert second.process.wait(patience(LIMIT)) == 4
+            assert second.process.wait(scale_timeout(LIMIT)) == 4
             assert "is already running" in second.output
             assert f"sentrio top 127.0.0.1:{port}" in second.output
             assert f"sentrio down --dir {folder}" in second.output
@@ -158,7 +158,7 @@ def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
     assert listeners(port) == []
     assert (folder / ".gitignore").read_text() == "*\n"
     with up(command, port, folder, "--shards", "4") as other:
-        assert other.process.wait(patience(LIMIT)) == 4
+        assert other.process.wait(scale_timeout(LIMIT)) == 4
         assert f"--shards 3 --replicas 1 --port {port}" in other.output
     with up(command, port, folder, "--sentinels", "0") as again:
         again.wait_for("Connect with")
@@ -184,7 +184,7 @@ def test_nothing_is_left_when_it_is_killed(command: str, tmp_path: Path, victim:
             run.process.kill()
         else:
             os.kill(where(folder)["process_id"], signal.SIGKILL)
-            assert run.process.wait(patience(LIMIT)) == 1
+            assert run.process.wait(scale_timeout(LIMIT)) == 1
             assert "supervisor has failed" in run.output
         run.process.wait()
         wait_until(lambda: not listeners(port), "their end", LIMIT)
@@ -197,12 +197,12 @@ def test_nothing_is_left_when_it_is_killed(command: str, tmp_path: Path, victim:
 def test_a_node_that_does_not_start(command: str, tmp_path: Path) -> None:
     port = free_ports(NODES)
     with up(command, port, tmp_path / "cluster", "--", "--maxmemory", "much") as run:
-        assert run.process.wait(patience(LIMIT)) == 1
+        assert run.process.wait(scale_timeout(LIMIT)) == 1
         assert f"127.0.0.1:{port} did not start: exited with code 1." in run.output
         assert "maxmemory" in run.output
     assert listeners(port) == []
     with up("/nothing/of/this/name", port, tmp_path / "other") as run:
-        assert run.process.wait(patience(LIMIT)) == 1
+        assert run.process.wait(scale_timeout(LIMIT)) == 1
         assert "No such file" in run.output
 
 
@@ -218,7 +218,7 @@ def test_servers_that_are_there_are_left_alone(start_oracle: StartServer, tmp_pa
     with occupy(start_oracle(), port + 3) as client:
         before = info(client, "stats")["total_connections_received"]
         with up("redis-server", port, tmp_path / "cluster") as run:
-            assert run.process.wait(patience(LIMIT)) == 4
+            assert run.process.wait(scale_timeout(LIMIT)) == 4
             assert f"Port {port + 3} is in use" in run.output
             assert "Try --port" in run.output
         assert info(client, "stats")["total_connections_received"] == before
@@ -233,7 +233,7 @@ def test_another_program_that_answers_is_not_taken_for_a_node(
     with up(idle, port, tmp_path / "cluster") as run:
         run.wait_for(" started (process", NODES)
         with occupy(start_oracle(), port):
-            assert run.process.wait(patience(LIMIT)) == 1
+            assert run.process.wait(scale_timeout(LIMIT)) == 1
             reason = f"answers at 127.0.0.1:{port}, and `sentrio up` did not start it"
             assert reason in run.output
 
@@ -250,7 +250,7 @@ def test_it_finds_free_ports(command: str, tmp_path: Path) -> None:
         assert "Resumed the cluster" in again.output
         assert again.end() == 0
     with up(command, "many", tmp_path / "other") as wrong:
-        assert wrong.process.wait(patience(LIMIT)) == 2
+        assert wrong.process.wait(scale_timeout(LIMIT)) == 2
         assert "'many' is neither a port nor `auto`" in wrong.output
 
 
@@ -300,7 +300,7 @@ def background(command: str, tmp_path: Path) -> Iterator[Callable[..., Any]]:
             env=environment(),
             check=False,
             text=True,
-            timeout=patience(LIMIT),
+            timeout=scale_timeout(LIMIT),
         )
 
     yield start
@@ -431,11 +431,11 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
                 assert f"redis_process_id {node['process_id']}.0\n" in answer.read().decode()
         assert sentrio("down", "--dir", str(folder)).returncode == 0
         assert listeners(port) == []
-        assert process.wait(patience(LIMIT)) == 0
+        assert process.wait(scale_timeout(LIMIT)) == 0
         assert len(json.loads(path.read_bytes())["nodes"]) == NODES
     finally:
         process.terminate()
-        process.wait(patience(LIMIT))
+        process.wait(scale_timeout(LIMIT))
 
 
 def test_ports_for_metrics_are_checked(command: str, tmp_path: Path) -> None:
@@ -444,18 +444,18 @@ def test_ports_for_metrics_are_checked(command: str, tmp_path: Path) -> None:
         listener.bind(("127.0.0.1", metrics + 2))
         listener.listen()
         with up(command, port, tmp_path / "one", "--metrics-port", str(metrics)) as run:
-            assert run.process.wait(patience(LIMIT)) == 4
+            assert run.process.wait(scale_timeout(LIMIT)) == 4
             assert f"Port {metrics + 2} is in use" in run.output
             assert "Try --metrics-port" in run.output
     with up(command, port, tmp_path / "one", "--metrics-port", str(port + 1)) as run:
-        assert run.process.wait(patience(LIMIT)) == 2
+        assert run.process.wait(scale_timeout(LIMIT)) == 2
         assert f"the cluster itself needs port {port + 1}" in run.output
 
 
 def test_too_few_masters_without_sentinels(command: str, tmp_path: Path) -> None:
     words = ("--shards", "2", "--sentinels", "0")
     with up(command, free_ports(NODES), tmp_path / "cluster", *words) as run:
-        assert run.process.wait(patience(LIMIT)) == 2
+        assert run.process.wait(scale_timeout(LIMIT)) == 2
         assert "needs at least 3 masters" in run.output
 
 
@@ -537,7 +537,7 @@ def in_terminal(
     finally:
         if process.poll() is None:
             process.terminate()
-            process.wait(patience(LIMIT))
+            process.wait(scale_timeout(LIMIT))
 
 
 def read_until(terminal: int, text: bytes) -> bytes:
@@ -562,7 +562,7 @@ def test_on_a_terminal_it_is_a_table(command: str, tmp_path: Path) -> None:
         with suppress(OSError):
             while os.read(terminal, 65536):
                 pass
-        assert process.wait(patience(LIMIT)) == 0
+        assert process.wait(scale_timeout(LIMIT)) == 0
         os.close(terminal)
     assert listeners(port) == []
 
@@ -574,7 +574,7 @@ def test_it_ends_with_its_terminal(command: str, tmp_path: Path) -> None:
     with in_terminal(*words) as (process, terminal):
         read_until(terminal, b"Connect with")
         os.close(terminal)
-        process.wait(patience(LIMIT))
+        process.wait(scale_timeout(LIMIT))
         wait_until(lambda: not listeners(port), "their end", LIMIT)
     # In the background, it survives its terminal.
     passed, kept = os.pipe()
@@ -582,7 +582,7 @@ def test_it_ends_with_its_terminal(command: str, tmp_path: Path) -> None:
     with in_terminal(*words, "--wait", pass_fds=(kept,)) as (process, terminal):
         os.close(kept)
         read_until(terminal, b"runs in the background")
-        assert process.wait(patience(LIMIT)) == 0
+        assert process.wait(scale_timeout(LIMIT)) == 0
         os.close(terminal)
     # It keeps nothing open that it was passed: a shell would wait for that.
     assert os.read(passed, 1) == b""

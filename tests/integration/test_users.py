@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.formations import OURS, Cluster
 from tests.local_clusters import free_ports
-from tests.pace import patience
 from tests.replicas import info, wait_until
 from tests.routers import Router
 from tests.sentinels import NAME, Guarded
@@ -19,7 +19,7 @@ from tests.servers import SENTRIO, Server, environment, node_command
 from tests.users import ON_SENTINELS, PASSWORD, RIGHTS, define
 from tests.wire import OK, Client
 
-pytestmark = pytest.mark.timeout(patience(400))
+pytestmark = pytest.mark.timeout(scale_timeout(400))
 LIMIT = 90.0
 
 
@@ -39,8 +39,8 @@ def test_replicas_and_sentinels(kind: str) -> None:
             stack,
             [kind, "ours"],
             ["ours", "ours"],
-            down_after=round(patience(1200)),
-            failover_timeout=round(patience(4000)),
+            down_after=round(scale_timeout(1200)),
+            failover_timeout=round(scale_timeout(4000)),
             quick=True,
             statements=(f"auth-user {NAME} sentinel", f"auth-pass {NAME} {PASSWORD}"),
             directives=(
@@ -77,7 +77,7 @@ def run(*words: str) -> str:
         env={**environment(), "SENTRIO_AUTH": PASSWORD},
         capture_output=True,
         text=True,
-        timeout=patience(LIMIT),
+        timeout=scale_timeout(LIMIT),
         check=False,
     )
     assert done.returncode == 0, (words, done)
@@ -99,7 +99,7 @@ def test_programs_for_clusters(tmp_path: Path) -> None:
     words += ["--node-command", " ".join(node_command())]
 
     def connect(port: int) -> Client:
-        client = Client(("127.0.0.1", port), timeout=patience(20))
+        client = Client(("127.0.0.1", port), timeout=scale_timeout(20))
         assert client("AUTH", "admin" if port in nodes else "operator", PASSWORD) == OK
         return client
 

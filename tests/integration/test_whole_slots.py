@@ -13,9 +13,9 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.tool.slot_jobs import REDIS, VALKEY
+from sentrio.testing import scale_timeout
 from tests.clusters import Books, Node, nodes_running, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey
-from tests.pace import patience
 from tests.replicas import wait_until
 from tests.servers import SENTRIO, environment, node_command
 from tests.tags import tags_of
@@ -189,7 +189,7 @@ def test_an_interrupt_cancels_the_move(kind: str, movers: list[Node], tmp_path: 
     with started(reshard(source, target, slots), tmp_path) as process:
         wait_until(lambda: is_moving(kind, manager), "the move", 30)
         process.send_signal(signal.SIGINT)
-        text, _ = process.communicate(timeout=patience(30))
+        text, _ = process.communicate(timeout=scale_timeout(30))
     assert process.returncode == 130, text
     assert f"{source.at} ({source.id[:8]}) still has the 20 slots" in text
     assert not is_moving(kind, manager)

@@ -27,8 +27,8 @@ from sentrio.sentinel.machine.election import Election
 from sentrio.sentinel.machine.state import Master, MonitoredCluster, Replica
 from sentrio.sentinel.machine.takeover import ClusterPromotion
 from sentrio.sentinel.machine.topology import ReceivedView
+from sentrio.testing import scale_timeout
 from tests.installation import ROOT
-from tests.pace import patience
 from tests.simulation.everything import run_everything
 from tests.simulation.storing import StoringPeer
 from tests.simulation.worlds import WORLDS
@@ -65,7 +65,7 @@ def simulate(*runs: list[str]) -> list[str]:
     return outputs
 
 
-@pytest.mark.timeout(patience(900))
+@pytest.mark.timeout(scale_timeout(900))
 @pytest.mark.parametrize("world", WORLDS)
 def test_nothing_breaks(world: str) -> None:
     """The first seed runs twice, and must give the same trace each time."""

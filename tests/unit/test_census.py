@@ -15,8 +15,8 @@ import trio.lowlevel
 from sentrio.node.engine.census import GLANCE, PEAK_SECONDS, Census
 from sentrio.node.engine.session import CLASS_REPLICA, SESSION_MEMORY
 from sentrio.node.protocol.resp import encode_request
+from sentrio.testing import scale_timeout
 from tests.inprocess import LocalClient, LocalServer
-from tests.pace import patience
 from tests.served import receive, serving
 
 
@@ -135,7 +135,7 @@ def test_the_periodic_work_counts_everybody(server: LocalServer) -> None:
 async def test_what_a_pause_holds_back_is_counted_until_it_is_executed(tmp_path: Path) -> None:
     """The postponed request counts, and so do the requests behind it."""
     size = 1_000_000
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with (
             serving(tmp_path / "log") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as other,

@@ -16,7 +16,7 @@ from sentrio import command_line, programs
 from sentrio.node.config import ConfigFileError, make_config
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.servers import environment
 
 
@@ -54,7 +54,7 @@ def test_modules_of_an_app_are_not_taken_for_ours(tmp_path: Path, program: str) 
         capture_output=True,
         text=True,
         check=False,
-        timeout=patience(60),
+        timeout=scale_timeout(60),
     )
     assert (done.returncode, done.stderr) == (0, "")
 

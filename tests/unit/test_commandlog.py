@@ -14,8 +14,8 @@ import trio
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.services.diagnostics.slowlog import SlowLog
+from sentrio.testing import scale_timeout
 from tests.inprocess import LocalClient, LocalServer
-from tests.pace import patience
 from tests.served import receive, serving
 from tests.wire import OK, Error
 
@@ -261,7 +261,7 @@ async def test_large_requests(tmp_path: Path) -> None:
     small = encode_request([b"SET", b"k", b"x" * 2**19])
     many = encode_request([b"DEL", *[b"y" * 1000] * 1100])
     ping = b"*1\r\n$4\r\nPING\r\n"
-    with trio.fail_after(patience(60)):
+    with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as stream,

@@ -14,10 +14,10 @@ import pytest
 
 import sentrio
 from sentrio.node.system import compilation
+from sentrio.testing import scale_timeout
 from tests.implementations import Implementation
 from tests.inprocess import LocalServer
 from tests.installation import ROOT
-from tests.pace import patience
 
 # Imports everything, and prints the compiled modules that this has loaded.
 LIST_COMPILED = """
@@ -46,7 +46,7 @@ def run(folder: Path, *words: str, pure: bool = False) -> subprocess.CompletedPr
         env={**os.environ, "SENTRIO_PURE": "1" if pure else ""},
         capture_output=True,
         text=True,
-        timeout=patience(60),
+        timeout=scale_timeout(60),
         check=False,
     )
 

@@ -17,7 +17,7 @@ from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.server import Server
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.served import receive, serving
 
 CROWD = 300
@@ -77,7 +77,7 @@ class Watch:
 async def test_a_sentinel_is_answered_first(
     tmp_path: Path, count: int, seconds: float, first: int
 ) -> None:
-    with trio.fail_after(patience(60)):
+    with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log", b"--enable-debug-command", b"yes") as (server, port),
             AsyncExitStack() as stack,
@@ -96,7 +96,7 @@ async def test_the_stream_of_a_master_is_read_first(
     tmp_path: Path, count: int, seconds: float
 ) -> None:
     """Also while the hub delays the next read between two pieces."""
-    with trio.fail_after(patience(60)):
+    with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log", b"--enable-debug-command", b"yes") as (server, port),
             AsyncExitStack() as stack,
@@ -127,7 +127,7 @@ async def test_the_stream_of_a_master_is_read_first(
 
 async def test_a_master_that_never_stops_leaves_the_crowd_its_time(tmp_path: Path) -> None:
     """Each piece of its stream takes longer than a turn."""
-    with trio.fail_after(patience(60)):
+    with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log") as (server, port),
             AsyncExitStack() as stack,
@@ -170,7 +170,7 @@ async def test_one_client_holds_up_no_other(tmp_path: Path, behind: bytes) -> No
 
     Requests that are refused, or queued by MULTI, do not count as executed.
     """
-    with trio.fail_after(patience(60)):
+    with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as other,

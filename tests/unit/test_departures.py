@@ -21,7 +21,7 @@ from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.server import Server
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.served import receive, serving
 
 PUSHES = 3000
@@ -81,7 +81,7 @@ class Desk:
 
 @asynccontextmanager
 async def open_desk(folder: Path) -> AsyncIterator[Desk]:
-    with trio.fail_after(patience(20)):
+    with trio.fail_after(scale_timeout(20)):
         async with (
             serving(folder / "log") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as stream,

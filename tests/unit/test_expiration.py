@@ -11,8 +11,8 @@ import trio.testing
 from sentrio.node.keyspace.database import Database
 from sentrio.node.services.keys.expiration import FAST_INTERVAL, SLICE_NS, Expiration
 from sentrio.node.system.clock import Clock
+from sentrio.testing import scale_timeout
 from tests.inprocess import FakeClock, LocalServer
-from tests.pace import patience
 
 FAR = 10**15
 
@@ -192,7 +192,7 @@ def test_the_log_names_each_key_by_itself(server: LocalServer, lazy: str, comman
 
 
 async def wait_until_empty(db: Database, most: float) -> None:
-    with trio.fail_after(patience(most)):
+    with trio.fail_after(scale_timeout(most)):
         while db.count:  # noqa: ASYNC110 (there is no event for an empty database)
             await trio.sleep(0.01)
 

@@ -18,8 +18,8 @@ from sentrio.node.engine.session import CLASS_NORMAL, CLASS_REPLICA, Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.connection import Connection
 from sentrio.node.server.hub import PATIENCE, READ_SIZE
+from sentrio.testing import scale_timeout
 from tests.inprocess import LocalServer
-from tests.pace import patience
 from tests.served import Faulty, receive, serving
 
 
@@ -30,7 +30,7 @@ async def test_a_bug_costs_one_connection(tmp_path: Path) -> None:
         return None
 
     log = tmp_path / "log"
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with serving(log) as (server, port):
             server.engine.guards.add(STAGE_ACL, fail)
             async with (
@@ -57,7 +57,7 @@ async def test_a_pipeline_larger_than_all_buffers(tmp_path: Path) -> None:
     count = 200_000
     request = encode_request([b"ECHO", b"x" * 40])
     reply = b"$40\r\n" + b"x" * 40 + b"\r\n"
-    with trio.fail_after(patience(60)):
+    with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log") as (_, port),
             await trio.open_tcp_stream("127.0.0.1", port) as stream,
@@ -73,7 +73,7 @@ async def test_a_large_request_after_many_small_ones(tmp_path: Path) -> None:
         serving(tmp_path / "log") as (_, port),
         await trio.open_tcp_stream("127.0.0.1", port) as stream,
     ):
-        with trio.fail_after(patience(60)):
+        with trio.fail_after(scale_timeout(60)):
             frame = len(encode_request([b"ECHO", b"x" * READ_SIZE])) - READ_SIZE
             full = READ_SIZE - frame
             for size in [10, full - 1, 10, full, 10, full + 1, 10, 100_000, 10]:
@@ -143,7 +143,7 @@ def test_output_of_a_task_is_not_followed_by_a_wait() -> None:
 
 
 async def test_a_half_closed_connection_gets_its_replies(tmp_path: Path) -> None:
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with (
             serving(tmp_path / "log") as (_, port),
             await trio.open_tcp_stream("127.0.0.1", port) as stream,
@@ -157,7 +157,7 @@ async def test_what_others_read_comes_among_the_requests(tmp_path: Path) -> None
     """An inlet is read at once, also while its next read is delayed, but not after its removal."""
     came: list[bytes] = []
     rested = trio.Event()
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with (
             serving(tmp_path / "log") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as client,
@@ -197,7 +197,7 @@ async def test_what_others_read_comes_among_the_requests(tmp_path: Path) -> None
 
 async def test_the_stream_may_be_sent_in_larger_packets(tmp_path: Path) -> None:
     """The directive repl-disable-tcp-nodelay affects only the connections of replicas."""
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with (
             serving(tmp_path / "log") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as client,
@@ -226,7 +226,7 @@ async def test_the_stream_may_be_sent_in_larger_packets(tmp_path: Path) -> None:
 )
 async def test_a_protocol_error_is_answered_after_the_requests(tmp_path: Path, before: str) -> None:
     """Whatever the requests wait for, their replies come first. Then the connection is closed."""
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with (
             serving(tmp_path / "log", b"--enable-debug-command", b"yes") as (_, port),
             await trio.open_tcp_stream("127.0.0.1", port) as other,
@@ -244,14 +244,14 @@ async def test_an_interval_that_the_system_refuses(tmp_path: Path) -> None:
         serving(tmp_path / "log", b"--tcp-keepalive", b"100000") as (_, port),
         await trio.open_tcp_stream("127.0.0.1", port) as stream,
     ):
-        with trio.fail_after(patience(30)):
+        with trio.fail_after(scale_timeout(30)):
             await stream.send_all(b"PING\r\n")
             assert await receive(stream, 7) == b"+PONG\r\n"
 
 
 async def test_a_bug_in_the_reception_costs_one_connection(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with serving(log) as (server, port):
             greet = server.hub.on_accept
 
@@ -271,7 +271,7 @@ async def test_a_bug_in_the_reception_costs_one_connection(tmp_path: Path) -> No
 
 async def test_an_unauthenticated_client_piles_up_no_replies(tmp_path: Path) -> None:
     """A client that neither authenticates nor reads its replies is disconnected, as in Redis."""
-    with trio.fail_after(patience(60)):
+    with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log", b"--requirepass", b"secret") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as stream,
@@ -285,7 +285,7 @@ async def test_an_unauthenticated_client_piles_up_no_replies(tmp_path: Path) -> 
 
 async def test_a_client_with_too_many_requests_waiting_is_cut_off_once(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with (
             serving(log, b"--client-query-buffer-limit", b"1mb") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as stream,
@@ -299,7 +299,7 @@ async def test_a_client_with_too_many_requests_waiting_is_cut_off_once(tmp_path:
 
 
 async def test_queued_commands_count_towards_the_query_limit(tmp_path: Path) -> None:
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with (
             serving(tmp_path / "log", b"--client-query-buffer-limit", b"1mb") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as stream,
@@ -318,7 +318,7 @@ async def test_queued_commands_count_towards_the_query_limit(tmp_path: Path) -> 
 
 async def test_nothing_reaches_a_client_that_has_the_descriptor_of_another(tmp_path: Path) -> None:
     """A closed connection stays closed, even if the system reuses its file descriptor."""
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with (
             serving(tmp_path / "log") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as stream,

@@ -16,7 +16,7 @@ from threading import Timer
 import pytest
 
 from sentrio.node.system.poller import READABLE, WRITABLE, Poller, open_poller
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 
 BUSY_SECONDS = 0.001
 PERIOD_MS = 10  # in which the poller counts how often other processes take its processor
@@ -55,7 +55,7 @@ def test_events(busy: float) -> None:
             pair.other.send(b"x")
             pair.answer(0)
             Timer(0.01, pair.other.send, [b"x"]).start()
-            pair.answer(round(patience(10_000)))
+            pair.answer(round(scale_timeout(10_000)))
         pair.poller.modify(pair.watched.fileno(), READABLE | WRITABLE)
         assert pair.poller.poll(0) == [(pair.watched.fileno(), WRITABLE)]
         pair.poller.unregister(pair.watched.fileno())

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.servers import environment
 
 # Remove everything that only Linux has. Libraries are loaded first, since they handle its absence.
@@ -52,6 +52,6 @@ def test_every_module_can_be_imported_on_macos() -> None:
         text=True,
         check=False,
         env=environment(),
-        timeout=patience(120),
+        timeout=scale_timeout(120),
     )
     assert result.returncode == 0, result.stderr

@@ -12,7 +12,7 @@ import pytest
 from sentrio.node.server import process
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 
 
 class StoppedClock(Clock):
@@ -41,7 +41,7 @@ def test_systemd_is_told(log: Log, tmp_path: Path, abstract: bool) -> None:
     address = f"@sentrio-test-{os.getpid()}" if abstract else str(tmp_path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
         listener.bind("\0" + address[1:] if abstract else address)
-        listener.settimeout(patience(10))
+        listener.settimeout(scale_timeout(10))
         supervisor = process.Supervisor("auto", {"NOTIFY_SOCKET": address}, log)
         assert supervisor.kind == "systemd"
         supervisor.starting()

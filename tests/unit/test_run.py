@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.installation import ROOT
-from tests.pace import patience
 from tests.replicas import wait_until
 
 UV = """#!/bin/sh
@@ -76,7 +76,7 @@ class Checkout:
         calls = self.root / "calls"
         calls.write_text("")
         process = self.start(*words, **variables)
-        self.stdout, self.stderr = process.communicate(timeout=patience(60))
+        self.stdout, self.stderr = process.communicate(timeout=scale_timeout(60))
         self.code = process.returncode
         return calls.read_text().split()
 
@@ -159,14 +159,14 @@ def test_an_interrupt_leaves_nothing(checkout: Checkout, number: int) -> None:
     process = checkout.start(HANG="build")
     wait_until(lambda: "build" in calls.read_text(), "the build")
     process.send_signal(number)
-    assert "Traceback" not in process.communicate(timeout=patience(30))[1]
+    assert "Traceback" not in process.communicate(timeout=scale_timeout(30))[1]
     assert process.returncode == 130
     assert not (checkout.root / ".venv").exists()
 
 
 def test_two_at_once_install_once(checkout: Checkout) -> None:
     for process in [checkout.start(), checkout.start()]:
-        assert process.communicate(timeout=patience(60))[0] == "sentrio up\n"
+        assert process.communicate(timeout=scale_timeout(60))[0] == "sentrio up\n"
     assert (checkout.root / "calls").read_text().split() == ["venv", "dependencies", "build"]
 
 

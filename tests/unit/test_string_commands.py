@@ -9,8 +9,8 @@ import pytest
 
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.keyspace.key_table import object_memory
+from sentrio.testing import scale_timeout
 from tests.inprocess import LocalServer, follow_log, read_log
-from tests.pace import patience
 from tests.wire import NULL_BULK, OK, QUEUED, Argument, Error
 
 TOO_LONG = Error(b"ERR string exceeds maximum allowed size (proto-max-bulk-len)")
@@ -81,7 +81,7 @@ def test_a_large_lcs_is_quick() -> None:
         start = time.perf_counter()
         assert client("LCS", "a", "b", "LEN") == 9999
         # Computed cell by cell, this would take a hundred million steps.
-        assert time.perf_counter() - start < patience(5)
+        assert time.perf_counter() - start < scale_timeout(5)
 
 
 # --- changes in place ----------------------------------------------------------------------------

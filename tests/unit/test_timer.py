@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from sentrio.node.system.timer import open_timer
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 
 
 @pytest.mark.parametrize("first", ["waits", "hastens"])
@@ -29,7 +29,7 @@ async def test_a_timer_that_is_set_anew_when_it_has_just_expired_goes_on(first: 
             timer.hasten(0.001)
         hastened.set()
 
-    with trio.fail_after(patience(20)):
+    with trio.fail_after(scale_timeout(20)):
         async with trio.open_nursery() as nursery:
             for task in (wait, hasten) if first == "waits" else (hasten, wait):
                 nursery.start_soon(task)

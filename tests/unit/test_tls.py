@@ -18,8 +18,8 @@ from sentrio.node.protocol.resp import encode_request
 from sentrio.node.system import tls
 from sentrio.node.system.tls_wire import TlsWire
 from sentrio.node.system.wire import Wire, open_wire
+from sentrio.testing import scale_timeout
 from tests.certificates import Certificates
-from tests.pace import patience
 from tests.served import serving
 from tests.servers import free_port
 
@@ -59,7 +59,7 @@ async def test_large_replies_to_a_full_socket(tmp_path: Path) -> None:
     words = [word.encode() for word in certificates.directives(port)]
     value = random.Random(1).randbytes(700_000)
     expected = b"$700000\r\n" + value + b"\r\n"
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with serving(tmp_path / "log", *words) as (server, _):
             raw = await trio.open_tcp_stream("127.0.0.1", port)
             stream = trio.SSLStream(raw, certificates.context(), server_hostname="localhost")
@@ -153,7 +153,7 @@ async def test_an_idle_connection_keeps_small_buffers(tmp_path: Path) -> None:
 
         wire._put, wire._take = put_observed, take_observed
 
-    with trio.fail_after(patience(30)):
+    with trio.fail_after(scale_timeout(30)):
         async with serving(tmp_path / "log", *words) as (server, _):
             raw = await trio.open_tcp_stream("127.0.0.1", port)
             stream = trio.SSLStream(raw, certificates.context(), server_hostname="localhost")

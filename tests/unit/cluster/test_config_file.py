@@ -23,8 +23,8 @@ from sentrio.cluster.machine.state import (
 from sentrio.cluster.mode.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
 from sentrio.node.protocol.client_addresses import UNIFORM, parse_addresses
 from sentrio.node.system.files import SYSTEM_FILES, Files
+from sentrio.testing import scale_timeout
 from tests.faulty import interrupt_write
-from tests.pace import patience
 
 NOW = 1_700_000_000_000
 ANNOUNCED = "ipv6=2001:db8::1;tls-port=1;for=10.0.0.0/8,host,2"
@@ -351,7 +351,7 @@ class SlowFiles(Files):
 
     def fsync(self, descriptor: int) -> None:
         self.begun.set()
-        assert self.going_on.wait(patience(20))
+        assert self.going_on.wait(scale_timeout(20))
         super().fsync(descriptor)
 
 
@@ -362,7 +362,7 @@ def test_who_waits_for_the_disk_holds_nobody_up(tmp_path: Path) -> None:
     file.open()
     thread = threading.Thread(target=file.save, args=(b"two", 2))
     thread.start()
-    assert files.begun.wait(patience(20))
+    assert files.begun.wait(scale_timeout(20))
     file.save(b"three", 3, flush=False)
     files.going_on.set()
     thread.join()

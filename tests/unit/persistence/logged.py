@@ -11,9 +11,9 @@ import trio
 from sentrio.node.persistence.aof import AppendOnlyFile
 from sentrio.node.persistence.child import Child
 from sentrio.node.system.log import Log
+from sentrio.testing import scale_timeout
 from tests.faulty import FaultyFiles
 from tests.inprocess import LocalClient, LocalServer
-from tests.pace import patience
 from tests.wire import Error, Simple
 
 PATIENCE = 60.0
@@ -80,7 +80,7 @@ class LoggedNode:
 
     def settle(self) -> None:
         """Wait until the child has ended."""
-        deadline = time.monotonic() + patience(PATIENCE)
+        deadline = time.monotonic() + scale_timeout(PATIENCE)
         while self.child.running:
             self.child.tick(0)
             assert time.monotonic() < deadline

@@ -17,9 +17,9 @@ from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
+from sentrio.testing import scale_timeout
 from tests.faulty import FaultyFiles
 from tests.inprocess import LocalClient, LocalServer
-from tests.pace import patience
 from tests.wire import OK, PONG, Error, Simple
 
 PATIENCE = 60.0
@@ -40,7 +40,7 @@ class Fixture:
 
     def settle(self) -> None:
         """Wait until the child has ended."""
-        deadline = time.monotonic() + patience(PATIENCE)
+        deadline = time.monotonic() + scale_timeout(PATIENCE)
         while self.child.running:
             self.child.tick(0)
             assert time.monotonic() < deadline
@@ -257,7 +257,7 @@ def test_a_child_that_is_killed(
     fill(client)
     assert client("BGSAVE") == Simple(b"Background saving started")
     pid = fixture.child.pid
-    deadline = time.monotonic() + patience(PATIENCE)
+    deadline = time.monotonic() + scale_timeout(PATIENCE)
     while not (folder / f"temp-{pid}.rdb").exists():
         assert time.monotonic() < deadline
     # These signals are meant for the parent, but a terminal sends them to both processes.

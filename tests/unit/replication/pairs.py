@@ -12,8 +12,8 @@ import trio
 from sentrio.node.engine.component import find_component
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server.server import Server
+from sentrio.testing import scale_timeout
 from tests.inprocess import LocalClient
-from tests.pace import patience
 from tests.served import serving
 from tests.servers import free_port
 from tests.wire import OK
@@ -81,7 +81,7 @@ def _can_listen(port: int) -> bool:
 
 
 async def wait_until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(patience(20)):
+    with trio.fail_after(scale_timeout(20)):
         while not condition():  # noqa: ASYNC110 there is no event
             await trio.sleep(0.01)
 

@@ -27,8 +27,8 @@ from sentrio.node.replication.link import Link
 from sentrio.node.replication.replication import Replication
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
+from sentrio.testing import scale_timeout
 from tests.inprocess import FakeClock, LocalClient
-from tests.pace import patience
 from tests.suites import long
 from tests.wire import Error
 
@@ -384,7 +384,7 @@ async def test_a_master_that_falls_silent_while_its_data_are_loaded(
         await master.say(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (ID, len(data), data[:-20]))
         await wait_until(lambda: replica.link.state == "sync")
         began = trio.current_time()
-        with trio.fail_after(patience(20)):
+        with trio.fail_after(scale_timeout(20)):
             await network.accept()
         assert 4.9 <= trio.current_time() - began < 7
         assert "Timeout receiving bulk data from MASTER..." in replica.log
@@ -582,7 +582,7 @@ async def test_another_master_when_the_connection_has_just_come_about(
         await wait_until(lambda: replica.link.state == "connecting")
         network.reachable.set()
         replica.client("REPLICAOF", "another", 1)
-        with trio.fail_after(patience(10)):
+        with trio.fail_after(scale_timeout(10)):
             while True:
                 master = await network.accept()
                 with contextlib.suppress(EOFError, trio.BrokenResourceError):

@@ -12,7 +12,7 @@ import pytest
 from sentrio.node.protocol.resp import Map, Reply
 from sentrio.sentinel.machine.machine import Settings
 from sentrio.sentinel.scripts import MOST_QUEUED, MOST_RUNNING, Process, Scripts
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 
 LIMIT = 30.0
 
@@ -79,7 +79,7 @@ def test_a_script_gets_its_arguments_and_the_environment(
     events: list[tuple[str, str, str]] = []
     scripts = Scripts(Settings(), lambda *event: events.append(event))
     scripts.schedule(str(script), ["+sdown", "master m 127.0.0.1 1"])
-    end = time.monotonic() + patience(LIMIT)
+    end = time.monotonic() + scale_timeout(LIMIT)
     while scripts.jobs and time.monotonic() < end:
         scripts.tick(1)
         os.sched_yield()

@@ -20,8 +20,8 @@ from sentrio.node.telemetry.service import (
     Portions,
     Service,
 )
+from sentrio.testing import scale_timeout
 from tests.inprocess import FakeClock
-from tests.pace import patience
 
 GET = b"GET %s HTTP/1.1\r\nHost: a\r\n\r\n"
 
@@ -51,7 +51,7 @@ class House:
 
     async def until_alone(self) -> None:
         """Wait until there is no connection."""
-        with trio.fail_after(patience(20)):
+        with trio.fail_after(scale_timeout(20)):
             while self.service.connections:  # noqa: ASYNC110  (there is no event)
                 await trio.sleep(0.001)
 

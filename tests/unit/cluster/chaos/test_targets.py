@@ -35,7 +35,7 @@ from sentrio.cluster.operator.up.control import Control, listen
 from sentrio.cluster.operator.up.folder import PLAN_NAME
 from sentrio.cluster.operator.up.processes import start, stop
 from sentrio.node.system.clock import SHIFT_VARIABLE
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 
 PS = """\
 sentinel-1\tp_sentinel-1_1\t9121/tcp, 127.0.0.1:26379->26379/tcp\tp_cluster
@@ -253,7 +253,7 @@ while True:
     process = start([sys.executable, "-c", write, "7001"], home, Address("127.0.0.1", 7001))
     try:
         for _ in range(2):
-            with trio.fail_after(patience(10)):
+            with trio.fail_after(scale_timeout(10)):
                 while not (home / "file").exists() or not (home / "file").read_text():  # noqa: ASYNC110
                     await trio.sleep(0.01)
                 await target.begin("full", 7001)

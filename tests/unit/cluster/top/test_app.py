@@ -19,7 +19,7 @@ from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.panels import Confirmation, ListingPage
 from sentrio.cluster.operator.top.survey import Event, Level, Role, Survey
 from sentrio.node.system.network import SystemNetwork
-from tests.pace import patience
+from sentrio.testing import scale_timeout
 from tests.unit.cluster.top.surveys import MOMENT, at, change, make_cluster, make_failover
 
 LIMIT = 10.0
@@ -87,7 +87,7 @@ def run(
 
 async def until(pilot: Pilot[int], condition: Callable[[], object]) -> None:
     """Wait until a condition holds."""
-    async with asyncio.timeout(patience(LIMIT)):
+    async with asyncio.timeout(scale_timeout(LIMIT)):
         while not condition():
             await pilot.pause(0.01)
 

@@ -1,0 +1,61 @@
+"""Waits for conditions, with timeouts that are longer on slow machines."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from typing import Final
+
+PACE_VARIABLE: Final = "SENTRIO_PACE"
+TIMEOUT: Final = 60.0
+MAX_INTERVAL: Final = 0.1
+
+
+def scale_timeout(seconds: float) -> float:
+    """Return how long to wait here for what takes less than ``seconds`` on a fast machine.
+
+    The factor is the environment variable `SENTRIO_PACE`, or 1. All timeouts of this package pass
+    through this function.
+    """
+    return seconds * float(os.environ.get(PACE_VARIABLE, "1"))
+
+
+def poll(timeout: float, interval: float, max_interval: float = 0.0) -> Iterator[None]:
+    """Yield at once, and then every ``interval`` seconds until ``timeout`` has passed.
+
+    Polling takes processor time from the servers, so a long wait may slow down to ``max_interval``.
+    """
+    began = time.monotonic()
+    yield
+    while (elapsed := time.monotonic() - began) <= scale_timeout(timeout):
+        time.sleep(max(interval, min(elapsed / 8, max_interval)))
+        yield
+
+
+def wait_until(
+    condition: Callable[..., object],
+    what: str = "it",
+    timeout: float = TIMEOUT,
+    interval: float = 0.01,
+) -> None:
+    """Call ``condition`` without arguments until its result is true.
+
+    The condition does not hold if it returns an error reply (an exception as a value), or raises
+    ConnectionError: servers disconnect their clients when they are promoted, for example.
+
+    Raises TimeoutError, which names ``what``, after ``timeout`` seconds.
+
+    ```python
+    wait_until(lambda: replica.info()["master_link_status"] == "up", "the replica's link")
+    ```
+    """
+    disconnection: ConnectionError | None = None
+    for _ in poll(timeout, interval, MAX_INTERVAL):
+        try:
+            if (result := condition()) and not isinstance(result, Exception):
+                return
+            disconnection = None
+        except ConnectionError as error:
+            disconnection = error
+    raise TimeoutError(f"Timed out after {timeout:g} s while waiting for {what}") from disconnection
