@@ -20,7 +20,7 @@ from bench.duel import Duel
 from bench.fleet import PATIENCE, Member, running
 from bench.light_load import KEYS_EACH, PAUSE, LightLoad, find_tags, make_key
 from bench.pinger import Pinger
-from sentrio.cluster.operator.tool.slot_jobs import VALKEY
+from sentrio.cluster.operator.deployment.slot_jobs import VALKEY
 from sentrio.node.protocol.slots import SLOTS
 from tests.replicas import wait_until
 from tests.servers import Server, environment

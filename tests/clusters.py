@@ -18,8 +18,8 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import ClusterError
 from redis.retry import Retry
 
+from sentrio.cluster.operator.deployment.ranges import View, parse_view
 from sentrio.cluster.operator.tool.commands import cluster as tool_command
-from sentrio.cluster.operator.tool.view import View, parse_view
 from sentrio.testing import scale_timeout
 from tests.replicas import wait_until
 from tests.servers import Server, free_port

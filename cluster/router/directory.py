@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address, Credentials, Reply
-from sentrio.cluster.operator.tool.errors import Unreachable
+from sentrio.cluster.operator.deployment.errors import Unreachable
 from sentrio.cluster.router.probe import Denied, Foreign, Probe
+from sentrio.node.client.connection import Address, Credentials, Reply
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.slots import SLOTS
 

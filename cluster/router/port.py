@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.router.relay import Relay
+from sentrio.node.client.connection import Address
 from sentrio.node.engine.guards import STAGE_ROUTE, Guard
 
 if TYPE_CHECKING:

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import (
+from sentrio.cluster.operator.deployment.errors import Unreachable, WrongPassword
+from sentrio.cluster.router.upstream import UNKNOWN, Process, Target
+from sentrio.node.client.connection import (
     Address,
     Connection,
     Credentials,
@@ -15,8 +17,6 @@ from sentrio.cluster.operator.tool.connection import (
     Reply,
     parse_info,
 )
-from sentrio.cluster.operator.tool.errors import Unreachable, WrongPassword
-from sentrio.cluster.router.upstream import UNKNOWN, Process, Target
 from sentrio.node.client.topology import NodeLine, NotClusterNodes, parse_view
 
 if TYPE_CHECKING:

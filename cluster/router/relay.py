@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Credentials
-from sentrio.cluster.operator.tool.errors import Unreachable
+from sentrio.cluster.operator.deployment.errors import Unreachable
 from sentrio.cluster.router.caching import Caching
 from sentrio.cluster.router.cursors import Cursors
 from sentrio.cluster.router.directory import NO_ACCESS, Directory
@@ -25,6 +24,7 @@ from sentrio.cluster.router.transactions import Transactions
 from sentrio.cluster.router.upstream import UNKNOWN
 from sentrio.cluster.router.waiting import Waiting
 from sentrio.cluster.router.watchdog import Watchdog
+from sentrio.node.client.connection import Credentials
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.suspension import BUSY
@@ -36,8 +36,8 @@ from sentrio.node.system.wire import SocketWire
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
-    from sentrio.cluster.operator.tool.connection import Address
     from sentrio.cluster.router.upstream import Request, Upstream
+    from sentrio.node.client.connection import Address
     from sentrio.node.engine.session import Session
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server

@@ -172,7 +172,7 @@ class ServerGroup(FaultTarget):
         return self
 
     def _issue_certificates(self) -> None:
-        from sentrio.cluster.operator.up import certificates
+        from sentrio.cluster.operator.deployment.local import certificates
 
         certificates.prepare(self.folder)
         home = self.folder / certificates.FOLDER

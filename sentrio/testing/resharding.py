@@ -7,13 +7,13 @@ from collections.abc import Collection
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address, Credentials
-from sentrio.cluster.operator.tool.encryption import open_network
-from sentrio.cluster.operator.tool.fleet import Fleet
+from sentrio.cluster.operator.deployment.encryption import open_network
+from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import execute_moves
 from sentrio.cluster.operator.tool.planning import Move
 from sentrio.cluster.operator.up.formation import EventDisplay
+from sentrio.node.client.connection import Address, Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing.access import Access
 

@@ -17,7 +17,7 @@ from typing import Final
 import psutil
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address, Connection, Credentials, parse_info
+from sentrio.node.client.connection import Address, Connection, Credentials, parse_info
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from sentrio.cluster.operator.tool.connection import Connection
+from sentrio.node.client.connection import Connection
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.structures.collection import Limits
 from sentrio.testing import scale_timeout

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from click.testing import CliRunner
 
+from sentrio.cluster.operator.deployment.errors import EXIT_REFUSED
 from sentrio.cluster.operator.tool.commands import cluster as tool
-from sentrio.cluster.operator.tool.errors import EXIT_REFUSED
 from sentrio.node.replication.master_side import DIVERGED
 from tests.conftest import require_newest
 from tests.formations import OURS, REAL, Cluster, ClusterNode, parse_fields

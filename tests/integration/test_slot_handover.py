@@ -9,7 +9,7 @@ import pytest
 
 from sentrio.cluster.machine.message import PONG
 from sentrio.cluster.operator.tool import handover
-from sentrio.cluster.operator.tool.connection import Connection, Word
+from sentrio.node.client.connection import Connection, Word
 from sentrio.testing import scale_timeout
 from tests.clusters import run_tool
 from tests.conftest import require_oracle

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address, Credentials
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import Event, Failover, Survey
+from sentrio.node.client.connection import Address, Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout
 from tests.clusters import Node, nodes_running, run_tool, wait_for_state

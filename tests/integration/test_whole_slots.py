@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.tool.slot_jobs import REDIS, VALKEY
+from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY
 from sentrio.testing import scale_timeout
 from tests.clusters import Books, Node, nodes_running, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey

@@ -14,7 +14,7 @@ from typing import Final
 import hiredis
 import trio
 
-from sentrio.cluster.operator.tool.connection import ErrorReply, Reply, Word, encode_words
+from sentrio.node.client.connection import ErrorReply, Reply, Word, encode_words
 from tests.workload.deployment import TAGS, Deployment, NotYet
 from tests.workload.ledger import Ledger, Outcome, Write
 from tests.workload.platform import Broken

@@ -11,7 +11,8 @@ from typing import Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.tool.connection import (
+from sentrio.cluster.operator.deployment.errors import Unreachable
+from sentrio.node.client.connection import (
     Address,
     Connection,
     Credentials,
@@ -20,7 +21,6 @@ from sentrio.cluster.operator.tool.connection import (
     Word,
     parse_info,
 )
-from sentrio.cluster.operator.tool.errors import Unreachable
 from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import SLOTS
 from tests.workload.platform import CONFIG_FILE, Broken, Platform, Process, Program

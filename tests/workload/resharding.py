@@ -8,13 +8,13 @@ from contextlib import closing
 
 from rich.console import Console
 
-from sentrio.cluster.operator.tool.connection import Address, Credentials, ErrorReply
-from sentrio.cluster.operator.tool.display import PLAIN_WIDTH, Display
-from sentrio.cluster.operator.tool.errors import ToolError, find_failure
+from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
+from sentrio.cluster.operator.deployment.errors import ToolError, find_failure
+from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.tool.fixing import fix
-from sentrio.cluster.operator.tool.fleet import Fleet
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.reshaping import ReshardRequest, reshard
+from sentrio.node.client.connection import Address, Credentials, ErrorReply
 from tests.workload.deployment import Cluster, NotYet, Shard
 
 

@@ -11,8 +11,8 @@ import click
 
 from sentrio.cluster.operator.chaos.history import ROLES
 from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, draw_schedule
-from sentrio.cluster.operator.tool.encryption import encrypted, take_network
-from sentrio.cluster.operator.tool.errors import EXIT_DONE, EXIT_PROBLEMS, Refused, run_to_end
+from sentrio.cluster.operator.deployment.encryption import encrypted, take_network
+from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, Refused, run_to_end
 from sentrio.help import Command
 from sentrio.node.system.deferral import Deferred
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
     from sentrio.cluster.operator.chaos import containers, processes, report, run, timeline
     from sentrio.cluster.operator.chaos.target import Target
-    from sentrio.cluster.operator.tool import connection
-    from sentrio.cluster.operator.up import certificates, control
+    from sentrio.cluster.operator.deployment.local import certificates, control
+    from sentrio.node.client import connection
     from sentrio.node.system import replacement
 else:
     trio = Deferred("trio")
@@ -31,9 +31,9 @@ else:
         Deferred(f"{__package__}.{name}")
         for name in ("containers", "processes", "report", "run", "timeline")
     )
-    connection = Deferred("sentrio.cluster.operator.tool.connection")
-    certificates = Deferred("sentrio.cluster.operator.up.certificates")
-    control = Deferred("sentrio.cluster.operator.up.control")
+    connection = Deferred("sentrio.node.client.connection")
+    certificates = Deferred("sentrio.cluster.operator.deployment.local.certificates")
+    control = Deferred("sentrio.cluster.operator.deployment.local.control")
     replacement = Deferred("sentrio.node.system.replacement")
 
 MOST_SEED = 2**31 - 1

@@ -11,8 +11,8 @@ from sentrio.cluster.operator.chaos import schedule
 from sentrio.cluster.operator.chaos.processes import DELAY, FILL_NAME, JUMP, SMALL_DISK
 from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, PARTITION, SLOW, ClusterSize
 from sentrio.cluster.operator.chaos.target import run
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.node.client.connection import Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 
 HOST: Final = "127.0.0.1"

@@ -10,11 +10,11 @@ import trio
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.chaos.history import Failover
-from sentrio.cluster.operator.tool.connection import Address, ErrorReply, Reply, Word
-from sentrio.cluster.operator.tool.errors import Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.topology import Topology
-from sentrio.cluster.operator.tool.view import View
+from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.ranges import View
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.node.client.connection import Address, ErrorReply, Reply, Word
 
 MOST_REDIRECTIONS: Final = 5
 REFRESH_INTERVAL: Final = 0.5

@@ -9,11 +9,11 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, ClusterSize, Place
-from sentrio.cluster.operator.tool.connection import Address, ErrorReply, parse_info
-from sentrio.cluster.operator.tool.errors import Failed, Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.sentinels import MonitoredCluster, ask_sentinel
-from sentrio.cluster.operator.tool.topology import Topology
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.sentinels import MonitoredCluster, ask_sentinel
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.node.client.connection import Address, ErrorReply, parse_info
 
 POLL_INTERVAL: Final = 0.25
 UP: Final = "up"

@@ -26,16 +26,16 @@ from sentrio.cluster.operator.chaos.schedule import (
     ClusterSize,
 )
 from sentrio.cluster.operator.chaos.target import run
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Failed, Refused, ToolError
-from sentrio.cluster.operator.up.control import ask
-from sentrio.cluster.operator.up.folder import (
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError
+from sentrio.cluster.operator.deployment.local.control import ask
+from sentrio.cluster.operator.deployment.local.folder import (
     SENTINEL_PREFIX,
     node_home,
     require_cluster,
     sentinel_home,
 )
-from sentrio.cluster.operator.up.plan import BUS_DISTANCE, HOST
+from sentrio.cluster.operator.deployment.local.plan import BUS_DISTANCE, HOST
+from sentrio.node.client.connection import Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 
 CHAIN: Final = "SENTRIO-CHAOS"

@@ -19,10 +19,10 @@ from sentrio.cluster.operator.chaos.report import Allowance, Event, Report, list
 from sentrio.cluster.operator.chaos.schedule import Fault, list_schedule
 from sentrio.cluster.operator.chaos.target import Target
 from sentrio.cluster.operator.chaos.workload import Workload
-from sentrio.cluster.operator.tool.connection import Address, Credentials
-from sentrio.cluster.operator.tool.errors import Failed, Refused, ToolError
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.topology import Topology
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.node.client.connection import Address, Credentials
 from sentrio.node.system.network import Connector
 
 OPERATION_LIMIT: Final = 1.0

@@ -8,8 +8,8 @@ from typing import Protocol
 import trio
 
 from sentrio.cluster.operator.chaos.schedule import ClusterSize
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Failed
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.node.client.connection import Address
 
 
 class Target(Protocol):

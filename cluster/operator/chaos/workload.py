@@ -22,7 +22,7 @@ from sentrio.cluster.operator.chaos.history import (
     RegisterRecord,
     SetRecord,
 )
-from sentrio.cluster.operator.tool.connection import Reply, Word
+from sentrio.node.client.connection import Reply, Word
 
 PROBE_INTERVAL: Final = 0.05
 WAIT_LIMIT: Final = 500

@@ -1,4 +1,4 @@
-"""Moves slots whole, by jobs of the nodes (:mod:`.slot_jobs`).
+"""Moves slots whole, by jobs of the nodes (:mod:`sentrio.cluster.operator.deployment.slot_jobs`).
 
 A job outlives the tool that has started it. So before it starts one, the tool waits for those that
 the nodes already have. Ctrl-C cancels the tool's own.
@@ -17,14 +17,14 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import ErrorReply, Word, parse_info
-from sentrio.cluster.operator.tool.display import Display, Meter
-from sentrio.cluster.operator.tool.disturbances import FATAL, Disturbed, classify
-from sentrio.cluster.operator.tool.errors import Failed, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
+from sentrio.cluster.operator.cli.display import Display, Meter
+from sentrio.cluster.operator.deployment.disturbances import FATAL, Disturbed, classify
+from sentrio.cluster.operator.deployment.errors import Failed, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect, Job
+from sentrio.cluster.operator.deployment.topology import Member
 from sentrio.cluster.operator.tool.planning import cut_groups
-from sentrio.cluster.operator.tool.slot_jobs import REDIS, VALKEY, Dialect, Job
-from sentrio.cluster.operator.tool.topology import Member
+from sentrio.node.client.connection import ErrorReply, Word, parse_info
 from sentrio.node.protocol.slots import SLOTS
 
 JOB_BYTES: Final = 1 << 30

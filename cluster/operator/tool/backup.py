@@ -10,13 +10,13 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Connection, ErrorReply
-from sentrio.cluster.operator.tool.diagnosis import blocking, diagnose
-from sentrio.cluster.operator.tool.display import Display, format_seconds
-from sentrio.cluster.operator.tool.errors import Failed, Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.topology import Member, Topology
-from sentrio.cluster.operator.tool.view import list_ranges
+from sentrio.cluster.operator.cli.display import Display, format_seconds
+from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.ranges import list_ranges
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.node.client.connection import Connection, ErrorReply
 from sentrio.node.replication.payload import Payload, PayloadError
 from sentrio.node.system.files import SYSTEM_FILES, Sink
 from sentrio.node.system.replacement import replace_file

@@ -23,18 +23,18 @@ from sentrio.node.system.deferral import Deferred
 
 # A shell that completes a command line needs the declarations below, but none of these modules.
 if TYPE_CHECKING:
+    from sentrio.cluster.operator.cli import run
     from sentrio.cluster.operator.tool import (
         backup,
-        connection,
         fixing,
         importing,
         inspection,
         journal,
         membership,
         reshaping,
-        run,
     )
-    from sentrio.cluster.operator.tool.connection import Address
+    from sentrio.node.client import connection
+    from sentrio.node.client.connection import Address
 else:
     backup, connection, fixing, importing, inspection, journal, membership, reshaping, run = (
         Deferred(f"{__package__}.{name}")

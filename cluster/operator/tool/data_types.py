@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from typing import Final, TypeAlias
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.tool.connection import Address, Connection, ErrorReply, parse_info
-from sentrio.cluster.operator.tool.errors import Failed, Refused
-from sentrio.cluster.operator.tool.fleet import Fleet
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.mover import SHOWN_KEYS, show_typed
 from sentrio.cluster.operator.tool.planning import Move, gather
-from sentrio.cluster.operator.tool.topology import Member, Topology
+from sentrio.node.client.connection import Address, Connection, ErrorReply, parse_info
 from sentrio.node.rdb.format import HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH
 
 Check: TypeAlias = Callable[[Connection, Container[int]], Awaitable[None]]

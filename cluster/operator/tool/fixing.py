@@ -1,4 +1,4 @@
-"""`fix`: repairs the problems that :mod:`.diagnosis` finds, in the way that :mod:`.repair`
+"""`fix`: repairs the problems that :mod:`sentrio.cluster.operator.deployment.diagnosis` finds, in the way that :mod:`.repair`
 plans.
 """
 
@@ -10,20 +10,26 @@ from typing import Any, Final
 
 import trio
 
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.diagnosis import (
+    EPOCHS,
+    Finding,
+    blocking,
+    diagnose,
+    disputed,
+)
+from sentrio.cluster.operator.deployment.disturbances import Disturbed
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import POLL_INTERVAL, Fleet, add_up
+from sentrio.cluster.operator.deployment.ranges import format_ranges
+from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.atomic_moves import await_jobs
-from sentrio.cluster.operator.tool.connection import ErrorReply, Word
 from sentrio.cluster.operator.tool.data_types import check_moves
-from sentrio.cluster.operator.tool.diagnosis import EPOCHS, Finding, blocking, diagnose, disputed
-from sentrio.cluster.operator.tool.display import Display
-from sentrio.cluster.operator.tool.disturbances import Disturbed
-from sentrio.cluster.operator.tool.errors import Failed, Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import POLL_INTERVAL, Fleet, add_up
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import Mover, execute_moves
 from sentrio.cluster.operator.tool.planning import Move
 from sentrio.cluster.operator.tool.repair import Repair, plan_repairs, slots_to_examine
-from sentrio.cluster.operator.tool.topology import Topology
-from sentrio.cluster.operator.tool.view import format_ranges
+from sentrio.node.client.connection import ErrorReply, Word
 
 SETTLE_LIMIT: Final = 5.0
 """Seconds that gossip may take to settle a disagreement without a repair."""

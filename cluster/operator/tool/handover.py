@@ -16,11 +16,11 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Connection, ErrorReply, parse_info
-from sentrio.cluster.operator.tool.disturbances import Disturbed, Pause
-from sentrio.cluster.operator.tool.errors import Unreachable
-from sentrio.cluster.operator.tool.fleet import POLL_INTERVAL, Fleet
-from sentrio.cluster.operator.tool.topology import Member
+from sentrio.cluster.operator.deployment.disturbances import Disturbed, Pause
+from sentrio.cluster.operator.deployment.errors import Unreachable
+from sentrio.cluster.operator.deployment.fleet import POLL_INTERVAL, Fleet
+from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.node.client.connection import Connection, ErrorReply, parse_info
 from sentrio.node.client.topology import NotClusterNodes, parse_view
 
 GOSSIP_LIMIT: Final = 5.0

@@ -8,8 +8,18 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.operator.cli.display import Display, Meter
+from sentrio.cluster.operator.deployment.disturbances import BUSY_KEY, MOVED_ON, PASSING, classify
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.batches import Batch, Sizer, cut_round
-from sentrio.cluster.operator.tool.connection import (
+from sentrio.cluster.operator.tool.data_types import Check, choose_check
+from sentrio.cluster.operator.tool.libraries import copy_libraries, read_libraries
+from sentrio.cluster.operator.tool.membership import survey_sound
+from sentrio.cluster.operator.tool.move_options import MoveOptions
+from sentrio.cluster.operator.tool.mover import show_key, time_trip
+from sentrio.node.client.connection import (
     Address,
     Connection,
     Credentials,
@@ -18,16 +28,6 @@ from sentrio.cluster.operator.tool.connection import (
     count_by_database,
     resolve_host,
 )
-from sentrio.cluster.operator.tool.data_types import Check, choose_check
-from sentrio.cluster.operator.tool.display import Display, Meter
-from sentrio.cluster.operator.tool.disturbances import BUSY_KEY, MOVED_ON, PASSING, classify
-from sentrio.cluster.operator.tool.errors import Failed, Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.libraries import copy_libraries, read_libraries
-from sentrio.cluster.operator.tool.membership import survey_sound
-from sentrio.cluster.operator.tool.move_options import MoveOptions
-from sentrio.cluster.operator.tool.mover import show_key, time_trip
-from sentrio.cluster.operator.tool.topology import Topology
 from sentrio.node.system.network import Connector
 
 SCAN_COUNT: Final = 1000

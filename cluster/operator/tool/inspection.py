@@ -8,21 +8,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from sentrio.cluster.operator.tool.connection import Address, ErrorReply, Reply
-from sentrio.cluster.operator.tool.diagnosis import blocking, diagnose, diagnose_replicas
-from sentrio.cluster.operator.tool.display import Display
-from sentrio.cluster.operator.tool.errors import Refused, Unreachable
-from sentrio.cluster.operator.tool.fixing import show_findings
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.membership import describe_members
-from sentrio.cluster.operator.tool.sentinels import (
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose, diagnose_replicas
+from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.ranges import NodeLine, format_ranges
+from sentrio.cluster.operator.deployment.sentinels import (
     MonitoredCluster,
     ask_about,
     diagnose_sentinel,
     list_shards,
 )
-from sentrio.cluster.operator.tool.topology import Topology
-from sentrio.cluster.operator.tool.view import NodeLine, format_ranges
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.tool.fixing import show_findings
+from sentrio.cluster.operator.tool.membership import describe_members
+from sentrio.node.client.connection import Address, ErrorReply, Reply
 from sentrio.node.protocol.slots import SLOTS
 
 SHORTEST_TIMEOUT: Final = 100

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.node.client.connection import Address
 from sentrio.node.protocol.slots import SLOTS
 
 FEWEST_MASTERS: Final = 3

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from sentrio.cluster.operator.tool.connection import Address, Connection, ErrorReply
-from sentrio.cluster.operator.tool.errors import Failed
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.topology import Topology
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.node.client.connection import Address, Connection, ErrorReply
 
 
 async def read_libraries(connection: Connection) -> dict[bytes, bytes]:

@@ -12,10 +12,10 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import ErrorReply, Reply
-from sentrio.cluster.operator.tool.errors import Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.topology import Topology
+from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.node.client.connection import ErrorReply, Reply
 from sentrio.node.protocol.slots import SLOTS
 
 KEYS: Final = "key-count"

@@ -9,26 +9,26 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address, ErrorReply, Word, resolve_host
-from sentrio.cluster.operator.tool.data_types import check_transfers
-from sentrio.cluster.operator.tool.diagnosis import (
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.diagnosis import (
     DIVERGED,
     blocking,
     describe_broken_link,
     diagnose,
     diagnose_replicas,
 )
-from sentrio.cluster.operator.tool.display import Display
-from sentrio.cluster.operator.tool.errors import Failed, Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet, agree, sees
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet, agree, sees
+from sentrio.cluster.operator.deployment.ranges import NodeLine, format_ranges
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.tool.data_types import check_transfers
 from sentrio.cluster.operator.tool.layout import FEWEST_MASTERS, Place, count_together, plan_layout
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import execute_moves
 from sentrio.cluster.operator.tool.names import find_master, find_member, find_node
 from sentrio.cluster.operator.tool.planning import Move, plan_emptying
 from sentrio.cluster.operator.tool.reshaping import show_moves
-from sentrio.cluster.operator.tool.topology import Member, Topology
-from sentrio.cluster.operator.tool.view import NodeLine, format_ranges
+from sentrio.node.client.connection import Address, ErrorReply, Word, resolve_host
 from sentrio.node.protocol.slots import SLOTS
 
 JOIN_LIMIT: Final = 60.0

@@ -25,17 +25,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.atomic_moves import AtomicMover
-from sentrio.cluster.operator.tool.batches import (
-    Batch,
-    Sizer,
-    cut_round,
-    make_batches,
-)
-from sentrio.cluster.operator.tool.connection import Address, Connection, ErrorReply, Reply, Word
-from sentrio.cluster.operator.tool.diagnosis import blocking, diagnose
-from sentrio.cluster.operator.tool.display import Display, Meter
-from sentrio.cluster.operator.tool.disturbances import (
+from sentrio.cluster.operator.cli.display import Display, Meter
+from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose
+from sentrio.cluster.operator.deployment.disturbances import (
     BUSY_KEY,
     LONGEST_PAUSE,
     MOVED_ON,
@@ -45,12 +37,20 @@ from sentrio.cluster.operator.tool.disturbances import (
     Pause,
     classify,
 )
-from sentrio.cluster.operator.tool.errors import Failed, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
+from sentrio.cluster.operator.deployment.errors import Failed, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.tool.atomic_moves import AtomicMover
+from sentrio.cluster.operator.tool.batches import (
+    Batch,
+    Sizer,
+    cut_round,
+    make_batches,
+)
 from sentrio.cluster.operator.tool.handover import await_claim, await_epoch
 from sentrio.cluster.operator.tool.move_options import OWNER, STRAY, MoveOptions
 from sentrio.cluster.operator.tool.planning import Move, cut_groups, gather, remaining
-from sentrio.cluster.operator.tool.topology import Member, Topology
+from sentrio.node.client.connection import Address, Connection, ErrorReply, Reply, Word
 
 GROUP_SLOTS: Final = 256
 """The most slots that are open at the same time."""

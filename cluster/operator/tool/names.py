@@ -10,9 +10,9 @@ import contextlib
 from difflib import get_close_matches
 from typing import Final
 
-from sentrio.cluster.operator.tool.connection import Address, parse_address, resolve_host
-from sentrio.cluster.operator.tool.errors import Refused, Unreachable
-from sentrio.cluster.operator.tool.topology import Member, Topology
+from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.node.client.connection import Address, parse_address, resolve_host
 
 SHORTEST: Final = 4
 """The least characters of an ID that name a node."""

@@ -7,17 +7,18 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from sentrio.cluster.operator.deployment.encryption import encrypted
 from sentrio.cluster.operator.tool.batches import MOST_KEYS, ROUND_BYTES
-from sentrio.cluster.operator.tool.encryption import encrypted
 from sentrio.cluster.operator.tool.move_options import PATIENCE, MoveOptions
 from sentrio.node.system.deferral import Deferred
 
 if TYPE_CHECKING:
-    from sentrio.cluster.operator.tool import connection, view
-    from sentrio.cluster.operator.tool.connection import Address
+    from sentrio.cluster.operator.deployment import ranges as view
+    from sentrio.node.client import connection
+    from sentrio.node.client.connection import Address
 else:
-    connection = Deferred("sentrio.cluster.operator.tool.connection")
-    view = Deferred("sentrio.cluster.operator.tool.view")
+    connection = Deferred("sentrio.node.client.connection")
+    view = Deferred("sentrio.cluster.operator.deployment.ranges")
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from sentrio.cluster.operator.tool.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.protocol.slots import SLOTS
 
 NEGLIGIBLE: Final = 1e-9

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from sentrio.cluster.operator.tool.topology import Topology
+from sentrio.cluster.operator.deployment.topology import Topology
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,10 +11,13 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.diagnosis import OPEN, blocking, diagnose
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.ranges import format_ranges
+from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.data_types import check_moves
-from sentrio.cluster.operator.tool.diagnosis import OPEN, blocking, diagnose
-from sentrio.cluster.operator.tool.display import Display
-from sentrio.cluster.operator.tool.errors import Refused
 from sentrio.cluster.operator.tool.fixing import (
     apply_repairs,
     describe_repairs,
@@ -22,7 +25,6 @@ from sentrio.cluster.operator.tool.fixing import (
     settle,
     show_repairs,
 )
-from sentrio.cluster.operator.tool.fleet import Fleet
 from sentrio.cluster.operator.tool.journal import Journal
 from sentrio.cluster.operator.tool.loads import measure_loads
 from sentrio.cluster.operator.tool.move_options import MoveOptions
@@ -41,8 +43,6 @@ from sentrio.cluster.operator.tool.planning import (
     share_out,
 )
 from sentrio.cluster.operator.tool.repair import Repair, slots_to_examine
-from sentrio.cluster.operator.tool.topology import Topology
-from sentrio.cluster.operator.tool.view import format_ranges
 
 T = TypeVar("T")
 

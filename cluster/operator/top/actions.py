@@ -10,11 +10,11 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address, ErrorReply, Reply
-from sentrio.cluster.operator.tool.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
 from sentrio.cluster.operator.top.monitoring import as_text
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import Node, Role, Survey
+from sentrio.node.client.connection import Address, ErrorReply, Reply
 
 SLOW_LOG_LENGTH: Final = 128
 FAILOVER_LIMIT: Final = 30.0

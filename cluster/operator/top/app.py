@@ -15,8 +15,7 @@ from textual.events import Resize
 from textual.widget import Widget
 from textual.widgets import Footer, Static
 
-from sentrio.cluster.operator.tool.connection import Address, ErrorReply
-from sentrio.cluster.operator.tool.errors import ToolError
+from sentrio.cluster.operator.deployment.errors import ToolError
 from sentrio.cluster.operator.top.actions import (
     Listing,
     Plan,
@@ -39,6 +38,7 @@ from sentrio.cluster.operator.top.table import (
     draw_row,
     draw_title,
 )
+from sentrio.node.client.connection import Address, ErrorReply
 
 W = TypeVar("W", bound=Widget)
 

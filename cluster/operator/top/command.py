@@ -13,17 +13,17 @@ from typing import Any, Final
 import click
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import EXIT_DONE, ToolError, run_to_end
+from sentrio.cluster.operator.cli.run import Run
+from sentrio.cluster.operator.cli.terminal import is_interactive
+from sentrio.cluster.operator.deployment.errors import EXIT_DONE, ToolError, run_to_end
+from sentrio.cluster.operator.deployment.local.folder import DEFAULT, read_size
+from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, HOST
 from sentrio.cluster.operator.tool.options import ADDRESS, common
-from sentrio.cluster.operator.tool.run import Run
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import CONNECTING, Node, Survey
 from sentrio.cluster.operator.top.table import format_lines
-from sentrio.cluster.operator.top.terminal import is_interactive
-from sentrio.cluster.operator.up.folder import DEFAULT, read_size
-from sentrio.cluster.operator.up.plan import FIRST_PORT, HOST
 from sentrio.help import Command
+from sentrio.node.client.connection import Address
 from sentrio.node.protocol.slots import find_ranges
 
 PLAIN_WIDTH: Final = 120

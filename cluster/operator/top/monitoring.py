@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sentrio.cluster.operator.tool.connection import Address, Reply
-from sentrio.cluster.operator.tool.sentinels import DOWN_FLAGS, parse_fields
+from sentrio.cluster.operator.deployment.sentinels import DOWN_FLAGS, parse_fields
 from sentrio.cluster.operator.top.survey import Event, Level
+from sentrio.node.client.connection import Address, Reply
 
 HELLO_CHANNEL: Final = "__sentinel__:hello"
 HELLO_FIELDS: Final = 8

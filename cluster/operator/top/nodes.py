@@ -7,10 +7,10 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.fleet import Fleet
+from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.top.failovers import Sighting, find_orphans
 from sentrio.cluster.operator.top.probes import NodeProbe, read_master, read_replicas
+from sentrio.node.client.connection import Address
 from sentrio.node.client.topology import NodeLine
 
 INTERVAL: Final = 1.0

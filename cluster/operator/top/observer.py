@@ -12,9 +12,8 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address, Credentials, ErrorReply, Reply, Word
-from sentrio.cluster.operator.tool.errors import Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
+from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.top.changes import compare
 from sentrio.cluster.operator.top.failovers import Recognizer, Succession
 from sentrio.cluster.operator.top.monitoring import HELLO_CHANNEL, read_masters
@@ -24,6 +23,7 @@ from sentrio.cluster.operator.top.probes import number, read_master
 from sentrio.cluster.operator.top.reading import arrange, read_node, read_sentinel
 from sentrio.cluster.operator.top.sentinels import Sentinels
 from sentrio.cluster.operator.top.survey import Event, Failover, Node, Role, Survey
+from sentrio.node.client.connection import Address, Credentials, ErrorReply, Reply, Word
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.system.network import Connector
 

@@ -13,9 +13,9 @@ from textual.containers import VerticalScroll
 from textual.screen import ModalScreen, Screen
 from textual.widgets import Footer, Static
 
-from sentrio.cluster.operator.tool.connection import ErrorReply
-from sentrio.cluster.operator.tool.errors import ToolError
+from sentrio.cluster.operator.deployment.errors import ToolError
 from sentrio.cluster.operator.top.actions import Listing
+from sentrio.node.client.connection import ErrorReply
 
 
 class Confirmation(ModalScreen[bool]):

@@ -13,7 +13,8 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import (
+from sentrio.cluster.operator.deployment.errors import Unreachable
+from sentrio.node.client.connection import (
     Address,
     Connection,
     ErrorReply,
@@ -21,7 +22,6 @@ from sentrio.cluster.operator.tool.connection import (
     Word,
     parse_info,
 )
-from sentrio.cluster.operator.tool.errors import Unreachable
 from sentrio.node.client.topology import NodeLine, NotClusterNodes, parse_view
 
 EAGER_INTERVAL: Final = 0.1

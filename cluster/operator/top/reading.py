@@ -7,10 +7,10 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.top.probes import NodeProbe, Probe, count_keys, number
 from sentrio.cluster.operator.top.sentinels import SentinelProbe
 from sentrio.cluster.operator.top.survey import CONNECTING, LINK_DOWN, OK, Level, Node, Role
+from sentrio.node.client.connection import Address
 from sentrio.node.client.topology import NodeLine
 
 REFUSED: Final = os.strerror(errno.ECONNREFUSED)

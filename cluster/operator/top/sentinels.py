@@ -13,16 +13,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import (
-    Address,
-    Connection,
-    ErrorReply,
-    Reply,
-    Word,
-)
-from sentrio.cluster.operator.tool.errors import Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.sentinels import parse_fields
+from sentrio.cluster.operator.deployment.errors import Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.sentinels import parse_fields
 from sentrio.cluster.operator.top.monitoring import (
     HELLO_CHANNEL,
     Monitored,
@@ -34,6 +27,13 @@ from sentrio.cluster.operator.top.monitoring import (
 )
 from sentrio.cluster.operator.top.probes import Probe
 from sentrio.cluster.operator.top.survey import Event, Failover
+from sentrio.node.client.connection import (
+    Address,
+    Connection,
+    ErrorReply,
+    Reply,
+    Word,
+)
 
 INTERVAL: Final = 5.0
 """Seconds between two questions to a sentinel, which also reports events by itself."""

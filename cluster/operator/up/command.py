@@ -12,17 +12,23 @@ from typing import Any
 import click
 import trio
 
-from sentrio.cluster.operator.tool.errors import (
+from sentrio.cluster.operator.cli.terminal import is_interactive
+from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     Refused,
     ToolError,
     find_failure,
     run_to_end,
 )
-from sentrio.cluster.operator.top.terminal import is_interactive
-from sentrio.cluster.operator.up.certificates import describe_options
-from sentrio.cluster.operator.up.control import NotRunning, Tell, ask
-from sentrio.cluster.operator.up.folder import DEFAULT, InUse, describe_folder, require_cluster
+from sentrio.cluster.operator.deployment.local.certificates import describe_options
+from sentrio.cluster.operator.deployment.local.control import NotRunning, Tell, ask
+from sentrio.cluster.operator.deployment.local.folder import (
+    DEFAULT,
+    InUse,
+    describe_folder,
+    require_cluster,
+)
+from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, HOST, LAST_PORT, ROUTER_PORT
 from sentrio.cluster.operator.up.foreground import Foreground, await_answer
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
@@ -31,7 +37,6 @@ from sentrio.cluster.operator.up.options import (
     parse_port,
     parse_router_port,
 )
-from sentrio.cluster.operator.up.plan import FIRST_PORT, HOST, LAST_PORT, ROUTER_PORT
 from sentrio.help import Command
 from sentrio.node.system.compilation import explain_fallback
 

@@ -15,12 +15,12 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.tool.errors import EXIT_DONE, ToolError
+from sentrio.cluster.operator.deployment.errors import EXIT_DONE, ToolError
+from sentrio.cluster.operator.deployment.local.certificates import open_folder
+from sentrio.cluster.operator.deployment.local.control import Tell, ask, wrap
+from sentrio.cluster.operator.deployment.local.plan import Plan
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import Event
-from sentrio.cluster.operator.up.certificates import open_folder
-from sentrio.cluster.operator.up.control import Tell, ask, wrap
-from sentrio.cluster.operator.up.plan import Plan
 from sentrio.cluster.operator.up.supervised import Supervised
 
 REPLY_TIMEOUT: Final = 5.0

@@ -6,12 +6,12 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.tool.connection import ErrorReply
-from sentrio.cluster.operator.tool.display import Display
-from sentrio.cluster.operator.tool.errors import Failed
-from sentrio.cluster.operator.tool.fleet import Fleet, sees
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.deployment.fleet import Fleet, sees
+from sentrio.cluster.operator.deployment.local.plan import Plan
 from sentrio.cluster.operator.tool.membership import create
-from sentrio.cluster.operator.up.plan import Plan
+from sentrio.node.client.connection import ErrorReply
 
 RESUME_LIMIT: Final = 15.0
 """Seconds to wait until the nodes of a resumed cluster have connected to each other."""

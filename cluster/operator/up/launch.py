@@ -20,11 +20,11 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.errors import EXIT_DONE, EXIT_PROBLEMS
-from sentrio.cluster.operator.up import certificates
-from sentrio.cluster.operator.up.control import Control, listen, remove, wrap
-from sentrio.cluster.operator.up.folder import UP_LOG_NAME, claim_folder
-from sentrio.cluster.operator.up.plan import ANY_PORT, HOST, ROUTER_PORT, Plan
+from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS
+from sentrio.cluster.operator.deployment.local import certificates
+from sentrio.cluster.operator.deployment.local.control import Control, listen, remove, wrap
+from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME, claim_folder
+from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, HOST, ROUTER_PORT, Plan
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
 from sentrio.cluster.operator.up.requests import Requests
 from sentrio.cluster.operator.up.supervisor import Supervisor

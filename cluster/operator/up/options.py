@@ -11,9 +11,15 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from sentrio.cluster.operator.deployment.local.folder import read_size
+from sentrio.cluster.operator.deployment.local.plan import (
+    ANY_PORT,
+    FIRST_PORT,
+    HOST,
+    LAST_PORT,
+    Plan,
+)
 from sentrio.cluster.operator.tool.layout import FEWEST_MASTERS
-from sentrio.cluster.operator.up.folder import read_size
-from sentrio.cluster.operator.up.plan import ANY_PORT, FIRST_PORT, HOST, LAST_PORT, Plan
 from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.node.config import make_config
 from sentrio.node.config.settings import STATEMENTS

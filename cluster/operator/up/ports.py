@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.tool.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Refused
 
 LARGEST: Final = 65535
 STEP: Final = 100

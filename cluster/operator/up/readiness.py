@@ -7,17 +7,17 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import ErrorReply, parse_info
-from sentrio.cluster.operator.tool.diagnosis import EPOCHS, OPEN, diagnose
-from sentrio.cluster.operator.tool.errors import Failed, Refused, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.sentinels import (
+from sentrio.cluster.operator.deployment.diagnosis import EPOCHS, OPEN, diagnose
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.sentinels import (
     MonitoredCluster,
     ask_sentinel,
     diagnose_sentinel,
 )
-from sentrio.cluster.operator.tool.topology import Topology
+from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.up.processes import Process
+from sentrio.node.client.connection import ErrorReply, parse_info
 
 START_LIMIT: Final = 600.0
 """Seconds until all nodes must answer. Loading a large dataset takes long."""

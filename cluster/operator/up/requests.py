@@ -21,11 +21,11 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
-from sentrio.cluster.operator.tool.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.local.control import Handler
+from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
+from sentrio.cluster.operator.deployment.local.plan import HOST
 from sentrio.cluster.operator.tool.membership import describe_member
-from sentrio.cluster.operator.up.control import Handler
-from sentrio.cluster.operator.up.folder import UP_LOG_NAME
-from sentrio.cluster.operator.up.plan import HOST
 from sentrio.cluster.operator.up.processes import LOG_NAME, Process
 from sentrio.cluster.operator.up.supervisor import Supervisor
 

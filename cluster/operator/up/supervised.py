@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.up.control import ask, connect
+from sentrio.cluster.operator.deployment.local.control import ask, connect
+from sentrio.node.client.connection import Address
 
 START_INTERVAL: Final = 0.2
 """Seconds between two looks whether the cluster has been formed."""

@@ -12,21 +12,21 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Failed, Refused, ToolError, find_failure
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.up.certificates import describe_options, open_folder
-from sentrio.cluster.operator.up.folder import (
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError, find_failure
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.local.certificates import describe_options, open_folder
+from sentrio.cluster.operator.deployment.local.folder import (
     ROUTER_HOME,
     describe_folder,
     node_home,
     sentinel_home,
 )
+from sentrio.cluster.operator.deployment.local.plan import HOST, OWN_SENTINEL, Plan
 from sentrio.cluster.operator.up.formation import form
-from sentrio.cluster.operator.up.plan import HOST, OWN_SENTINEL, Plan
 from sentrio.cluster.operator.up.processes import Process, start, stop
 from sentrio.cluster.operator.up.readiness import await_answers, await_router, find_obstacle
 from sentrio.cluster.operator.up.sentinels import CLUSTER_NAME, CONFIG_NAME, adjust, prepare
+from sentrio.node.client.connection import Address
 
 READY_LIMIT: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""

@@ -17,7 +17,15 @@ from sentrio.cluster.operator.chaos.follower import (
 )
 from sentrio.cluster.operator.chaos.lookout import Lookout, find_disagreement, find_trouble, locate
 from sentrio.cluster.operator.chaos.schedule import MASTER, REPLICA, SENTINEL, ClusterSize, Place
-from sentrio.cluster.operator.tool.connection import (
+from sentrio.cluster.operator.deployment.errors import Failed, Unreachable
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.sentinels import (
+    MonitoredCluster,
+    MonitoredNode,
+    MonitoredShard,
+)
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.node.client.connection import (
     Address,
     Connection,
     Credentials,
@@ -25,10 +33,6 @@ from sentrio.cluster.operator.tool.connection import (
     Reply,
     Word,
 )
-from sentrio.cluster.operator.tool.errors import Failed, Unreachable
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.sentinels import MonitoredCluster, MonitoredNode, MonitoredShard
-from sentrio.cluster.operator.tool.topology import Member, Topology
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.tool.drawn import Node, member, node_id, topology
 

@@ -29,11 +29,11 @@ from sentrio.cluster.operator.chaos.processes import (
     slow_commands,
 )
 from sentrio.cluster.operator.chaos.schedule import KINDS, ClusterSize
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Failed, Refused
-from sentrio.cluster.operator.up.control import Control, listen
-from sentrio.cluster.operator.up.folder import PLAN_NAME
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.local.control import Control, listen
+from sentrio.cluster.operator.deployment.local.folder import PLAN_NAME
 from sentrio.cluster.operator.up.processes import start, stop
+from sentrio.node.client.connection import Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 from sentrio.testing import scale_timeout
 

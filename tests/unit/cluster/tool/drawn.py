@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.topology import Member, Topology
-from sentrio.cluster.operator.tool.view import format_ranges, parse_view
+from sentrio.cluster.operator.deployment.ranges import format_ranges, parse_view
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.node.client.connection import Address
 
 
 def node_id(number: int) -> str:

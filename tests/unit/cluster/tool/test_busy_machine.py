@@ -9,8 +9,13 @@ import pytest
 import trio
 import trio.testing
 
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.tool.batches import ROUND_SECONDS
-from sentrio.cluster.operator.tool.connection import (
+from sentrio.cluster.operator.tool.move_options import MoveOptions
+from sentrio.cluster.operator.tool.mover import Mover
+from sentrio.cluster.operator.tool.planning import Move
+from sentrio.node.client.connection import (
     Address,
     Connection,
     Credentials,
@@ -18,11 +23,6 @@ from sentrio.cluster.operator.tool.connection import (
     Reply,
     Word,
 )
-from sentrio.cluster.operator.tool.display import Display
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.move_options import MoveOptions
-from sentrio.cluster.operator.tool.mover import Mover
-from sentrio.cluster.operator.tool.planning import Move
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.tool.drawn import Node, node_id, topology
 

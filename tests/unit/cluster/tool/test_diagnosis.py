@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sentrio.cluster.operator.tool.diagnosis import (
+from sentrio.cluster.operator.deployment.diagnosis import (
     CLAIMED_TWICE,
     DISAGREEMENT,
     EPOCHS,
@@ -14,7 +14,7 @@ from sentrio.cluster.operator.tool.diagnosis import (
     blocking,
     diagnose,
 )
-from sentrio.cluster.operator.tool.topology import Topology
+from sentrio.cluster.operator.deployment.topology import Topology
 from tests.unit.cluster.tool.drawn import Node, member, node_id, topology
 
 FIRST, SECOND = range(8192), range(8192, 16384)

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.layout import count_together, plan_layout, share_slots
+from sentrio.node.client.connection import Address
 from sentrio.node.protocol.slots import SLOTS
 
 

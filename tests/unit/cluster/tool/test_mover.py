@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.tool.display import format_seconds
-from sentrio.cluster.operator.tool.disturbances import (
+from sentrio.cluster.operator.cli.display import format_seconds
+from sentrio.cluster.operator.deployment.disturbances import (
     BUSY_KEY,
     FATAL,
     MOVED_ON,

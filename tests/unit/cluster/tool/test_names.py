@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.ranges import parse_view
+from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.names import find_master, find_member, find_node
-from sentrio.cluster.operator.tool.topology import Member, Topology
-from sentrio.cluster.operator.tool.view import parse_view
+from sentrio.node.client.connection import Address
 
 ENTRY, NEIGHBOUR, FAR, DOWN = (
     start.ljust(40, "0") for start in ("aaaa1111", "aaaa2222", "7002cccc", "dddddddd")

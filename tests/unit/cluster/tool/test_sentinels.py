@@ -6,18 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.operator.tool.connection import Address, Reply
-from sentrio.cluster.operator.tool.diagnosis import Finding
-from sentrio.cluster.operator.tool.sentinels import (
+from sentrio.cluster.operator.deployment.diagnosis import Finding
+from sentrio.cluster.operator.deployment.local.plan import Plan
+from sentrio.cluster.operator.deployment.sentinels import (
     MonitoredCluster,
     diagnose_sentinel,
     list_shards,
     parse_cluster,
     parse_fields,
 )
-from sentrio.cluster.operator.up.plan import Plan
 from sentrio.cluster.operator.up.readiness import check_sentinel
 from sentrio.cluster.operator.up.sentinels import describe, read_password
+from sentrio.node.client.connection import Address, Reply
 from tests.unit.cluster.tool.drawn import Node, node_id, topology
 
 HERE = Address("127.0.0.1", 27001)

@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.cluster.operator.tool.connection import Address, Credentials, parse_address
-from sentrio.cluster.operator.tool.view import (
+from sentrio.cluster.operator.deployment.ranges import (
     format_ranges,
     list_ranges,
     parse_ranges,
     parse_view,
 )
+from sentrio.node.client.connection import Address, Credentials, parse_address
 from sentrio.node.client.topology import NotClusterNodes
 from sentrio.node.protocol.slots import SLOTS
 

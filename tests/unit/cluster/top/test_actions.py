@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from sentrio.cluster.operator.tool.connection import Credentials
-from sentrio.cluster.operator.tool.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.top.actions import choose_method, choose_replica, plan_failover
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import Level, Survey
+from sentrio.node.client.connection import Credentials
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.top.surveys import at, change, make_cluster
 

@@ -11,13 +11,13 @@ import trio
 from textual.pilot import Pilot
 from textual.widgets import Static
 
-from sentrio.cluster.operator.tool.connection import Address, Credentials, Reply, Word
-from sentrio.cluster.operator.tool.errors import Failed, find_failure
+from sentrio.cluster.operator.deployment.errors import Failed, find_failure
 from sentrio.cluster.operator.top.app import Top
 from sentrio.cluster.operator.top.chooser import Chooser
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.panels import Confirmation, ListingPage
 from sentrio.cluster.operator.top.survey import Event, Level, Role, Survey
+from sentrio.node.client.connection import Address, Credentials, Reply, Word
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout
 from tests.unit.cluster.top.surveys import MOMENT, at, change, make_cluster, make_failover

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.top.failovers import (
     REQUEST_LIMIT,
     Recognizer,
@@ -10,6 +9,7 @@ from sentrio.cluster.operator.top.failovers import (
     Succession,
     find_orphans,
 )
+from sentrio.node.client.connection import Address
 from tests.unit.cluster.top.surveys import at
 
 OLD, NEW, OTHER = at(7000), at(7001), at(7002)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.top.monitoring import parse_hello, read_event, read_masters
 from sentrio.cluster.operator.top.survey import Level
+from sentrio.node.client.connection import Address
 from tests.unit.cluster.top.surveys import at
 
 

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 
 import pytest
 
-from sentrio.cluster.operator.tool.connection import Connection, Credentials
 from sentrio.cluster.operator.top.probes import NodeProbe, count_keys, read_replicas
 from sentrio.cluster.operator.top.reading import REFUSED, arrange, describe, describe_version
 from sentrio.cluster.operator.top.survey import Level
+from sentrio.node.client.connection import Connection, Credentials
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.top.surveys import at, change, make_cluster
 

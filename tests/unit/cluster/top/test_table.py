@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from sentrio.cluster.operator.tool.connection import Address
 from sentrio.cluster.operator.top.survey import Level, Role, Survey
 from sentrio.cluster.operator.top.table import (
     WIDE,
@@ -18,6 +17,7 @@ from sentrio.cluster.operator.top.table import (
     format_count,
     format_lines,
 )
+from sentrio.node.client.connection import Address
 from tests.unit.cluster.top.surveys import change, make_cluster, make_failover, slots
 
 

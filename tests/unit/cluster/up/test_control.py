@@ -13,8 +13,8 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from sentrio.cluster.operator.tool.errors import Failed, Refused
-from sentrio.cluster.operator.up.control import (
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.local.control import (
     LONGEST_PATH,
     Control,
     Link,
@@ -25,7 +25,7 @@ from sentrio.cluster.operator.up.control import (
     remove,
     wrap,
 )
-from sentrio.cluster.operator.up.folder import SOCKET_NAME
+from sentrio.cluster.operator.deployment.local.folder import SOCKET_NAME
 from sentrio.node.system.network import SystemNetwork
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.cluster.operator.tool.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.up.ports import claim_ports, find_listener, find_ports, is_free
 from tests.local_clusters import free_ports
 

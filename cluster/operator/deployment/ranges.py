@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from sentrio.cluster.operator.tool.connection import Address
 from sentrio.node.client import topology
+from sentrio.node.client.connection import Address
 from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 

@@ -8,10 +8,9 @@ from typing import Any, Final
 import click
 import trio
 
-from sentrio.cluster.operator.tool.connection import Address, Connection, Credentials, ErrorReply
-from sentrio.cluster.operator.tool.display import Display
-from sentrio.cluster.operator.tool.encryption import take_network
-from sentrio.cluster.operator.tool.errors import (
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.encryption import take_network
+from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     EXIT_INTERRUPTED,
     EXIT_PROBLEMS,
@@ -19,7 +18,8 @@ from sentrio.cluster.operator.tool.errors import (
     ToolError,
     find_failure,
 )
-from sentrio.cluster.operator.tool.fleet import Fleet
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.node.client.connection import Address, Connection, Credentials, ErrorReply
 
 LOCAL: Final = "127.0.0.1"
 """The host of an entry node that is given as a port alone."""

@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Refused
-from sentrio.cluster.operator.tool.view import NodeLine, View
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.ranges import NodeLine, View
+from sentrio.node.client.connection import Address
 from sentrio.node.protocol.slots import SLOTS
 
 

@@ -12,7 +12,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
-from sentrio.cluster.operator.tool.encryption import open_network
+from sentrio.cluster.operator.deployment.encryption import open_network
 from sentrio.node.system.network import Connector, SystemNetwork
 
 FOLDER: Final = "tls"

@@ -3,7 +3,7 @@
 A client sends requests, one a line, of words that are separated by spaces. Each is answered by JSON
 objects, one a line. While the request is in progress, `{"event": TEXT}` tells what happens in the
 cluster. The last object is `{"result": ANY}` or `{"error": TEXT, "exit_code": NUMBER}`. Requests on
-one connection are executed in turn. :mod:`.requests` lists them. To try one:
+one connection are executed in turn. :mod:`sentrio.cluster.operator.up.requests` lists them. To try one:
 
     echo processes | nc -U sentrio-cluster/up.sock
 
@@ -26,8 +26,8 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.tool.errors import Failed, Refused, ToolError, Unreachable
-from sentrio.cluster.operator.up.folder import SOCKET_NAME, UP_LOG_NAME
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError, Unreachable
+from sentrio.cluster.operator.deployment.local.folder import SOCKET_NAME, UP_LOG_NAME
 from sentrio.node.system.network import SystemNetwork
 
 LONGEST_PATH: Final = 103

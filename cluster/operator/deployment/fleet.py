@@ -9,7 +9,12 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.connection import (
+from sentrio.cluster.operator.deployment.disturbances import PASSING, classify
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, StillLoading, Unreachable
+from sentrio.cluster.operator.deployment.ranges import NodeLine, View, parse_view
+from sentrio.cluster.operator.deployment.slot_jobs import DIALECTS, REDIS, Dialect, Job
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.node.client.connection import (
     Address,
     Connection,
     Credentials,
@@ -21,11 +26,6 @@ from sentrio.cluster.operator.tool.connection import (
     get_node_id,
     parse_info,
 )
-from sentrio.cluster.operator.tool.disturbances import PASSING, classify
-from sentrio.cluster.operator.tool.errors import Failed, Refused, StillLoading, Unreachable
-from sentrio.cluster.operator.tool.slot_jobs import DIALECTS, REDIS, Dialect, Job
-from sentrio.cluster.operator.tool.topology import Member, Topology
-from sentrio.cluster.operator.tool.view import NodeLine, View, parse_view
 from sentrio.node.client.topology import NotClusterNodes
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.system.network import Connector

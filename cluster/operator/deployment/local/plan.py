@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 import sentrio
-from sentrio.cluster.operator.tool.connection import Address, Credentials
-from sentrio.cluster.operator.up.certificates import DIRECTIVES, describe_options
+from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES, describe_options
+from sentrio.node.client.connection import Address, Credentials
 
 HOST: Final = "127.0.0.1"
 FIRST_PORT: Final = 7000

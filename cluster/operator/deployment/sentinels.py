@@ -8,11 +8,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from sentrio.cluster.operator.tool.connection import Address, ErrorReply, Reply
-from sentrio.cluster.operator.tool.diagnosis import Finding
-from sentrio.cluster.operator.tool.errors import Refused
-from sentrio.cluster.operator.tool.fleet import Fleet
-from sentrio.cluster.operator.tool.topology import Topology
+from sentrio.cluster.operator.deployment.diagnosis import Finding
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.node.client.connection import Address, ErrorReply, Reply
 
 SENTINEL: Final = "sentinel"
 """The kind of findings about sentinels. `fix` ignores them."""

@@ -21,9 +21,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.tool.connection import Address
-from sentrio.cluster.operator.tool.errors import Refused
-from sentrio.cluster.operator.up.plan import Plan
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.local.plan import Plan
+from sentrio.node.client.connection import Address
 from sentrio.node.system.replacement import read_file, replace_file
 
 DEFAULT: Final = Path("sentrio-cluster")

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import hiredis
 import trio
 
-from sentrio.cluster.operator.tool.errors import StillLoading, Unreachable, WrongPassword
+from sentrio.cluster.operator.deployment.errors import StillLoading, Unreachable, WrongPassword
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.system.network import Connector, find_addresses, socket_of
 

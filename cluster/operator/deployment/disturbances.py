@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.tool.errors import Failed
+from sentrio.cluster.operator.deployment.errors import Failed
 
 FIRST_PAUSE: Final = 0.05
 LONGEST_PAUSE: Final = 1.0

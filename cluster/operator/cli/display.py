@@ -27,7 +27,7 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from sentrio.cluster.operator.tool.errors import Declined, Refused, WrongPassword
+from sentrio.cluster.operator.deployment.errors import Declined, Refused, WrongPassword
 
 T = TypeVar("T")
 

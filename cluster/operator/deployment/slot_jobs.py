@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.cluster.operator.tool.connection import Reply, Word
-from sentrio.cluster.operator.tool.view import list_ranges, parse_ranges
+from sentrio.cluster.operator.deployment.ranges import list_ranges, parse_ranges
+from sentrio.node.client.connection import Reply, Word
 
 SUCCESSES: Final = frozenset({"success", "completed"})
 CANCELLED: Final = frozenset({"cancelled", "canceled"})

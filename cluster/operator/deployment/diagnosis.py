@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from sentrio.cluster.operator.tool.topology import Member, Topology
-from sentrio.cluster.operator.tool.view import format_ranges
+from sentrio.cluster.operator.deployment.ranges import format_ranges
+from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.protocol.slots import SLOTS
 
 UNCOVERED: Final = "uncovered"

@@ -1,0 +1,1 @@
+"""A deployment that `sentrio up` runs: its plan, folder, certificates and control socket."""
