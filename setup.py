@@ -42,6 +42,7 @@ CORE = [
     "sentrio/cluster/router/scripting.py",
     "sentrio/cluster/router/upstream.py",
     "sentrio/node/acl/*.py",
+    "sentrio/node/client/lines.py",
     "sentrio/node/client/topology.py",
     "sentrio/node/engine/admission.py",
     "sentrio/node/engine/arguments.py",

@@ -7,7 +7,6 @@ disabled.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
@@ -34,10 +33,14 @@ def install_cluster(server: Server, components: Sequence[Component]) -> list[Com
             "cluster-enabled yes."
         )
     if config.boolean("cluster-enabled"):
-        # Other nodes do without the memory that these modules take.
-        mode = import_module("sentrio.cluster.mode.composition")
-        installed: list[Component] = mode.install_mode(server, components)
-        return installed
+        # Nodes that do not use these modules do without the memory that they take.
+        from sentrio.cluster.mode.composition import install_mode
+
+        if not config.integer("router-port"):
+            return install_mode(server, components)
+        from sentrio.cluster.router.port import install_router
+
+        return install_mode(server, components, install_router)
     if config.integer("router-port"):
         raise ConfigFileError("router-port needs a node of a cluster: cluster-enabled yes")
     engine = server.engine

@@ -18,11 +18,9 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Error, Reply, ReplyError, Status
-from sentrio.sentinel.config_file import (
-    BAD_PORT,
-    LARGEST_PORT,
-)
+from sentrio.sentinel.config_file import BAD_PORT
 from sentrio.sentinel.machine.machine import HELLO_CHANNEL, Refused, is_ip
 from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Address, Instance, Master, State
 from sentrio.sentinel.rows import describe
@@ -519,7 +517,7 @@ class SentinelCommands(Component):
     ) -> Reply:
         if not address.ip:
             raise ReplyError(b"ERR Invalid IP address or hostname specified")
-        if not 0 <= address.port <= LARGEST_PORT:
+        if not 0 <= address.port <= MAX_PORT:
             raise ReplyError(f"ERR {BAD_PORT}".encode())
         try:
             begin(name, address, quorum)

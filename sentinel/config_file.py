@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.config.rewriting import Line, describe, merge
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.system.log import say_once
 from sentrio.node.system.replacement import read_file, replace_file
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
     from sentrio.node.config import Config, Statement
     from sentrio.node.system.files import Files
 
-LARGEST_PORT: Final = 65_535
 UNRECOGNIZED: Final = "Unrecognized sentinel configuration statement."
 NO_SUCH_MASTER: Final = "No such master with specified name."
 CANNOT_RESOLVE: Final = "Can't resolve instance hostname."
@@ -169,7 +169,7 @@ class Reader:
     def address(self, host: str, port: str) -> Address:
         """Parse an address. Raises ValueError if the port is invalid or the host unusable."""
         number = parse_lenient_integer(port) if port else None
-        if number is None or not 0 <= number <= LARGEST_PORT:
+        if number is None or not 0 <= number <= MAX_PORT:
             raise ValueError(BAD_PORT)
         ip = self._resolve(host)
         if not ip and not self.state.resolve_hostnames:
@@ -230,7 +230,7 @@ class Reader:
 
     def _set_announce_port(self, words: Sequence[str]) -> None:
         number = parse_lenient_integer(words[0]) if words[0] else None
-        if number is None or not 0 <= number <= LARGEST_PORT:
+        if number is None or not 0 <= number <= MAX_PORT:
             raise ValueError(BAD_PORT)
         self.state.announce_port = number
 

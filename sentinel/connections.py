@@ -14,9 +14,10 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-import hiredis
 import trio
 
+from sentrio.node.client.codec import INCOMPLETE, RECEIVE_BYTES, ReplyReader
+from sentrio.node.client.errors import ErrorReply, InvalidReply
 from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.system.network import (
     CONNECT_SECONDS,
@@ -32,17 +33,12 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Half, Machine, Request
     from sentrio.sentinel.machine.state import Link
 
-READ_SIZE: Final = 65_536
 CLOSED: Final = "closed"
-# In bytes. Usually INFO has by far the longest reply.
-LARGEST_REPLY: Final = 16 * 1024 * 1024
+# Usually INFO has by far the longest reply.
+MAX_REPLY_BYTES: Final = 16 * 1024 * 1024
 UNEXPECTED: Final = "unexpected error"
 # Requests that reveal nothing of the sentinel's state, by their first word or first two words.
 HARMLESS: Final = frozenset(((b"PING",), (b"INFO",), (b"AUTH",), (b"CLIENT", b"SETNAME")))
-
-
-class _ErrorReply(Exception):
-    """An error reply, as the reader returns it."""
 
 
 class Connection:
@@ -193,11 +189,10 @@ class Connections:
             await trio.aclose_forcefully(stream)
 
     async def _read(self, connection: Connection, stream: trio.abc.Stream) -> str:
-        reader = hiredis.Reader(replyError=_ErrorReply, protocolError=ValueError)
-        unread = 0
+        reader = ReplyReader(max_bytes=MAX_REPLY_BYTES)
         while True:
             try:
-                data = await receive_when_ready(stream, READ_SIZE)
+                data = await receive_when_ready(stream, RECEIVE_BYTES)
             except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
                 cause = error.__cause__
                 return describe_failure(cause) if isinstance(cause, OSError) else "broken"
@@ -208,19 +203,15 @@ class Connections:
                 # address by now.
                 return CLOSED
             reader.feed(data)
-            unread += len(data)
             try:
-                while (reply := reader.gets()) is not False:
-                    unread = 0
+                while (reply := reader.read()) is not INCOMPLETE:
                     reason = UNEXPECTED
                     with self._survive():
                         reason = self._take(connection, _convert(reply))
                     if reason or not self._is_current(connection):
                         return reason
-            except ValueError as error:
+            except InvalidReply as error:
                 return f"Protocol error: {error}"
-            if unread > LARGEST_REPLY:
-                return "Protocol error: the reply is too long"
             with self._survive():
                 self._settled()
 
@@ -254,7 +245,7 @@ class Connections:
 
 
 def _convert(reply: Reply) -> Reply:
-    if isinstance(reply, _ErrorReply):
+    if isinstance(reply, ErrorReply):
         return Error(str(reply).encode(errors="surrogateescape"))
     if isinstance(reply, list):
         return [_convert(item) for item in reply]

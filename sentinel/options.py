@@ -16,13 +16,13 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import pattern
 from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.system.log import LEVELS
 from sentrio.sentinel.commands import ADMIN, find_master, save
 from sentrio.sentinel.config_file import (
     BAD_NOTIFICATION_SCRIPT,
     BAD_RECONFIG_SCRIPT,
-    LARGEST_PORT,
     SYNONYMS,
     is_executable,
 )
@@ -337,7 +337,7 @@ def _find_fault(option: str, value: str) -> str | None:
         is_valid = value.lower() in ("yes", "no")
     elif option == "announce-port":
         number = parse_integer(encode(value))
-        is_valid = number is not None and 0 <= number <= LARGEST_PORT
+        is_valid = number is not None and 0 <= number <= MAX_PORT
     elif option == "loglevel":
         is_valid = value.lower() in LEVELS
     return None if is_valid else ""

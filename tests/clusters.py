@@ -18,8 +18,8 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import ClusterError
 from redis.retry import Retry
 
-from sentrio.cluster.operator.deployment.ranges import View, parse_view
 from sentrio.cluster.operator.tool.commands import cluster as tool_command
+from sentrio.node.client.topology import View, parse_view
 from sentrio.testing import scale_timeout
 from tests.replicas import wait_until
 from tests.servers import Server, free_port
@@ -78,7 +78,7 @@ class Node(Server):
     @property
     def id(self) -> str:
         """The node's ID."""
-        return self.view().myself
+        return self.view().own.id
 
     def state(self) -> str:
         """Return `cluster_state`: `ok` or `fail`."""

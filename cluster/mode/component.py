@@ -31,6 +31,7 @@ from sentrio.cluster.mode.slot_keys import ConcealedSlots, SlotIndex
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server.barriers import BARRIER_STATE_FILE
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
@@ -42,8 +43,6 @@ from sentrio.node.system.files import explain
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-BUS_PORT_OFFSET: Final = 10_000
-LARGEST_PORT: Final = 65_535
 TICK_NS: Final = 1_000_000_000 // TICKS_PER_SECOND
 
 DIRECTIVES: Final = (
@@ -247,10 +246,10 @@ class Cluster(Component, Outside):
         config = self._config
         port = config.integer("tls-port" if config.boolean("tls-cluster") else "port")
         port = config.integer("cluster-port") or port + BUS_PORT_OFFSET
-        if port > LARGEST_PORT:
+        if port > MAX_PORT:
             self._log.warning(
                 "Redis port number too high for cluster mode. The cluster bus port number you "
-                f"want to use is {port}, but it must be at most {LARGEST_PORT}: set cluster-port."
+                f"want to use is {port}, but it must be at most {MAX_PORT}: set cluster-port."
             )
             raise ConfigFileError("The cluster bus port is too high")
         return port

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -31,11 +31,20 @@ from sentrio.node.services.memory.commands import Memory
 from sentrio.node.telemetry.telemetry import Telemetry
 
 if TYPE_CHECKING:
+    from sentrio.cluster.machine.state import State
+    from sentrio.node.engine.guards import Guard
     from sentrio.node.server.server import Server
 
 
-def install_mode(server: Server, components: Sequence[Component]) -> list[Component]:
-    """Make the components of cluster mode. Raises ConfigFileError if `nodes.conf` is unusable."""
+def install_mode(
+    server: Server,
+    components: Sequence[Component],
+    install_router: Callable[[Server, State, Guard], Component] | None = None,
+) -> list[Component]:
+    """Make the components of cluster mode. Raises ConfigFileError if `nodes.conf` is unusable.
+
+    ``install_router`` makes the node a router, too. It takes over the guard that redirects clients.
+    """
     config = server.config
     engine = server.engine
     cluster = Cluster(server, components)
@@ -57,10 +66,7 @@ def install_mode(server: Server, components: Sequence[Component]) -> list[Compon
     )
     configure()
     further: list[Component] = []
-    if config.integer("router-port"):
-        # Most nodes do without the memory that the router's modules take.
-        from sentrio.cluster.router.port import install_router
-
+    if install_router is not None:
         further.append(install_router(server, cluster.state, router.guard))
     else:
         engine.guards.add(STAGE_ROUTE, router.guard)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.cluster.router.door import Door
 from sentrio.cluster.router.relay import Relay
-from sentrio.node.client.connection import parse_address
+from sentrio.node.client.address import parse_address
 from sentrio.node.composition import FAMILIES
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component, find_component

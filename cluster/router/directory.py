@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Unreachable
 from sentrio.cluster.router.probe import Denied, Foreign, Probe
-from sentrio.node.client.connection import Address, Credentials, Reply
-from sentrio.node.client.topology import NodeLine
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import View, parse_slot_map
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -97,12 +99,12 @@ class Directory:
             self._note(target, error)
             raise
 
-    def _is_ours(self, lines: list[NodeLine]) -> bool:
+    def _is_ours(self, view: View) -> bool:
         """Return whether a node's CLUSTER NODES describes this router's cluster.
 
         One replica in common is not enough: it may have been reset, and have joined another.
         """
-        listed = {line.id for line in lines}
+        listed = view.lines.keys()
         if host_id := self.get_host_id():
             return host_id in listed
         return bool(listed & self._masters) or 2 * len(listed & self._members) >= len(self._members)
@@ -137,7 +139,7 @@ class Directory:
         """Ask one node after the other until one answers that belongs to a healthy cluster."""
         for target in self._entries:
             self.find_probe(target)
-        second_best: tuple[Target, list[NodeLine], Reply] | None = None
+        second_best: tuple[Target, View, Reply] | None = None
         is_denied = False
         for probe in sorted(self._probes.values(), key=lambda probe: probe.target.silent_ns):
             target = probe.target
@@ -146,7 +148,7 @@ class Directory:
             if self._probes.get(target) is not probe:
                 continue  # the credentials have changed
             try:
-                lines, slots, is_healthy = await probe.survey()
+                view, slots, is_healthy = await probe.survey()
             except Unreachable as error:
                 self._note(target, error)
                 if isinstance(error, Denied):
@@ -155,10 +157,10 @@ class Directory:
             else:
                 await self._try_lock(probe)
                 if is_healthy:
-                    self._learn(target, lines, slots)
+                    self._learn(target, view, slots)
                     return
                 # A node without a majority may know only what was.
-                second_best = second_best or (target, lines, slots)
+                second_best = second_best or (target, view, slots)
             if target in self._probes:
                 self._probes[target] = self._probes.pop(target)  # all others are asked before it
         if second_best is not None:
@@ -187,54 +189,53 @@ class Directory:
         if not probe.is_asking:
             probe.close()
 
-    def _learn(self, asked: Target, lines: list[NodeLine], reply: Reply) -> None:
+    def _learn(self, asked: Target, view: View, reply: Reply) -> None:
         """Take over a node's replies to CLUSTER NODES and CLUSTER SLOTS."""
         dispatcher = self._dispatcher
+        lines = view.lines.values()
         masters = {line.id for line in lines if line.slots}
         if masters:
             self._masters = masters
             self._members = masters | {line.id for line in lines if line.master in masters}
-        failed = {line.id.encode() for line in lines if "fail" in line.flags}
+        failed = {line.id for line in lines if "fail" in line.flags}
         owners: list[Target | None] = [None] * SLOTS
         found: dict[str, Target] = {}  # by ID
-        for first, last, *nodes in reply:
-            for number, (host, port, node_id, *_) in enumerate(nodes):
-                address = Address(host.decode() if host else "", port).on(asked.host)
-                if not port or address.host == "?":
+        for first, last, nodes in parse_slot_map(reply, asked.host):
+            for address in nodes:
+                if not address.port:
                     continue
                 target = dispatcher.find_target(*address)
-                target.is_failed = node_id in failed
-                found[node_id.decode()] = target
+                target.is_failed = address.node_id in failed
+                found[address.node_id] = target
                 self.find_probe(target)
-                if not number:
+                if address is nodes[0]:
                     owners[first : last + 1] = [target] * (last + 1 - first)
-                    self.on_master(node_id, target)
+                    self.on_master(address.node_id.encode(), target)
         listed = set(found.values())
         for target, probe in list(self._probes.items()):
             if not (target in listed or target in self._entries or probe.is_asking):
                 self._forget(target)
         dispatcher.refusal = b""
         owning = set(owners)
-        everyone = dict.fromkeys([*found.values(), *self._find_unlisted(asked, lines, found)])
+        everyone = dict.fromkeys([*found.values(), *self._find_unlisted(asked, view, found)])
         dispatcher.bystanders = [target for target in everyone if target not in owning]
         dispatcher.assign(owners)
         if not self.known.is_set():
             self.known.set()
             self._log.notice(f"The cluster has {len(owning - {None})} masters with slots")
 
-    def _find_unlisted(
-        self, asked: Target, lines: list[NodeLine], found: dict[str, Target]
-    ) -> list[Target]:
+    def _find_unlisted(self, asked: Target, view: View, found: dict[str, Target]) -> list[Target]:
         """Return the nodes that CLUSTER SLOTS leaves out. ``found`` has the others by ID.
 
         These are masters without slots, and replicas that have failed or have no data yet.
         """
+        lines = view.lines.values()
         by_name = any(line.hostname == found[line.id].host for line in lines if line.id in found)
         listed = set(found.values())
         unlisted: list[Target] = []
         # A failed node may have left its address to another one, whose state then counts.
         for line in sorted(lines, key=lambda line: "fail" not in line.flags):
-            if line.id in found or not line.is_member or not line.port or "noaddr" in line.flags:
+            if line.id in found or not line.is_usable:
                 continue
             host = (line.hostname if by_name else "") or line.host or asked.host
             target = self._dispatcher.find_target(host, line.port)

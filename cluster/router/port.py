@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.router.relay import Relay
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.engine.guards import STAGE_ROUTE, Guard
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def install_router(server: Server, state: State, route: Guard) -> Relay:
     config = server.config
     secure = not config.integer("port")
     port = config.integer("tls-port" if secure else "port")
-    host = next((host for host in config.values("bind") if host.strip("-") not in ANY), "127.0.0.1")
+    host = next((host for host in config.values("bind") if host.strip("-") not in ANY), LOOPBACK)
     relay = Relay(server, [Address(host.strip("-"), port)])
     relay.guard.fallback = route
     relay.logins.trust(server.engine.users)

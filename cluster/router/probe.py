@@ -7,17 +7,14 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Unreachable, WrongPassword
 from sentrio.cluster.router.upstream import UNKNOWN, Process, Target
-from sentrio.node.client.connection import (
-    Address,
-    Connection,
-    Credentials,
-    ErrorReply,
-    Reply,
-    parse_info,
-)
-from sentrio.node.client.topology import NodeLine, NotClusterNodes, parse_view
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import NotClusterNodes, View, parse_view
 
 if TYPE_CHECKING:
     from sentrio.node.system.clock import Clock
@@ -38,7 +35,7 @@ class Foreign(Unreachable):
 class Probe:
     """Asks the node at one address, and keeps ``target.silent_ns`` up to date.
 
-    ``is_ours`` tells whether the lines of CLUSTER NODES describe the router's cluster.
+    ``is_ours`` tells whether a node's view describes the router's cluster.
     """
 
     def __init__(
@@ -47,12 +44,12 @@ class Probe:
         network: Connector,
         credentials: Credentials,
         clock: Clock,
-        is_ours: Callable[[list[NodeLine]], bool],
+        is_ours: Callable[[View], bool],
     ) -> None:
         self.target = target
         self._address = Address(target.host, target.port)
         self._network = network
-        self._connection = Connection(network, self._address, credentials, REPLY_SECONDS)
+        self._connection = AsyncConnection(network, self._address, credentials, REPLY_SECONDS)
         self._clock = clock
         self._is_ours = is_ours
         self._lock = trio.Lock()
@@ -70,7 +67,7 @@ class Probe:
         self._is_open = False
         self._process = UNKNOWN
 
-    async def survey(self) -> tuple[list[NodeLine], Reply, bool]:
+    async def survey(self) -> tuple[View, Reply, bool]:
         """Return the node's CLUSTER NODES and CLUSTER SLOTS, and whether it considers all well.
 
         Raises Unreachable, also as Denied and Foreign.
@@ -79,13 +76,13 @@ class Probe:
             nodes, slots, about = await self._ask(
                 [["CLUSTER", "NODES"], ["CLUSTER", "SLOTS"], ["CLUSTER", "INFO"]]
             )
-            lines = self._read_nodes(nodes)
+            view = self._read_nodes(nodes)
             self._check(slots)
-            return lines, slots, parse_info(about).get("cluster_state") == "ok"
+            return view, slots, parse_info(about).get("cluster_state") == "ok"
 
     async def is_locked(self) -> bool:
         """Return whether a new client of the node needs a password. Raises Unreachable."""
-        connection = Connection(self._network, self._address, Credentials(), REPLY_SECONDS)
+        connection = AsyncConnection(self._network, self._address, Credentials(), REPLY_SECONDS)
         try:
             # Every user may send these. RESET ends a login by the router's certificate.
             _, reply = await connection.pipeline([["RESET"], ["HELLO"]])
@@ -120,7 +117,7 @@ class Probe:
             nodes, about = await self._ask([["CLUSTER", "NODES"], ["INFO", "server"]])
             if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in (nodes, about)):
                 return UNKNOWN  # it answers nothing before SCRIPT KILL, which has to get through
-            own = next(line for line in self._read_nodes(nodes) if "myself" in line.flags)
+            own = self._read_nodes(nodes).own
             fields = parse_info(about)
             self._process = Process(fields.get("run_id", own.id), "sentrio_version" in fields)
         return self._process
@@ -151,16 +148,16 @@ class Probe:
             kind = Denied if reply.code in ("NOAUTH", "NOPERM") else Unreachable
             raise kind(f"{self._address}: {reply.text}")
 
-    def _read_nodes(self, reply: Reply) -> list[NodeLine]:
+    def _read_nodes(self, reply: Reply) -> View:
         self._check(reply)
         try:
-            lines = list(parse_view(reply).lines.values())
+            view = parse_view(reply)
         except NotClusterNodes as error:
             raise Unreachable(f"{self._address}: {error}") from None
-        if not self._is_ours(lines):
+        if not self._is_ours(view):
             self._process = UNKNOWN
             raise Foreign(
                 f"{self._address} belongs to another cluster, and is ignored. If that cluster has "
                 "replaced the former one, restart the router."
             )
-        return lines
+        return view

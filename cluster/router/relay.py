@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Unreachable
 from sentrio.cluster.router.caching import Caching
 from sentrio.cluster.router.cursors import Cursors
 from sentrio.cluster.router.directory import NO_ACCESS, Directory
@@ -24,7 +23,8 @@ from sentrio.cluster.router.transactions import Transactions
 from sentrio.cluster.router.upstream import UNKNOWN
 from sentrio.cluster.router.waiting import Waiting
 from sentrio.cluster.router.watchdog import Watchdog
-from sentrio.node.client.connection import Credentials
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.suspension import BUSY
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from sentrio.cluster.router.upstream import Request, Upstream
-    from sentrio.node.client.connection import Address
+    from sentrio.node.client.address import Address
     from sentrio.node.engine.session import Session
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.operator.deployment.errors import Unreachable
+from sentrio.node.client.errors import Unreachable
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.directory import Directory

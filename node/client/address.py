@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sentrio.node.protocol.ports import MAX_PORT
+
+LOOPBACK: Final = "127.0.0.1"
 
 
 class Address(NamedTuple):

@@ -87,10 +87,10 @@ def finish_call(address: Address, request: Request, reply: Reply) -> Reply:
 def parse_pairs(reply: Reply) -> dict[str, Any]:
     """Return a flat list of names and values, such as the reply to CONFIG GET, as a dict.
 
-    Names and values that are bytes are decoded; nested lists stay as they are. Raises ErrorReply.
+    Strings are decoded; nested lists stay as they are. Raises ErrorReply if the reply is one, and
+    ValueError if it is anything else but such a list.
     """
-    items = [
-        item.decode(errors="replace") if isinstance(item, bytes) else item
-        for item in raise_if_error(reply)
-    ]
+    if not isinstance(raise_if_error(reply), list) or len(reply) % 2:
+        raise ValueError("not a list of fields")
+    items = [item.decode(errors="replace") if isinstance(item, bytes) else item for item in reply]
     return dict(zip(items[::2], items[1::2], strict=True))

@@ -28,7 +28,7 @@ def parse_subfields(value: str) -> dict[str, str]:
 def count_keys(info: Mapping[str, str]) -> dict[int, int]:
     """Return the number of keys of each database that has any, from the section Keyspace."""
     return {
-        int(name[2:]): int(parse_subfields(value)["keys"])
+        int(name[2:]): parse_integer(parse_subfields(value).get("keys", "")) or 0
         for name, value in info.items()
         if name.startswith("db") and name[2:].isdecimal()
     }

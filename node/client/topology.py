@@ -7,11 +7,11 @@ nodes.conf has the same lines.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from sentrio.node.client.address import Address
+from sentrio.node.client.address import Address, NodeAddress
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.protocol.slots import SLOTS, iterate_slots, parse_range
 
@@ -101,6 +101,11 @@ class NodeLine:
         return "fail" in self.flags or "fail?" in self.flags
 
     @property
+    def is_usable(self) -> bool:
+        """True if the node is a member, and has a port at which it may answer."""
+        return self.is_member and self.port > 0 and "noaddr" not in self.flags
+
+    @property
     def has_address(self) -> bool:
         return self.host != "" and self.port > 0 and "noaddr" not in self.flags
 
@@ -164,6 +169,22 @@ def parse_view(reply: object) -> View:
     return View(own, lines)
 
 
+def parse_slot_map(reply: Any, host: str) -> list[tuple[int, int, list[NodeAddress]]]:
+    """Parse the reply to CLUSTER SLOTS of the node at ``host``.
+
+    Return each range of slots as its first slot, its last slot, and its nodes, the master first. A
+    node that is listed without a host is on ``host``. An unknown address has the port 0.
+    """
+    ranges = []
+    for row in reply:
+        nodes = []
+        for node in row[2:]:
+            name = node[0].decode() if node[0] else host
+            nodes.append(NodeAddress(name, 0 if name == "?" else node[1], node[2].decode()))
+        ranges.append((row[0], row[1], nodes))
+    return ranges
+
+
 def parse_line(words: list[str]) -> NodeLine:
     """Parse the fields of a line. Raises ValueError."""
     if len(words) < _FIELDS:
@@ -177,7 +198,7 @@ def parse_line(words: list[str]) -> NodeLine:
     line.epoch = parse_number(words[6], _MAX_EPOCH)
     line.is_connected = words[7] == "connected"
     if len(words) > _FIELDS:
-        _parse_slots(line, words[_FIELDS:])
+        _parse_claims(line, words[_FIELDS:])
     return line
 
 
@@ -199,7 +220,7 @@ def _parse_address(line: NodeLine, text: str) -> None:
         line.fields = fields[2:]
 
 
-def _parse_slots(line: NodeLine, words: list[str]) -> None:
+def _parse_claims(line: NodeLine, words: list[str]) -> None:
     """Parse slots and ranges of slots, and open slots: ``[7->-id]`` and ``[7-<-id]``."""
     slots = count = 0
     migrating: dict[int, str] = {}

@@ -7,6 +7,7 @@ from typing import Final
 
 from sentrio.node.config.directive import ConfigError
 from sentrio.node.protocol.client_addresses import IPV4_BITS, IPV6_BITS, is_ip
+from sentrio.node.protocol.ports import MAX_PORT
 
 MAX_HOST_NAME: Final = 256
 MAX_ADDRESS: Final = 46  # NET_IP_STR_LEN
@@ -79,7 +80,7 @@ def check_nodes(text: str) -> None:
     """Check a list of addresses with ports, separated by commas."""
     for address in text.split(",") if text else []:
         host, _, port = address.rpartition(":")
-        if not host or not port.isdecimal() or not 0 < int(port) < 65536:
+        if not host or not port.isdecimal() or not 0 < int(port) <= MAX_PORT:
             raise ConfigError(f"'{address}' is not an address. Use host:port")
 
 

@@ -21,6 +21,7 @@ from sentrio.node.config.directive import (
 )
 from sentrio.node.config.special import ClientRoutes
 from sentrio.node.config.syntax import INT64_MAX, UINT64_MAX
+from sentrio.node.protocol.ports import MAX_PORT
 
 CLUSTER: Final[list[Directive]] = [
     Bool("cluster-enabled", False, "Run as a node of a cluster.", mutable=False),
@@ -55,7 +56,12 @@ CLUSTER: Final[list[Directive]] = [
         hidden=True,
     ),
     Integer(
-        "cluster-port", 0, 0, 65535, "Port of the cluster bus; 0 for `port` + 10000.", mutable=False
+        "cluster-port",
+        0,
+        0,
+        MAX_PORT,
+        "Port of the cluster bus; 0 for `port` + 10000.",
+        mutable=False,
     ),
     Integer(
         "cluster-replica-validity-factor",
@@ -142,9 +148,9 @@ CLUSTER: Final[list[Directive]] = [
         absent_if_empty=True,
         check=check_address,
     ),
-    Integer("cluster-announce-port", 0, 0, 65535, "Port to announce to other nodes."),
-    Integer("cluster-announce-tls-port", 0, 0, 65535, "TLS port to announce to other nodes."),
-    Integer("cluster-announce-bus-port", 0, 0, 65535, "Bus port to announce to other nodes."),
+    Integer("cluster-announce-port", 0, 0, MAX_PORT, "Port to announce to other nodes."),
+    Integer("cluster-announce-tls-port", 0, 0, MAX_PORT, "TLS port to announce to other nodes."),
+    Integer("cluster-announce-bus-port", 0, 0, MAX_PORT, "Bus port to announce to other nodes."),
     ClientRoutes(
         "cluster-announce-for",
         (),
@@ -170,14 +176,14 @@ CLUSTER: Final[list[Directive]] = [
         "cluster-announce-client-port",
         0,
         0,
-        65535,
+        MAX_PORT,
         "Port to announce to clients, instead of that for other nodes.",
     ),
     Integer(
         "cluster-announce-client-tls-port",
         0,
         0,
-        65535,
+        MAX_PORT,
         "TLS port to announce to clients, instead of that for other nodes.",
     ),
     Text(

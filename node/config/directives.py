@@ -30,6 +30,7 @@ from sentrio.node.config.special import (
     Percentiles,
 )
 from sentrio.node.config.syntax import INT64_MAX, UINT64_MAX
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.structures.collection import Limits
 from sentrio.node.types.stream.producers import LONGEST_DURATION, MOST_REMEMBERED
 
@@ -68,7 +69,7 @@ NETWORK: Final[list[Directive]] = [
         "are all addresses of a family; an empty one means no address.",
         multiple=True,
     ),
-    Integer("port", 6379, 0, 65535, "TCP port to listen on; 0 for none."),
+    Integer("port", 6379, 0, MAX_PORT, "TCP port to listen on; 0 for none."),
     Text(
         "unixsocket",
         "",

@@ -23,6 +23,7 @@ from sentrio.node.config.directive import (
     Text,
 )
 from sentrio.node.config.syntax import INT64_MAX
+from sentrio.node.protocol.ports import MAX_PORT
 
 
 def _bool(
@@ -220,7 +221,7 @@ NETWORK: Final[list[Directive]] = [
     _int("max-new-tls-connections-per-cycle", 1, 1, 1000, "TLS connections to accept at a time."),
     _int("tls-auto-reload-interval", 0, 0, INT_MAX, "Seconds between checks for new certificates."),
     _bool("mptcp", False, "Accept Multipath TCP.", mutable=False),
-    _int("rdma-port", 0, 0, 65535, "Port for clients that use RDMA."),
+    _int("rdma-port", 0, 0, MAX_PORT, "Port for clients that use RDMA."),
     _text("rdma-bind", "Addresses for clients that use RDMA."),
     _int("rdma-rx-size", 1024 * 1024, 65536, 16 << 20, "Size of RDMA's buffer.", mutable=False),
     _int("rdma-completion-vector", -1, -1, 1024, "RDMA's completion vector.", mutable=False),

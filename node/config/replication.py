@@ -5,6 +5,7 @@ from typing import Final
 from sentrio.node.config.directive import INT_MAX, Bool, Directive, Enum, Integer, Memory, Text
 from sentrio.node.config.special import MasterAddress
 from sentrio.node.config.syntax import INT64_MAX
+from sentrio.node.protocol.ports import MAX_PORT
 
 MASTERS: Final[list[Directive]] = [
     Integer(
@@ -153,7 +154,7 @@ LINKS: Final[list[Directive]] = [
         "replica-announce-port",
         0,
         0,
-        65535,
+        MAX_PORT,
         "Port to announce to the master.",
         aliases=("slave-announce-port",),
     ),

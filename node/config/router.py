@@ -5,6 +5,7 @@ from typing import Final
 from sentrio.node.config.checks import check_nodes
 from sentrio.node.config.directive import Bool, Directive, Integer, Text
 from sentrio.node.config.syntax import INT64_MAX
+from sentrio.node.protocol.ports import MAX_PORT
 
 ROUTER: Final[list[Directive]] = [
     Text(
@@ -19,7 +20,7 @@ ROUTER: Final[list[Directive]] = [
         "router-port",
         0,
         0,
-        65535,
+        MAX_PORT,
         "Further port of a cluster's node, at which clients use the whole cluster like one server; "
         "0 for none. If `port` is 0, clients need TLS there.",
         mutable=False,

@@ -18,6 +18,7 @@ from sentrio.node.config.syntax import (
 )
 from sentrio.node.protocol.client_addresses import InvalidAddress, parse_routes
 from sentrio.node.protocol.number import parse_float
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote, quote_if_needed
 
 MAX_BIND_ADDRESSES: Final = 16
@@ -242,7 +243,7 @@ class MasterAddress(Directive):
         if words[0].lower() == "no" and words[1].lower() == "one":
             return ()
         port = parse_lenient_integer(words[1])
-        if port is None or not 0 <= port <= 65535:
+        if port is None or not 0 <= port <= MAX_PORT:
             raise ConfigError("Invalid master port")
         return (words[0], str(port))
 

@@ -4,13 +4,14 @@ from typing import Final
 
 from sentrio.node.config.directive import Directive, Integer
 from sentrio.node.config.special import Addresses
+from sentrio.node.protocol.ports import MAX_PORT
 
 TELEMETRY: Final[list[Directive]] = [
     Integer(
         "metrics-port",
         0,
         0,
-        65535,
+        MAX_PORT,
         "HTTP port for `/metrics` (Prometheus), `/healthz` and `/readyz`; 0 for none.",
     ),
     Addresses(

@@ -3,6 +3,7 @@
 from typing import Final
 
 from sentrio.node.config.directive import INT_MAX, Bool, Directive, Enum, Integer, Text
+from sentrio.node.protocol.ports import MAX_PORT
 
 
 def _file(name: str, help: str) -> Directive:
@@ -15,7 +16,7 @@ def _text(name: str, help: str, *, sensitive: bool = False) -> Directive:
 
 
 TLS: Final[list[Directive]] = [
-    Integer("tls-port", 0, 0, 65535, "Port for TLS connections; 0 for none."),
+    Integer("tls-port", 0, 0, MAX_PORT, "Port for TLS connections; 0 for none."),
     _file("tls-cert-file", "Certificate of the server, in PEM format."),
     _file("tls-key-file", "Its private key."),
     _text("tls-key-file-pass", "Passphrase of that key.", sensitive=True),

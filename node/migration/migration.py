@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.node.client.errors import InvalidReply
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Command, Group, KeySpec, key
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
@@ -45,7 +46,7 @@ from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED, REPLICA_ROLE, Database
-from sentrio.node.migration.shipment import Shipment, ShipmentError, find_present
+from sentrio.node.migration.shipment import Shipment, find_present
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError, Status
 from sentrio.node.replication.replica_restrictions import READ_ONLY
 from sentrio.node.server.waiting import wait_for_script
@@ -163,7 +164,7 @@ class Line:
                 shipment.receive(data)
         except BlockingIOError:
             return UNANSWERED
-        except (OSError, ShipmentError):
+        except OSError:
             return LOST
         return ANSWERED if shipment.complete else UNANSWERED
 
@@ -578,7 +579,7 @@ class Migration(Component):
         data = await line.receive()
         try:
             shipment.receive(data)
-        except ShipmentError:
+        except InvalidReply:
             raise Failure(READ_FAILED, final=True) from None
 
     # Connections.
@@ -654,7 +655,7 @@ class Migration(Component):
                     if not data:
                         raise ConnectionResetError
                     shipment.receive(data)
-            except (OSError, ShipmentError):
+            except OSError:
                 reply = failed
         return reply if shipment.error is None else _target_error(shipment.error)
 

@@ -25,6 +25,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from sentrio.node.client.errors import InvalidReply
+from sentrio.node.client.lines import LineReader
 from sentrio.node.keyspace.database import EVENT_GENERIC, Database
 from sentrio.node.keyspace.key_table import Value
 from sentrio.node.protocol.resp import encode_request
@@ -44,11 +46,7 @@ BITS_PER_TURN: Final = 4
 # `rdb-version-check` is "relaxed".
 REFUSALS: Final = (b"-ERR DUMP payload version", b"-ERR Bad data format")
 # The longest valid reply in bytes. All replies are single lines.
-LONGEST_LINE: Final = 64 * 1024
-
-
-class ShipmentError(Exception):
-    """The target has sent something other than the expected replies."""
+MAX_LINE_BYTES: Final = 64 * 1024
 
 
 def find_present(db: Database, names: list[bytes]) -> list[bytes]:
@@ -162,7 +160,7 @@ class Shipment:
         self._large_bits: list[bytes] = []
         self._large_size = 0
         self._large_value: Value = b""
-        self._input = b""  # the beginning of an incomplete reply
+        self._input = LineReader(MAX_LINE_BYTES)  # the beginning of an incomplete reply
 
     @property
     def complete(self) -> bool:
@@ -306,13 +304,10 @@ class Shipment:
     # Replies.
 
     def receive(self, data: bytes) -> None:
-        """Interpret bytes from the target. Raises ShipmentError."""
-        lines = (self._input + data).split(b"\n")
-        self._input = lines.pop()
-        if len(self._input) > LONGEST_LINE:
-            raise ShipmentError
-        for line in lines:
-            self._take_reply(line.rstrip(b"\r"))
+        """Interpret bytes from the target. Raises InvalidReply."""
+        self._input.feed(data)
+        while (line := self._input.read()) is not None:
+            self._take_reply(line)
 
     def _take_reply(self, line: bytes) -> None:
         if not line:
@@ -325,7 +320,7 @@ class Shipment:
                 self._fail(line)
             return
         if self._received == len(self._pending):
-            raise ShipmentError  # a reply without a request
+            raise InvalidReply("a reply without a request")
         sent, size = self._pending[self._received]
         self._received += 1
         self.in_flight -= size

@@ -16,7 +16,8 @@ import ipaddress
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-LARGEST_PORT: Final = 65_535
+from sentrio.node.protocol.ports import MAX_PORT
+
 MOST_NETWORKS: Final = 32  # of one server
 LONGEST_HOST: Final = 255
 SAME: Final = "*"  # in a route: the address or port that the server has anyway
@@ -145,8 +146,8 @@ def parse_port(text: str) -> int:
     """Return a port, or 0 for ``*``. Raises InvalidAddress."""
     if text == SAME:
         return 0
-    if not (text.isascii() and text.isdigit() and 0 < int(text) <= LARGEST_PORT):
-        raise InvalidAddress(f"'{text}' is not a port: a number from 1 to {LARGEST_PORT}, or *")
+    if not (text.isascii() and text.isdigit() and 0 < int(text) <= MAX_PORT):
+        raise InvalidAddress(f"'{text}' is not a port: a number from 1 to {MAX_PORT}, or *")
     return int(text)
 
 

@@ -38,6 +38,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.node.client.errors import InvalidReply
+from sentrio.node.client.lines import LineReader
 from sentrio.node.engine.information import Fields
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof import OFF
@@ -95,7 +97,7 @@ CALM_SECONDS: Final = 3600.0
 PAUSE_SECONDS: Final = 0.01  # between two checks whether a pause is over
 # Precision to which the master's timeout is measured.
 SILENCE_STEP_NS: Final = 100_000_000
-LONGEST_LINE: Final = 64 * 1024  # bytes of a reply during the handshake
+MAX_LINE_BYTES: Final = 64 * 1024  # bytes of a reply during the handshake
 
 
 class LinkLost(Exception):
@@ -538,16 +540,16 @@ class Link:
         Returns the data received after it. Raises LinkLost.
         """
         await self._send(stream, handshake.begin())
-        buffer = b""
+        reader = LineReader(MAX_LINE_BYTES)
         while True:
-            line, found, rest = buffer.partition(b"\n")
-            if not found:
-                if len(buffer) > LONGEST_LINE:
-                    raise LinkLost("Failed to read response from the server: line too long")
-                buffer += await self._receive(stream)
+            try:
+                line = reader.read()
+            except InvalidReply as error:
+                raise LinkLost(f"Failed to read response from the server: {error}") from None
+            if line is None:
+                reader.feed(await self._receive(stream))
                 continue
-            buffer = rest
-            answer = handshake.receive(line.removesuffix(b"\r"))
+            answer = handshake.receive(line)
             for remark in handshake.remarks:
                 self._log.notice(remark)
             handshake.remarks = []
@@ -556,7 +558,7 @@ class Link:
             if handshake.outcome is not None:
                 if isinstance(handshake.outcome, Failure):
                     raise LinkLost(handshake.outcome.text)
-                return buffer
+                return reader.unread
 
     def _introduce(self) -> Introduction:
         config = self._config

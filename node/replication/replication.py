@@ -19,6 +19,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, Session
 from sentrio.node.persistence.aof_writer import EVERY_SECOND
 from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.replication.failover import NONE as NO_FAILOVER
 from sentrio.node.replication.failover import Failover
@@ -322,7 +323,7 @@ class Replication(Component):
         if ctx.client_class == CLASS_REPLICA and not ctx.monitor:
             raise ReplyError(b"ERR Command is not valid when client is a replica.")
         port = parse_integer(argv[2])
-        if port is None or not 0 <= port <= 65535:
+        if port is None or not 0 <= port <= MAX_PORT:
             raise ReplyError(b"ERR Invalid master port")
         host = argv[1].decode(errors="surrogateescape")
         link = self.link

@@ -14,6 +14,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.machine import election
 from sentrio.sentinel.machine.links import HELLO_CHANNEL
@@ -103,7 +104,7 @@ def parse_hello(payload: bytes) -> Hello | None:
         return None
     if not host or not run_id or not master_host:
         return None
-    if not 0 < hello.port < 65536 or not 0 < hello.master_port < 65536:
+    if not 0 < hello.port <= MAX_PORT or not 0 < hello.master_port <= MAX_PORT:
         return None
     if not 0 <= hello.current_epoch <= LARGEST_EPOCH:
         return None

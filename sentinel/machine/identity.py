@@ -77,12 +77,11 @@ class Identities:
             if instance is master:
                 _learn(master, ids)
             return False
+        partners: list[tuple[str, int]] = []
         if information.role == "master":
-            partners = information.replicas
+            partners += information.replicas
         elif information.master_link_up:
             partners = [(information.master_host or "", information.master_port or 0)]
-        else:
-            partners = []
         if not master.known_ids.keys().isdisjoint(ids):
             _learn(master, ids)
             return False

@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.protocol.resp import Error, Reply, Status
-from sentrio.sentinel.machine.information import parse_information
+from sentrio.sentinel.machine.information import read_information
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     HANDOVER,
@@ -175,7 +175,7 @@ class Monitoring:
         instance.info_pending = False
         if isinstance(reply, bytes | bytearray) and isinstance(instance, Master | Replica):
             instance.info = bytes(reply).decode("utf-8", "replace")
-            information = parse_information(instance.info)
+            information = read_information(instance.info)
             if self._machine.identities.check(instance, information):
                 self._machine.roles.refresh(instance, information)
             else:

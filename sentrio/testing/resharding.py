@@ -13,7 +13,8 @@ from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import execute_moves
 from sentrio.cluster.operator.tool.planning import Move
 from sentrio.cluster.operator.up.formation import EventDisplay
-from sentrio.node.client.connection import Address, Credentials
+from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing.access import Access
 

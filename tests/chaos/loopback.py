@@ -17,7 +17,10 @@ from typing import Final
 import psutil
 import trio
 
-from sentrio.node.client.connection import Address, Connection, Credentials, parse_info
+from sentrio.node.client.address import Address
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout
@@ -72,7 +75,7 @@ class Host(Server):
 
     async def read_contents(self) -> Contents:
         address = Address(self.host, self.port)
-        connection = Connection(SystemNetwork(), address, Credentials(), scale_timeout(10))
+        connection = AsyncConnection(SystemNetwork(), address, Credentials(), scale_timeout(10))
         with contextlib.closing(connection):
             requests = [("MULTI",), ("INFO", "replication"), ("DEBUG", "DIGEST"), ("EXEC",)]
             text, digest = (await connection.pipeline(requests))[-1]

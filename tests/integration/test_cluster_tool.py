@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from sentrio.node.client.connection import Connection
+from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.structures.collection import Limits
 from sentrio.testing import scale_timeout
@@ -54,13 +54,13 @@ def masters(shared: list[Node]) -> list[Node]:
     """The three masters of a healthy cluster without keys, in the order of their slots."""
     views = {node.id: node for node in shared}
     view = shared[0].view()
-    found = [views[node_id] for node_id, line in view.nodes.items() if line.is_master]
+    found = [views[node_id] for node_id, line in view.lines.items() if line.is_master]
     for node in found:
         node("FLUSHALL")
     if check(shared[0]).code != 0:
         # Repair what an earlier test has left, so that only that test fails.
         run_tool("fix", shared[0].at, "--yes", "--conflicts", "owner")
-    return sorted(found, key=lambda node: min(node.view().me.slots, default=99999))
+    return sorted(found, key=lambda node: min(node.view().own.slot_set, default=99999))
 
 
 @pytest.fixture(scope="module")
@@ -140,7 +140,7 @@ def test_looking_around(shared: list[Node], masters: list[Node]) -> None:
     assert document["ok"] is True
     assert document["findings"] == []
     assert len(document["nodes"]) == 6
-    fill(masters[0], [min(masters[0].view().me.slots)], 5)
+    fill(masters[0], [min(masters[0].view().own.slot_set)], 5)
     info = run_tool("info", shared[0].at, "--json").document
     assert info["keys"] == 5
     assert [len(master["replicas"]) for master in info["masters"]] == [1, 1, 1]
@@ -187,7 +187,7 @@ def test_what_does_not_answer(shared: list[Node], start_oracle: StartServer) -> 
 def test_backup(shared: list[Node], masters: list[Node], tmp_path: Path) -> None:
     keys: dict[bytes, bytes] = {}
     for node in masters:
-        keys |= fill(node, sorted(node.view().me.slots)[:3], 20)
+        keys |= fill(node, sorted(node.view().own.slot_set)[:3], 20)
     folder = tmp_path / "nightly" / "2026-12-19"  # is created
     outcome = run_tool("backup", shared[5].at, str(folder), "--json")
     assert outcome.code == 0, outcome
@@ -256,7 +256,7 @@ def busy_machine() -> Iterator[None]:
 def test_reshard_on_a_busy_machine(shared: list[Node], masters: list[Node]) -> None:
     """Each MIGRATE takes long there, however few keys it has. It must not have only one."""
     source, target, _ = masters
-    slots = sorted(source.view().me.slots)[:2]
+    slots = sorted(source.view().own.slot_set)[:2]
     data = fill(source, slots, 3000)
     words = ["reshard", shared[0].at, "--to", target.id, "--yes", "--json", "--slots"]
     started = time.monotonic()
@@ -287,7 +287,7 @@ def test_the_plan_and_the_answer(shared: list[Node], masters: list[Node]) -> Non
 def test_questions_are_asked_again(masters: list[Node], tmp_path: Path) -> None:
     """A typing error at any question of `reshard` is explained, and does not end the command."""
     entry, target = masters[0], masters[1]
-    had = len(target.view().me.slots)
+    had = len(target.view().own.slot_set)
     with tool_on_terminal(["reshard", str(entry.port)], tmp_path) as terminal:
         for question, answer, error in (
             ("Which master", "nothing", "The cluster has no node 'nothing'"),
@@ -306,7 +306,7 @@ def test_questions_are_asked_again(masters: list[Node], tmp_path: Path) -> None:
             terminal.type(f"{answer}\n")
             terminal.wait_for(error)
         assert terminal.wait() == 0, terminal.text
-    assert len(target.view().me.slots) == had + 7
+    assert len(target.view().own.slot_set) == had + 7
 
 
 @pytest.mark.parametrize(
@@ -332,21 +332,21 @@ def tool_on_terminal(words: Sequence[str], folder: Path) -> AbstractContextManag
 def test_rebalance(shared: list[Node], masters: list[Node]) -> None:
     keys: dict[bytes, bytes] = {}
     for node in masters:
-        keys |= fill(node, sorted(node.view().me.slots)[:40:4], 3)
+        keys |= fill(node, sorted(node.view().own.slot_set)[:40:4], 3)
     weights = ["--weight", f"{masters[0].id}=2", "--weight", f"{masters[1].port}=0"]
     simulated = run_tool("rebalance", shared[0].at, *weights, "--simulate", "--json")
     assert simulated.code == 0, simulated
     assert simulated.document["done"] is False
     outcome = run_tool("rebalance", shared[0].at, *weights, "--yes")
     assert outcome.code == 0, outcome
-    assert [len(node.view().me.slots) for node in masters] == [10923, 0, 5461]
+    assert [len(node.view().own.slot_set) for node in masters] == [10923, 0, 5461]
     again = run_tool("rebalance", shared[0].at, "--yes", "--threshold", "60")
     assert "No slots to move" in again.stdout
     refused = run_tool("rebalance", shared[0].at, "--weight", f"{masters[1].id}=1")
     assert refused.code == 4
     back = run_tool("rebalance", shared[0].at, "--use-empty-masters", "--yes")
     assert back.code == 0, back
-    assert sorted(len(node.view().me.slots) for node in masters) == [5461, 5461, 5462]
+    assert sorted(len(node.view().own.slot_set) for node in masters) == [5461, 5461, 5462]
     assert contents(masters) == keys
 
 
@@ -357,9 +357,9 @@ class Stopped(BaseException):
 def run_until(monkeypatch: pytest.MonkeyPatch, requests: int, *words: str, state: Path) -> bool:
     """Run the tool, but stop it after ``requests`` pipelines; return whether it finished before."""
     left = requests
-    pipeline = Connection.pipeline
+    pipeline = AsyncConnection.pipeline
 
-    async def counted(self: Connection, *arguments: Any, **options: Any) -> Any:
+    async def counted(self: AsyncConnection, *arguments: Any, **options: Any) -> Any:
         nonlocal left
         if left == 0:
             raise Stopped
@@ -367,7 +367,7 @@ def run_until(monkeypatch: pytest.MonkeyPatch, requests: int, *words: str, state
         return await pipeline(self, *arguments, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Connection, "pipeline", counted)
+        patch.setattr(AsyncConnection, "pipeline", counted)
         try:
             outcome = run_tool(*words, state=state)
         except Stopped:
@@ -389,7 +389,7 @@ def test_stopped_after_any_request(
     chance = random.Random(then)
     number = 0
     while True:
-        slots = sorted(source.view().me.slots)[:3]
+        slots = sorted(source.view().own.slot_set)[:3]
         source("FLUSHALL")
         target("FLUSHALL")
         keys = fill(source, slots, 4)
@@ -403,7 +403,7 @@ def test_stopped_after_any_request(
         assert contents(masters) == keys
         assert check(shared[0], "--no-strays").code == 0
         if then == "again":
-            assert set(slots) <= target.view().me.slots, number
+            assert set(slots) <= target.view().own.slot_set, number
         if done:
             break
         for path in tmp_path.rglob("*.json"):
@@ -414,7 +414,7 @@ def test_stopped_after_any_request(
 
 def test_killed_under_load(shared: list[Node], masters: list[Node], tmp_path: Path) -> None:
     source, target = masters[2], masters[0]
-    had = len(target.view().me.slots)
+    had = len(target.view().own.slot_set)
     words = ["reshard", shared[0].at, "--from", source.id, "--to", target.id]
     words += ["--slots", "1200", "--pipeline", "3", "--yes"]
     with Books(masters, keys=300) as books:
@@ -427,7 +427,8 @@ def test_killed_under_load(shared: list[Node], masters: list[Node], tmp_path: Pa
             )
             wait_until(
                 lambda share=share: (  # type: ignore[misc]
-                    len(target.view().me.slots) >= had + share and bool(source.view().migrating)
+                    len(target.view().own.slot_set) >= had + share
+                    and bool(source.view().own.migrating)
                 ),
                 "the move",
                 60,
@@ -437,7 +438,7 @@ def test_killed_under_load(shared: list[Node], masters: list[Node], tmp_path: Pa
         outcome = run_tool(*words, state=tmp_path)
         assert outcome.code == 0, outcome
         assert "Continuing the reshard of" in outcome.stdout
-    assert len(target.view().me.slots) == had + 1200
+    assert len(target.view().own.slot_set) == had + 1200
     books.audit(masters)
     assert check(shared[0]).code == 0
 
@@ -448,8 +449,8 @@ def test_a_master_fails_over_while_its_slots_move(
     """The same run continues to move the slots from the promoted replica."""
     source, target = masters[0], masters[1]
     view = shared[0].view()
-    replica = next(node for node in shared if view.nodes[node.id].master == source.id)
-    slots = sorted(source.view().me.slots)[:600]
+    replica = next(node for node in shared if view.lines[node.id].master == source.id)
+    slots = sorted(source.view().own.slot_set)[:600]
     keys = fill(source, slots, 2)
     words = ["reshard", shared[0].at, "--from", source.id, "--to", target.id]
     words += ["--slots", "600", "--pipeline", "1", "--yes"]
@@ -460,7 +461,7 @@ def test_a_master_fails_over_while_its_slots_move(
         env={**environment(), "XDG_STATE_HOME": str(tmp_path)},
     )
     try:
-        wait_until(lambda: bool(source.view().migrating), "the move", 60)
+        wait_until(lambda: bool(source.view().own.migrating), "the move", 60)
         failed_over = run_tool("failover", replica.at, "--yes")
         assert failed_over.code == 0, failed_over
         text, _ = process.communicate(timeout=scale_timeout(90))
@@ -468,7 +469,7 @@ def test_a_master_fails_over_while_its_slots_move(
         process.kill()
         process.wait()
     assert process.returncode == 0, text.decode()
-    assert set(slots) <= target.view().me.slots
+    assert set(slots) <= target.view().own.slot_set
     repaired = run_tool("fix", shared[0].at, "--yes")
     assert repaired.code == 0, repaired
     assert contents([replica, target, masters[2]]) == keys
@@ -484,7 +485,7 @@ def other(masters: list[Node], *besides: Node) -> Node:
 
 def test_fix_closes_and_finishes(shared: list[Node], masters: list[Node]) -> None:
     a, b = masters[0], masters[1]
-    slots = sorted(a.view().me.slots)[:4]
+    slots = sorted(a.view().own.slot_set)[:4]
     keys = fill(a, slots, 3)
     only_source, only_target, both, foreign = slots
     a("CLUSTER", "SETSLOT", only_source, "MIGRATING", b.id)
@@ -504,8 +505,8 @@ def test_fix_closes_and_finishes(shared: list[Node], masters: list[Node]) -> Non
     assert check(shared[0]).code == 1
     outcome = run_tool("fix", shared[0].at, "--yes")
     assert outcome.code == 0, outcome
-    assert both in b.view().me.slots
-    assert {only_source, only_target, foreign} <= a.view().me.slots
+    assert both in b.view().own.slot_set
+    assert {only_source, only_target, foreign} <= a.view().own.slot_set
     assert contents(masters) == keys
     assert "Nothing to fix" in run_tool("fix", shared[0].at).stdout
 
@@ -521,7 +522,7 @@ def plant(node: Node, owner: Node, slot: int, keys: dict[bytes, bytes]) -> None:
 
 def test_fix_collects_stray_keys(shared: list[Node], masters: list[Node]) -> None:
     a, b = masters[0], masters[1]
-    slot = min(a.view().me.slots)
+    slot = min(a.view().own.slot_set)
     keys = fill(a, [slot], 4)
     tag = tags_of([slot])[slot]
     strays = {b"{%s}stray%d" % (tag, n): b"stray" for n in range(30)}
@@ -547,7 +548,7 @@ def test_fix_collects_stray_keys(shared: list[Node], masters: list[Node]) -> Non
 def test_reshard_does_not_overwrite(shared: list[Node], masters: list[Node]) -> None:
     """A key that the target already has is merged only if the values are equal, or by --replace."""
     a, b = masters[0], masters[1]
-    slot = min(a.view().me.slots)
+    slot = min(a.view().own.slot_set)
     keys = fill(a, [slot], 3)
     key = next(iter(keys))
     plant(b, a, slot, {key: b"another"})
@@ -567,13 +568,13 @@ def test_create_completes_what_had_begun(small: list[Node]) -> None:
     assert run_tool("create", *addresses, input="n\n").code == 5
     small[0]("CLUSTER", "ADDSLOTSRANGE", 0, 5000)
     small[0]("CLUSTER", "SET-CONFIG-EPOCH", 1)
-    small[1]("CLUSTER", "MEET", "127.0.0.1", small[0].port, small[0].view().me.bus_port)
-    wait_until(lambda: len(small[1].view().known()) == 2, "the meeting", 30)
+    small[1]("CLUSTER", "MEET", "127.0.0.1", small[0].port, small[0].view().own.bus_port)
+    wait_until(lambda: len(small[1].view().members()) == 2, "the meeting", 30)
     outcome = run_tool("create", *addresses, "--yes")
     assert outcome.code == 0, outcome
     assert "The cluster will be completed" in outcome.stdout
     assert check(small[0]).code == 0
-    assert [len(node.view().me.slots) for node in small] == [5461, 5462, 5461]
+    assert [len(node.view().own.slot_set) for node in small] == [5461, 5462, 5461]
 
 
 def test_create_refuses_what_is_in_use(small: list[Node]) -> None:
@@ -582,7 +583,7 @@ def test_create_refuses_what_is_in_use(small: list[Node]) -> None:
     outcome = run_tool("create", *addresses, "--yes")
     assert outcome.code == 4
     assert "already has slots" in outcome.stdout
-    assert all(len(node.view().nodes) == 1 for node in small)
+    assert all(len(node.view().lines) == 1 for node in small)
 
 
 def test_members_come_and_go(small: list[Node], shared: list[Node], masters: list[Node]) -> None:
@@ -595,23 +596,23 @@ def test_members_come_and_go(small: list[Node], shared: list[Node], masters: lis
     assert run_tool("add-node", new.at, entry, "--json").document["changed"] is False
     added = run_tool("add-node", replica.at, entry, "--master-id", str(new.port), "--yes")
     assert added.code == 0, added
-    assert replica.view().me.master == new.id
+    assert replica.view().own.master == new.id
     moved = run_tool("reshard", entry, "--to", new.id, "--from", "all", "--slots", "7", "--yes")
     assert moved.code == 0, moved
     refused = run_tool("del-node", entry, new.id, "--yes")
     assert refused.code == 4
     assert "7 slots" in refused.stdout
-    keys = fill(new, sorted(new.view().me.slots), 3)
+    keys = fill(new, sorted(new.view().own.slot_set), 3)
     gone = run_tool("del-node", entry, new.id[:12], "--empty", "--yes")
     assert gone.code == 0, gone
-    assert replica.view().me.master in {node.id for node in masters}
+    assert replica.view().own.master in {node.id for node in masters}
     assert contents(masters) == keys
     replica.forget_client()
     replica.kill()
     # A node that is down can be deleted.
     assert run_tool("del-node", entry, str(replica.port), "--yes").code == 0
-    assert all(len(node.view().known()) == 6 for node in shared)
-    assert len(new.view().nodes) == 1
+    assert all(len(node.view().members()) == 6 for node in shared)
+    assert len(new.view().lines) == 1
     replica.restart()
 
 
@@ -635,7 +636,7 @@ def test_fix_without_masters_only_if_told(small: list[Node]) -> None:
     outcome = run_tool("fix", small[0].at, "--yes", "--fix-with-unreachable-masters")
     assert outcome.code == 0, outcome
     assert contents(small[:2]) == keys
-    assert abs(len(small[0].view().me.slots) - len(small[1].view().me.slots)) <= 2
+    assert abs(len(small[0].view().own.slot_set) - len(small[1].view().own.slot_set)) <= 2
     assert run_tool("del-node", small[1].at, dead, "--yes").code == 0
     assert check(small[0], "--strict").code == 0
     small[2].restart()
@@ -714,7 +715,7 @@ def test_a_password(
     shared: list[Node], masters: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, b = masters[0], masters[1]
-    slot = min(a.view().me.slots)
+    slot = min(a.view().own.slot_set)
     keys = fill(a, [slot], 5)
     for node in shared:
         node("CONFIG", "SET", "requirepass", "secret", "masterauth", "secret")

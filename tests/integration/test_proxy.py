@@ -337,7 +337,7 @@ def test_a_cluster_replaces_a_master_that_is_cut_off(kind: str) -> None:
         masters, replica = nodes[:3], nodes[3]
         for number, master in enumerate(masters):
             master("CLUSTER", "ADDSLOTSRANGE", number * 5462, min(number * 5462 + 5461, 16383))
-        wait_until(lambda: all(len(n.view().nodes) == 4 for n in nodes), "the introduction")
+        wait_until(lambda: all(len(n.view().lines) == 4 for n in nodes), "the introduction")
         replica("CLUSTER", "REPLICATE", masters[0].id)
         wait_for_state(nodes)
         wait_until(lambda: info(replica.client)["master_link_status"] == "up", "the replica")

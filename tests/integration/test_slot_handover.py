@@ -9,7 +9,8 @@ import pytest
 
 from sentrio.cluster.machine.message import PONG
 from sentrio.cluster.operator.tool import handover
-from sentrio.node.client.connection import Connection, Word
+from sentrio.node.client.codec import Word
+from sentrio.node.client.connection import AsyncConnection
 from sentrio.testing import scale_timeout
 from tests.clusters import run_tool
 from tests.conftest import require_oracle
@@ -42,16 +43,18 @@ def reshard(
     Each of the ``steps`` runs before the tool sends SETSLOT with that state to that node.
     """
     source, target, _ = cluster.nodes
-    pipeline = Connection.pipeline
+    pipeline = AsyncConnection.pipeline
 
-    async def watched(self: Connection, requests: Iterable[Sequence[Word]], **options: Any) -> Any:
+    async def watched(
+        self: AsyncConnection, requests: Iterable[Sequence[Word]], **options: Any
+    ) -> Any:
         requests = list(requests)
         for words in requests:
             if "SETSLOT" in words:
                 steps.pop((cluster.by_port(self.address.port), str(words[3])), lambda: None)()
         return await pipeline(self, requests, **options)
 
-    monkeypatch.setattr(Connection, "pipeline", watched)
+    monkeypatch.setattr(AsyncConnection, "pipeline", watched)
     words = ["--to", target.id, "--slots", "0-0", "--key-by-key", "--yes"]
     outcome = run_tool("reshard", f"127.0.0.1:{source.port}", *words)
     assert target.ask("GET", KEY) == b"value"

@@ -18,7 +18,8 @@ import trio
 
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import Event, Failover, Survey
-from sentrio.node.client.connection import Address, Credentials
+from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout
 from tests.clusters import Node, nodes_running, run_tool, wait_for_state
@@ -121,7 +122,7 @@ def test_failover_of_a_cluster_is_measured(cluster: Sequence[Node], number: int)
         os.kill(victims[0].pid, number)
 
     try:
-        entry = next(node for node in cluster if node.view().me.is_master)
+        entry = next(node for node in cluster if node.view().own.is_master)
         survey, events = observe(entry, fail, lambda survey: survey.failovers)
     finally:
         victims[0].forget_client()

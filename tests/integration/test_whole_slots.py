@@ -126,13 +126,13 @@ def started(words: Sequence[str], folder: Path) -> Iterator[subprocess.Popen[str
 @pytest.mark.parametrize("how", [[], ["--key-by-key"]], ids=["whole", "key by key"])
 def test_all_databases_move(kind: str, masters: list[Node], how: list[str]) -> None:
     source, target, _ = masters
-    slots = sorted(source.view().me.slots)[:20]
+    slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots)
     outcome = run_tool(*reshard(source, target, slots), *how, "--json")
     assert outcome.code == 0, outcome
     assert outcome.document["moved"]["slots"] == 20
     assert outcome.document["moved"]["keys"] == len(data)
-    assert set(slots) <= target.view().me.slots
+    assert set(slots) <= target.view().own.slot_set
     assert contents(kind, masters) == data
     assert run_tool("check", source.at).code == 0
     dialect = DIALECTS[kind]
@@ -143,7 +143,7 @@ def test_all_databases_move(kind: str, masters: list[Node], how: list[str]) -> N
 def test_writes_stay_in_their_database(kind: str, masters: list[Node]) -> None:
     """Valkey 9.1 would move them whole into the last database that has keys of the slots."""
     source, target, _ = masters
-    slot = min(source.view().me.slots)
+    slot = min(source.view().own.slot_set)
     data = fill(kind, source, [slot], 10)
     key = b"{%s}counter" % tags_of([slot])[slot]
     source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
@@ -182,7 +182,7 @@ def test_slots_move_whole_under_load(movers: list[Node], tmp_path: Path) -> None
 
 def test_an_interrupt_cancels_the_move(kind: str, movers: list[Node], tmp_path: Path) -> None:
     source, target, _ = movers
-    slots = sorted(source.view().me.slots)[:20]
+    slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots, 50)
     source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
     manager = target if kind == "redis" else source
@@ -193,7 +193,7 @@ def test_an_interrupt_cancels_the_move(kind: str, movers: list[Node], tmp_path: 
     assert process.returncode == 130, text
     assert f"{source.at} ({source.id[:8]}) still has the 20 slots" in text
     assert not is_moving(kind, manager)
-    assert set(slots) <= source.view().me.slots
+    assert set(slots) <= source.view().own.slot_set
     assert contents(kind, movers) == data
     assert run_tool("check", source.at).code == 0
 
@@ -203,7 +203,7 @@ def test_a_move_that_still_runs_is_awaited(
     kind: str, movers: list[Node], tmp_path: Path, then: str
 ) -> None:
     source, target, _ = movers
-    slots = sorted(source.view().me.slots)[:20]
+    slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots, 50)
     source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
     manager = target if kind == "redis" else source
@@ -215,7 +215,7 @@ def test_a_move_that_still_runs_is_awaited(
     outcome = run_tool(*words) if then == "again" else run_tool("fix", source.at, "--yes")
     assert outcome.code == 0, outcome
     assert f"{source.id[:8]} is moving 20 slots to {target.id[:8]} already" in outcome.stdout
-    assert set(slots) <= target.view().me.slots
+    assert set(slots) <= target.view().own.slot_set
     assert contents(kind, movers) == data
 
 
@@ -223,20 +223,20 @@ def test_a_failed_move_changes_nothing(kind: str, movers: list[Node]) -> None:
     if kind == "redis":
         pytest.skip("Redis imports slots even if memory is short")
     source, target, _ = movers
-    slots = sorted(source.view().me.slots)[:20]
+    slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots)
     target("CONFIG", "SET", "maxmemory", 1)
     outcome = run_tool(*reshard(source, target, slots))
     assert outcome.code == 1, outcome
     assert "20 slots are still on" in outcome.stdout
     assert "OOM" in outcome.stdout
-    assert set(slots) <= source.view().me.slots
+    assert set(slots) <= source.view().own.slot_set
     assert contents(kind, movers) == data
 
 
 def test_slots_of_which_the_target_has_keys_move_key_by_key(kind: str, masters: list[Node]) -> None:
     source, target, _ = masters
-    slots = sorted(source.view().me.slots)[:3]
+    slots = sorted(source.view().own.slot_set)[:3]
     data = fill(kind, source, slots)
     key = b"{%s}stray" % tags_of(slots)[slots[1]]
     target("CLUSTER", "SETSLOT", slots[1], "IMPORTING", source.id)
@@ -251,7 +251,7 @@ def test_slots_of_which_the_target_has_keys_move_key_by_key(kind: str, masters: 
 def test_refused_slots_move_key_by_key(kind: str, movers: list[Node]) -> None:
     """A source without ``masterauth`` cannot log in at the target. MIGRATE can."""
     source, target, _ = movers
-    slots = sorted(source.view().me.slots)[:5]
+    slots = sorted(source.view().own.slot_set)[:5]
     data = fill(kind, source, slots)
     for node in movers:
         node("CONFIG", "SET", "requirepass", "secret")
@@ -285,7 +285,7 @@ def test_import_of_several_databases(
 
 def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
     source = masters[0]
-    slots = sorted(source.view().me.slots)[:6]
+    slots = sorted(source.view().own.slot_set)[:6]
     data = fill(kind, source, slots, 40)
     words = ["rebalance", source.at, "--by"]
     by_keys = run_tool(*words, "keys", "--dry-run", "--json")
@@ -301,7 +301,7 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
     measured = "cpu net" if kind == "redis" else "yes"
     dialect = DIALECTS[kind]
     earlier = {job.id for job in dialect.parse(source(*dialect.listing))}
-    owned = source.view().me.slots
+    owned = source.view().own.slot_set
     hot = [b"{%s}0" % tag for tag in list(tags_of(slots).values())[:3]]
     for node in masters:
         node("CONFIG", "SET", "cluster-slot-stats-enabled", measured)
@@ -323,11 +323,11 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
             node("CONFIG", "SET", "cluster-slot-stats-enabled", "no")
     assert by_load.code == 0, by_load
     assert "Load: bytes received, bytes sent" in by_load.stdout
-    owners = [{key_slot(key) in node.view().me.slots for key in hot} for node in masters]
+    owners = [{key_slot(key) in node.view().own.slot_set for key in hot} for node in masters]
     assert [True in found for found in owners] == [True] * 3
     jobs = [job for job in dialect.parse(source(*dialect.listing)) if job.id not in earlier]
     whole = {slot for job in jobs if job.has_succeeded for slot in job.slots}
-    lost = owned - source.view().me.slots
+    lost = owned - source.view().own.slot_set
     assert lost
     assert (lost <= whole) == (kind != "valkey-16")
     assert contents(kind, masters) == data
@@ -337,7 +337,7 @@ def test_a_removed_master_hands_its_slots_over_whole() -> None:
     with nodes_running(node_command(), 3, "--cluster-databases", "16") as nodes:
         assert run_tool("create", *(node.at for node in nodes), "--yes").code == 0
         leaving, *heirs = nodes
-        slots = leaving.view().me.slots
+        slots = leaving.view().own.slot_set
         data = fill("ours", leaving, [min(slots), max(slots)])
         outcome = run_tool("del-node", heirs[0].at, leaving.id, "--empty", "--yes")
         assert outcome.code == 0, outcome

@@ -13,10 +13,10 @@ from typing import Final, TextIO
 
 import trio
 
-from sentrio.cluster.mode.component import BUS_PORT_OFFSET
 from sentrio.cluster.router import composition as router
 from sentrio.node.config import Config
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.server.server import Server
 from sentrio.node.system.log import Log
 from sentrio.sentinel import composition as sentinel

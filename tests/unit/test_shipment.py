@@ -7,8 +7,9 @@ from collections.abc import Iterator
 import hiredis
 import pytest
 
+from sentrio.node.client.errors import InvalidReply
 from sentrio.node.keyspace.database import Database
-from sentrio.node.migration.shipment import LARGE_SIZE, PORTION, Shipment, ShipmentError
+from sentrio.node.migration.shipment import LARGE_SIZE, PORTION, Shipment
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.structures.digest import value_digest
 from sentrio.node.types.hash.value import Hash
@@ -212,7 +213,7 @@ def test_answers(
     assert shipment.error == error
     assert [sent.key for sent in shipment.moved] == moved
     assert shipment.in_flight == 0
-    with pytest.raises(ShipmentError):
+    with pytest.raises(InvalidReply):
         shipment.receive(b"+OK\r\n")
     # On another connection, the shipment starts again.
     shipment.begin(0)
@@ -224,5 +225,5 @@ def test_an_answer_without_an_end(client: LocalClient, db: Database) -> None:
     client("SET", "a", 1)
     shipment = ship(db, b"a")
     shipment.load()
-    with pytest.raises(ShipmentError):
+    with pytest.raises(InvalidReply):
         shipment.receive(b"+" + b"x" * 70_000)

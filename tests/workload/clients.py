@@ -14,7 +14,8 @@ from typing import Final
 import hiredis
 import trio
 
-from sentrio.node.client.connection import ErrorReply, Reply, Word, encode_words
+from sentrio.node.client.codec import Reply, Word, encode_requests
+from sentrio.node.client.errors import ErrorReply
 from tests.workload.deployment import TAGS, Deployment, NotYet
 from tests.workload.ledger import Ledger, Outcome, Write
 from tests.workload.platform import Broken
@@ -80,7 +81,7 @@ class Link:
     async def send(self, requests: Sequence[Sequence[Word]]) -> None:
         """Send requests. Raises Disconnected."""
         try:
-            await self.stream.send_all(b"".join(map(encode_words, requests)))
+            await self.stream.send_all(encode_requests(requests))
         except trio.BrokenResourceError:
             raise Disconnected from None
 

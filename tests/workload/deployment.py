@@ -11,16 +11,12 @@ from typing import Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.deployment.errors import Unreachable
-from sentrio.node.client.connection import (
-    Address,
-    Connection,
-    Credentials,
-    ErrorReply,
-    Reply,
-    Word,
-    parse_info,
-)
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import SLOTS
 from tests.workload.platform import CONFIG_FILE, Broken, Platform, Process, Program
@@ -135,7 +131,9 @@ class Deployment(ABC):
         """Send requests over a new connection, and return the replies. Raises NotYet on errors."""
         platform = self.platform
         address = Address(process.host, platform.port)
-        connection = Connection(platform.connector, address, Credentials(), 2 * platform.timeout)
+        connection = AsyncConnection(
+            platform.connector, address, Credentials(), 2 * platform.timeout
+        )
         try:
             replies = await connection.pipeline(requests)
         except Unreachable as error:

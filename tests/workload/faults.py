@@ -16,7 +16,7 @@ import trio
 
 from sentrio.cluster.machine.election import FIXED_DELAY_MS
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.node.client.connection import parse_info
+from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import SLOTS
 from tests.workload.clients import LIBRARY, Client
 from tests.workload.deployment import SETTINGS, TAGS, Cluster, Deployment, NotYet, Shard

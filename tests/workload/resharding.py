@@ -14,7 +14,9 @@ from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.tool.fixing import fix
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.reshaping import ReshardRequest, reshard
-from sentrio.node.client.connection import Address, Credentials, ErrorReply
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
 from tests.workload.deployment import Cluster, NotYet, Shard
 
 

@@ -19,6 +19,7 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status
 from sentrio.node.replication.master_side import DIVERGED
 from sentrio.node.system.network import parse_ip
@@ -26,7 +27,6 @@ from sentrio.node.system.network import parse_ip
 GROUP: Final = Group("cluster")
 GROUP.container("cluster", since="3.0.0", summary="A container for cluster commands.")
 
-LARGEST_PORT: Final = 65535
 ADMIN: Final = "admin stale no_async_loading"
 # Subcommands that change no data, and that masters of Valkey or Redis send to their replicas.
 REPLICATED: Final = (b"cluster|setslot", b"cluster|failover", b"cluster|syncslots")
@@ -405,7 +405,7 @@ class ClusterCommands(ClusterFamily):
         port = parse_integer(argv[3])
         if port is None:
             raise ReplyError(b"ERR Invalid base port specified: %b" % argv[3])
-        bus_port: int | None = port + 10000
+        bus_port: int | None = port + BUS_PORT_OFFSET
         if len(argv) == 5:
             bus_port = parse_integer(argv[4])
             if bus_port is None:
@@ -416,7 +416,7 @@ class ClusterCommands(ClusterFamily):
             ip = parse_ip(argv[2].decode("latin-1"))
         except ValueError:
             raise refusal from None
-        if not 0 < port <= LARGEST_PORT or not 0 < bus_port <= LARGEST_PORT:
+        if not 0 < port <= MAX_PORT or not 0 < bus_port <= MAX_PORT:
             raise refusal
         cluster.machine.meet(ip, port, bus_port, cluster.now())
         cluster.settle()

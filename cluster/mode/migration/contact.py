@@ -8,7 +8,10 @@ import trio
 
 from sentrio.cluster.machine.slot_moves import LOST
 from sentrio.cluster.machine.state import Node
-from sentrio.node.protocol.resp import encode_request
+from sentrio.node.client.codec import Reply, ReplyReader, encode_requests, raise_if_error
+from sentrio.node.client.connection import read_reply
+from sentrio.node.client.errors import ErrorReply, InvalidReply
+from sentrio.node.client.login import IDENTIFY
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster
@@ -16,7 +19,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 CONNECT_SECONDS: Final = 5.0
-LONGEST_LINE: Final = 64 * 1024
+MAX_REPLY_BYTES: Final = 64 * 1024
 
 
 class Rejected(Exception):
@@ -51,27 +54,25 @@ class Contact:
                 try:
                     await self._log_in(stream)
                     await _check_identity(stream, node, role)
-                    await stream.send_all(request)
-                    await _read_status(stream)
+                    raise_if_error(await _exchange(stream, request))
                 except BaseException:
                     await trio.aclose_forcefully(stream)
                     raise
         except trio.TooSlowError:
             raise Rejected(f"Timed out while connecting to the {role}") from None
+        except (ErrorReply, InvalidReply) as error:
+            raise Rejected(f"Received error during handshake to {role}: -{error}") from None
         except OSError as error:
             reason = error.strerror or str(error)
             raise Rejected(f"Unable to connect to the {role}: {reason}") from None
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise Rejected(LOST.format(role)) from None
-        except _Refusal as refusal:
-            raise Rejected(f"Received error during handshake to {role}: -{refusal}") from None
         return stream
 
     async def _log_in(self, stream: trio.abc.Stream) -> None:
         login = find_login(self._config)
         if login:
-            await stream.send_all(encode_request([b"AUTH", *login]))
-            await _read_status(stream)
+            raise_if_error(await _exchange(stream, encode_requests([("AUTH", *login)])))
 
 
 def find_login(config: Config) -> list[bytes]:
@@ -82,36 +83,15 @@ def find_login(config: Config) -> list[bytes]:
     return [user, password] if user else [password]
 
 
-class _Refusal(Exception):
-    """An error reply."""
-
-
 async def _check_identity(stream: trio.abc.Stream, node: Node, role: str) -> None:
     """Raise Rejected if another node answers. One that refuses to tell its ID is believed."""
-    await stream.send_all(encode_request([b"CLUSTER", b"MYID"]))
-    reply = await _read_reply(stream)
-    if reply.startswith(b"$"):
-        name = reply.partition(b"\r\n")[2].decode(errors="replace")
-        if name != node.name:
-            raise Rejected(f"The node at the address of the {role} is {name}, not {node.name}")
+    name = await _exchange(stream, encode_requests([IDENTIFY]))
+    if isinstance(name, str) and name != node.name:
+        raise Rejected(f"The node at the address of the {role} is {name}, not {node.name}")
 
 
-async def _read_status(stream: trio.abc.Stream) -> None:
-    """Read a positive reply. Raises _Refusal and BrokenResourceError."""
-    line = await _read_reply(stream)
-    if not line.startswith(b"+"):
-        raise _Refusal(line[1:].decode(errors="replace"))
-
-
-async def _read_reply(stream: trio.abc.Stream) -> bytes:
-    """Read a status, an error or a one-line string, and nothing after it.
-
-    Raises BrokenResourceError.
-    """
-    line = b""
-    while line.count(b"\n") < (2 if line.startswith(b"$") else 1) and len(line) < LONGEST_LINE:
-        data = await stream.receive_some(1)
-        if not data:
-            raise trio.BrokenResourceError
-        line += data
-    return line.strip()
+async def _exchange(stream: trio.abc.Stream, request: bytes) -> Reply:
+    """Send a request and return its reply. What follows the reply stays in the stream."""
+    await stream.send_all(request)
+    reader = ReplyReader(max_bytes=MAX_REPLY_BYTES, decode=True)
+    return await read_reply(stream, reader, chunk_bytes=1)

@@ -1,4 +1,8 @@
-"""The command line of `sentrio chaos`."""
+"""The command line of `sentrio chaos`.
+
+A shell that completes a command line waits for the declarations in this module. So the modules that
+do the work are imported only when the command runs.
+"""
 
 from __future__ import annotations
 
@@ -11,30 +15,13 @@ import click
 
 from sentrio.cluster.operator.chaos.history import ROLES
 from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, draw_schedule
-from sentrio.cluster.operator.deployment.encryption import encrypted, take_network
+from sentrio.cluster.operator.cli.options import encrypted, take_network
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, Refused, run_to_end
 from sentrio.help import Command
-from sentrio.node.system.deferral import Deferred
 
-# A shell that completes a command line needs the declarations below, but none of these modules.
 if TYPE_CHECKING:
-    import trio
-
-    from sentrio.cluster.operator.chaos import containers, processes, report, run, timeline
+    from sentrio.cluster.operator.chaos.report import Report
     from sentrio.cluster.operator.chaos.target import Target
-    from sentrio.cluster.operator.deployment.local import certificates, control
-    from sentrio.node.client import connection
-    from sentrio.node.system import replacement
-else:
-    trio = Deferred("trio")
-    containers, processes, report, run, timeline = (
-        Deferred(f"{__package__}.{name}")
-        for name in ("containers", "processes", "report", "run", "timeline")
-    )
-    connection = Deferred("sentrio.node.client.connection")
-    certificates = Deferred("sentrio.cluster.operator.deployment.local.certificates")
-    control = Deferred("sentrio.cluster.operator.deployment.local.control")
-    replacement = Deferred("sentrio.node.system.replacement")
 
 MOST_SEED = 2**31 - 1
 
@@ -222,6 +209,12 @@ def chaos(
 
     Nodes and sentinels are killed, stopped and cut off according to a random schedule.
     """
+    import trio
+
+    from sentrio.cluster.operator.chaos import containers, processes, report, run
+    from sentrio.cluster.operator.deployment.local import certificates, control
+    from sentrio.node.client.login import Credentials
+
     if length[0] > length[1]:
         raise click.UsageError("--length: LEAST must not be greater than MOST.")
     settings = run.Settings(
@@ -270,7 +263,7 @@ def chaos(
                 "The schedule has no faults: none of the kinds is possible here, or --seconds is "
                 "too short"
             )
-        credentials = connection.Credentials(user, password)
+        credentials = Credentials(user, password)
         network = given
         if not compose and not encryption["tls"] and (await control.ask(folder, "options"))["tls"]:
             network = certificates.open_folder(folder, True)
@@ -292,10 +285,13 @@ def describe_plan(
     }
 
 
-def show(result: report.Report, is_json: bool, svg: Path | None) -> int:
+def show(result: Report, is_json: bool, svg: Path | None) -> int:
     """Print the report, draw the timeline if wanted, and return the exit code."""
+    from sentrio.cluster.operator.chaos import report, timeline
+    from sentrio.node.system.replacement import replace_file
+
     if svg is not None:
-        replacement.replace_file(str(svg), timeline.draw(result).encode())
+        replace_file(str(svg), timeline.draw(result).encode())
     if is_json:
         click.echo(json.dumps(report.as_json(result)))
     else:

@@ -12,10 +12,9 @@ from sentrio.cluster.operator.chaos.processes import DELAY, FILL_NAME, JUMP, SMA
 from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, PARTITION, SLOW, ClusterSize
 from sentrio.cluster.operator.chaos.target import run
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 
-HOST: Final = "127.0.0.1"
 FORMAT: Final = '{{.Label "com.docker.compose.service"}}\t{{.Names}}\t{{.Ports}}\t{{.Networks}}'
 _PUBLISHED: Final = re.compile(r":(\d+)->(\d+)/tcp")
 
@@ -139,8 +138,8 @@ class Containers:
         if len({container.port for container in found}) < len(found):
             raise Refused("There are several compose clusters. Choose one with --project.")
         self._containers = {container.port: container for container in found}
-        self.entries = [Address(HOST, container.port) for container in nodes]
-        self.sentinels = [Address(HOST, c.port) for c in found if c.is_sentinel]
+        self.entries = [Address(LOOPBACK, container.port) for container in nodes]
+        self.sentinels = [Address(LOOPBACK, c.port) for c in found if c.is_sentinel]
         self.size = measure(found)
 
     async def find_impossible(self, kinds: Sequence[str]) -> dict[str, str]:

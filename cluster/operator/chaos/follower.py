@@ -10,11 +10,13 @@ import trio
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.chaos.history import Failover
-from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
-from sentrio.cluster.operator.deployment.ranges import View
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.node.client.connection import Address, ErrorReply, Reply, Word
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.topology import View
 
 MOST_REDIRECTIONS: Final = 5
 REFRESH_INTERVAL: Final = 0.5
@@ -43,8 +45,8 @@ def choose_owner(views: Iterable[View], slot: int) -> tuple[int, Address] | None
     claims = [
         (line.epoch, line.address)
         for view in views
-        for line in view.nodes.values()
-        if slot in line.slots and line.usable
+        for line in view.lines.values()
+        if slot in line.slot_set and line.is_usable
     ]
     return max(claims, key=lambda claim: claim[0], default=None)
 
@@ -61,7 +63,7 @@ class Follower:
         self._fleet = fleet
         self._looks = looks
         masters = [member for member in topology.masters() if member.me.slots]
-        self.tags = [find_tag(member.me.slots) for member in masters]
+        self.tags = [find_tag(member.me.slot_set) for member in masters]
         self.slots = [key_slot(tag.encode()) for tag in self.tags]
         self.failovers: list[Failover] = []
         self._owners = [member.address for member in masters]
@@ -92,8 +94,8 @@ class Follower:
         seen = {
             line.address
             for view in self._views.values()
-            for line in view.nodes.values()
-            if line.usable
+            for line in view.lines.values()
+            if line.is_usable
         }
         self._addresses = seen or self._addresses
         for shard, slot in enumerate(self.slots):
@@ -114,13 +116,13 @@ class Follower:
         except (Unreachable, Refused):
             self._views.pop(address, None)
 
-    async def call(self, shard: int, requests: Sequence[Sequence[Word]]) -> list[Reply]:
+    async def call(self, shard: int, requests: Sequence[Request]) -> list[Reply]:
         """Send requests about keys of one shard. The first one decides about the outcome.
 
         Raises Denied if the first request was refused or no node could be reached, and Unanswered.
         """
         address = self._owners[shard]
-        asking: list[Sequence[Word]] = []
+        asking: list[Request] = []
         for _ in range(MOST_REDIRECTIONS):
             replies = await self._send(address, [*asking, *requests])
             reply = replies[len(asking)]
@@ -136,7 +138,7 @@ class Follower:
                 self._owners[shard] = address
         raise Denied("too many redirections")
 
-    async def _send(self, address: Address, requests: Sequence[Sequence[Word]]) -> list[Reply]:
+    async def _send(self, address: Address, requests: Sequence[Request]) -> list[Reply]:
         async with self._fleet.connected(address) as connection:
             try:
                 await connection.connect()

@@ -9,11 +9,13 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, ClusterSize, Place
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.sentinels import MonitoredCluster, ask_sentinel
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.node.client.connection import Address, ErrorReply, parse_info
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 
 POLL_INTERVAL: Final = 0.25
 UP: Final = "up"
@@ -65,12 +67,7 @@ class Lookout:
 
     async def _find_trouble(self, topology: Topology) -> str:
         """Return the first problem, or an empty text if there is none."""
-        answers = await self._fleet.ask_all(topology.members.values(), [["INFO", "replication"]])
-        links = {
-            node_id: "" if isinstance(replies, Unreachable) else _link(replies[0])
-            for node_id, replies in answers.items()
-        }
-        trouble = find_trouble(topology, self._size, links)
+        trouble = find_trouble(topology, self._size, await self._fleet.ask_links(topology))
         if trouble:
             return trouble
         for sentinel in self._sentinels:
@@ -92,10 +89,6 @@ class Lookout:
         return info.get("sentinel_tilt") == "1"
 
 
-def _link(reply: object) -> str:
-    return parse_info(reply).get("master_link_status", "")
-
-
 def find_trouble(topology: Topology, size: ClusterSize, links: Mapping[str, str]) -> str:
     """Return the first problem of the nodes, or an empty text.
 
@@ -108,7 +101,7 @@ def find_trouble(topology: Topology, size: ClusterSize, links: Mapping[str, str]
     for member in topology.members.values():
         if member.state != "ok":
             return f"{member.address} reports cluster_state:{member.state}"
-        if any(line.failing for line in member.view.known().values()):
+        if any(line.is_failing for line in member.view.members().values()):
             return f"{member.address} reports a failed node"
         if not member.is_master and links.get(member.id) != UP:
             return f"the replica {member.address} has no link to its master"

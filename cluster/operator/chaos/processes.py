@@ -26,7 +26,11 @@ from sentrio.cluster.operator.chaos.schedule import (
     ClusterSize,
 )
 from sentrio.cluster.operator.chaos.target import run
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError
+from sentrio.cluster.operator.deployment.errors import (
+    EXPECTED_ERRORS,
+    Failed,
+    Refused,
+)
 from sentrio.cluster.operator.deployment.local.control import ask
 from sentrio.cluster.operator.deployment.local.folder import (
     SENTINEL_PREFIX,
@@ -34,8 +38,8 @@ from sentrio.cluster.operator.deployment.local.folder import (
     require_cluster,
     sentinel_home,
 )
-from sentrio.cluster.operator.deployment.local.plan import BUS_DISTANCE, HOST
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.system.clock import SHIFT_VARIABLE
 
 CHAIN: Final = "SENTRIO-CHAOS"
@@ -70,7 +74,7 @@ class Processes:
             int(path.name.removeprefix(SENTINEL_PREFIX))
             for path in folder.glob(f"{SENTINEL_PREFIX}*")
         )
-        self.sentinels: Sequence[Address] = [Address(HOST, port) for port in ports]
+        self.sentinels: Sequence[Address] = [Address(LOOPBACK, port) for port in ports]
         self.size = ClusterSize(plan.shards, plan.replicas, len(ports))
         self._homes = {address.port: node_home(folder, address) for address in self.entries} | {
             address.port: sentinel_home(folder, address) for address in self.sentinels
@@ -174,7 +178,7 @@ class Processes:
     async def close(self) -> None:
         if self._chained:
             for words in UNCUT:
-                with contextlib.suppress(ToolError):
+                with contextlib.suppress(*EXPECTED_ERRORS):
                     await run(words)
             self._chained = False
 
@@ -247,7 +251,7 @@ class Processes:
     def _all_ports(self, ports: Iterable[int]) -> list[int]:
         """Return these ports and the bus ports of the nodes among them."""
         nodes = {address.port for address in self.entries}
-        return sorted({*ports, *(port + BUS_DISTANCE for port in ports if port in nodes)})
+        return sorted({*ports, *(port + BUS_PORT_OFFSET for port in ports if port in nodes)})
 
 
 def find_process(home: Path, port: int, proc: Path = Path("/proc")) -> int | None:

@@ -19,10 +19,16 @@ from sentrio.cluster.operator.chaos.report import Allowance, Event, Report, list
 from sentrio.cluster.operator.chaos.schedule import Fault, list_schedule
 from sentrio.cluster.operator.chaos.target import Target
 from sentrio.cluster.operator.chaos.workload import Workload
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError
+from sentrio.cluster.operator.deployment.errors import (
+    Failed,
+    Refused,
+    ToolError,
+)
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.node.client.connection import Address, Credentials
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import Connector
 
 OPERATION_LIMIT: Final = 1.0
@@ -211,7 +217,7 @@ class Chaos:
                 try:
                     who = locate(place, topology, self._slots, self._target.sentinels)
                     await self._target.begin(fault.kind, who.port)
-                except (ToolError, ProcessLookupError) as error:
+                except (ToolError, Unreachable, ProcessLookupError) as error:
                     event.trouble = f"{place}: {error}"
                 else:
                     harmed.append(who)

@@ -9,7 +9,7 @@ import trio
 
 from sentrio.cluster.operator.chaos.schedule import ClusterSize
 from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 
 
 class Target(Protocol):

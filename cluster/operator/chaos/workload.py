@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
 from typing import Final
 
 import trio
@@ -22,7 +21,7 @@ from sentrio.cluster.operator.chaos.history import (
     RegisterRecord,
     SetRecord,
 )
-from sentrio.node.client.connection import Reply, Word
+from sentrio.node.client.codec import Reply, Request
 
 PROBE_INTERVAL: Final = 0.05
 WAIT_LIMIT: Final = 500
@@ -104,11 +103,9 @@ class Workload:
             with trio.CancelScope(shield=True):
                 await role(number, turn, (number + turn) % shards, source)
 
-    async def _call(
-        self, shard: int, words: Sequence[Word], write: bool = True
-    ) -> tuple[str, Reply]:
+    async def _call(self, shard: int, words: Request, write: bool = True) -> tuple[str, Reply]:
         """Do one operation. Return its outcome, and the reply or NO_REPLY."""
-        requests: list[Sequence[Word]] = [words]
+        requests: list[Request] = [words]
         if write and self._replicas:
             requests.append(["WAIT", self._replicas, WAIT_LIMIT])
         begin = self.now()
@@ -214,7 +211,7 @@ class Workload:
             reply = await self._fetch(register.shard, ["GET", key])
             register.reads.append(Read(begin, self.now(), int(reply or 0), final=True))
 
-    async def _fetch(self, shard: int, words: Sequence[Word]) -> Reply:
+    async def _fetch(self, shard: int, words: Request) -> Reply:
         deadline = trio.current_time() + SETTLE_LIMIT
         while True:
             try:

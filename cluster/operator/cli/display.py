@@ -27,7 +27,8 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from sentrio.cluster.operator.deployment.errors import Declined, Refused, WrongPassword
+from sentrio.cluster.operator.deployment.errors import Declined, Refused
+from sentrio.node.client.errors import WrongPassword
 
 T = TypeVar("T")
 

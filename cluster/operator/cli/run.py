@@ -3,26 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Any
 
 import click
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.encryption import take_network
+from sentrio.cluster.operator.cli.options import take_network
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     EXIT_INTERRUPTED,
     EXIT_PROBLEMS,
+    EXPECTED_ERRORS,
     Failed,
-    ToolError,
     find_failure,
+    get_exit_code,
 )
 from sentrio.cluster.operator.deployment.fleet import Fleet
-from sentrio.node.client.connection import Address, Connection, Credentials, ErrorReply
-
-LOCAL: Final = "127.0.0.1"
-"""The host of an entry node that is given as a port alone."""
+from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
 
 Outcome = Any  # the JSON document, or a pair of the document and whether the command succeeded
 
@@ -41,7 +42,7 @@ class Run:
         credentials = Credentials(options.pop("user"), options.pop("password"))
         if credentials.user and not credentials.password and not self._asks:
             raise click.UsageError("--user needs a password: -a, --askpass or SENTRIO_AUTH.")
-        self.fleet = Fleet(self.network, entry.on(LOCAL), credentials, options.pop("timeout"))
+        self.fleet = Fleet(self.network, entry.on(LOOPBACK), credentials, options.pop("timeout"))
 
     def place(self, address: Address) -> Address:
         """Return the address. A port alone is on the host of the entry node."""
@@ -66,7 +67,7 @@ class Run:
 
         async def log_in(password: str) -> Credentials:
             credentials = Credentials(user, password)
-            connection = Connection(self.network, address, credentials, self.fleet.timeout)
+            connection = AsyncConnection(self.network, address, credentials, self.fleet.timeout)
             await connection.connect()
             connection.close()
             return credentials
@@ -82,8 +83,8 @@ class Run:
             error = find_failure(raised)
             if isinstance(error, ErrorReply):
                 error = Failed(f"{error.origin}: {error.text}")
-            if isinstance(error, ToolError):
-                code, text = error.exit_code, str(error)
+            if isinstance(error, EXPECTED_ERRORS):
+                code, text = get_exit_code(error), str(error)
             elif isinstance(error, KeyboardInterrupt):
                 code = EXIT_INTERRUPTED
                 text = "Interrupted. Run the same command again to continue."

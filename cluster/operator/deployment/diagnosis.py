@@ -140,8 +140,8 @@ def disputed(topology: Topology) -> dict[int, dict[str, list[str]]]:
     opinions: dict[int, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for member in topology.members.values():
         table = [""] * SLOTS
-        for node_id, line in member.view.nodes.items():
-            for slot in line.slots:
+        for node_id, line in member.view.lines.items():
+            for slot in line.slot_set:
                 table[slot] = node_id
         for slot, node_id in enumerate(table):
             opinions[slot][node_id].append(member.id)
@@ -208,11 +208,11 @@ def _find_absent(topology: Topology) -> list[Finding]:
     found = []
     for node_id, line in topology.absent.items():
         role = "master" if line.is_master else "replica"
-        has = f" with {len(line.slots)} slots" if line.slots else ""
+        has = f" with {line.slots.bit_count()} slots" if line.slots else ""
         reason = topology.reasons.get(node_id, "no answer")
         text = f"The {role} {node_id[:8]}{has} cannot be reached: {reason}"
         found.append(
-            Finding(UNREACHABLE, text, tuple(sorted(line.slots)), (node_id,), warning=True)
+            Finding(UNREACHABLE, text, tuple(sorted(line.slot_set)), (node_id,), warning=True)
         )
     return found
 
@@ -225,9 +225,9 @@ def _find_epochs(topology: Topology) -> list[Finding]:
         if master.me.slots:
             by_epoch[own].append(master.id)
         others = [
-            f"{other.name} reports {other.view.nodes[master.id].epoch}"
+            f"{other.name} reports {other.view.lines[master.id].epoch}"
             for other in topology.members.values()
-            if master.id in other.view.nodes and other.view.nodes[master.id].epoch != own
+            if master.id in other.view.lines and other.view.lines[master.id].epoch != own
         ]
         if others:
             text = f"The config epoch of {master.name} is {own}, but " + ", ".join(others[:3])

@@ -1,9 +1,11 @@
-"""The tool's exit codes, and the exceptions that lead to them."""
+"""The exit codes of the operator's programs, and the exceptions that lead to them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
+
+from sentrio.node.client.errors import Unreachable
 
 EXIT_DONE: Final = 0
 EXIT_PROBLEMS: Final = 1
@@ -30,20 +32,6 @@ class Failed(ToolError):
     """The work stopped before it was complete."""
 
 
-class Unreachable(ToolError):
-    """A node does not answer, or refuses the connection."""
-
-    exit_code = EXIT_UNREACHABLE
-
-
-class StillLoading(Unreachable):
-    """A node is loading its data, as a replica does in a full resync."""
-
-
-class WrongPassword(Unreachable):
-    """A node does not accept the password."""
-
-
 class Refused(ToolError):
     """The request was refused before anything was changed."""
 
@@ -56,27 +44,41 @@ class Declined(ToolError):
     exit_code = EXIT_DECLINED
 
 
+EXPECTED_ERRORS: Final = (ToolError, Unreachable)
+"""The errors that end a program with a message for the operator, instead of a traceback."""
+
+
+def get_exit_code(error: ToolError | Unreachable) -> int:
+    """Return the code with which a program exits after one of the expected errors."""
+    return error.exit_code if isinstance(error, ToolError) else EXIT_UNREACHABLE
+
+
+def describe_error(error: ToolError | Unreachable) -> dict[str, object]:
+    """Return one of the expected errors as a JSON document."""
+    return {"error": str(error), "exit_code": get_exit_code(error)}
+
+
 def find_failure(error: BaseException) -> BaseException:
     """Return the most important error of the exception groups that nurseries raise.
 
-    An interrupt comes first, then unexpected errors, then ToolErrors.
+    An interrupt comes first, then unexpected errors, then expected ones.
     """
     while isinstance(error, BaseExceptionGroup):
         found = [find_failure(inner) for inner in error.exceptions]
         ranked: list[BaseException] = []
         ranked += [inner for inner in found if isinstance(inner, KeyboardInterrupt)]
-        ranked += [inner for inner in found if not isinstance(inner, ToolError)]
+        ranked += [inner for inner in found if not isinstance(inner, EXPECTED_ERRORS)]
         error = (ranked or found)[0]
     return error
 
 
 def run_to_end(work: Callable[[], int], tell: Callable[[str], None]) -> int:
-    """Do a program's work and return its exit code. A ToolError is printed by ``tell``."""
+    """Do a program's work and return its exit code. ``tell`` prints an expected error."""
     try:
         return work()
     except BaseException as raised:
         error = find_failure(raised)
-        if not isinstance(error, ToolError):
+        if not isinstance(error, EXPECTED_ERRORS):
             raise error from None
         tell(f"Error: {error}")
-        return error.exit_code
+        return get_exit_code(error)

@@ -10,23 +10,16 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.disturbances import PASSING, classify
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, StillLoading, Unreachable
-from sentrio.cluster.operator.deployment.ranges import NodeLine, View, parse_view
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.slot_jobs import DIALECTS, REDIS, Dialect, Job
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.node.client.connection import (
-    Address,
-    Connection,
-    Credentials,
-    ErrorReply,
-    NodeAddress,
-    Reply,
-    Word,
-    count_by_database,
-    get_node_id,
-    parse_info,
-)
-from sentrio.node.client.topology import NotClusterNodes
+from sentrio.node.client.address import Address, NodeAddress, get_node_id
+from sentrio.node.client.codec import Reply, Request, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, StillLoading, Unreachable
+from sentrio.node.client.info import count_keys, parse_info
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import NodeLine, NotClusterNodes, View, parse_view
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.system.network import Connector
 
@@ -60,11 +53,13 @@ class Fleet:
         self._network = network
         self._known: list[Address] = []
         self._ids: set[str] = set()  # of all nodes in the last survey, whether they answered or not
-        self._idle: dict[tuple[Address, str, int], list[Connection]] = {}
+        self._idle: dict[tuple[Address, str, int], list[AsyncConnection]] = {}
         self._dialects: dict[str, Dialect | None] = {}  # by node ID
 
     @asynccontextmanager
-    async def connected(self, address: Address, database: int = 0) -> AsyncIterator[Connection]:
+    async def connected(
+        self, address: Address, database: int = 0
+    ) -> AsyncIterator[AsyncConnection]:
         """Lend a connection to a node's database, for the caller's use alone."""
         idle = self._idle.setdefault((address, get_node_id(address), database), [])
         connection = idle.pop() if idle else self.open(address, self.timeout, database)
@@ -76,9 +71,9 @@ class Fleet:
         else:
             idle.append(connection)
 
-    def open(self, address: Address, timeout: float, database: int = 0) -> Connection:
+    def open(self, address: Address, timeout: float, database: int = 0) -> AsyncConnection:
         """Return a connection that the caller has to close."""
-        return Connection(self._network, address, self.credentials, timeout, database)
+        return AsyncConnection(self._network, address, self.credentials, timeout, database)
 
     def close(self) -> None:
         """Close all idle connections."""
@@ -120,7 +115,7 @@ class Fleet:
             await trio.sleep(POLL_INTERVAL)
 
     async def pipeline(
-        self, address: Address, requests: Iterable[Sequence[Word]], database: int = 0
+        self, address: Address, requests: Iterable[Request], database: int = 0
     ) -> list[Reply]:
         """Send requests to one node and return its replies, errors as values. Raises
         Unreachable.
@@ -129,7 +124,7 @@ class Fleet:
             return await connection.pipeline(requests)
 
     async def ask_all(
-        self, members: Iterable[Member], requests: Sequence[Sequence[Word]], database: int = 0
+        self, members: Iterable[Member], requests: Sequence[Request], database: int = 0
     ) -> dict[str, list[Reply] | Unreachable]:
         """Send the same requests to all of these members at once. Return the replies by node ID."""
         answers: dict[str, list[Reply] | Unreachable] = {}
@@ -144,6 +139,15 @@ class Fleet:
             for member in members:
                 nursery.start_soon(ask, member)
         return answers
+
+    async def ask_links(self, topology: Topology) -> dict[str, str]:
+        """Return the `master_link_status` of the members that answer by ID; "" for masters."""
+        answers = await self.ask_all(topology.members.values(), [["INFO", "replication"]])
+        return {
+            node_id: parse_info(replies[0]).get("master_link_status", "")
+            for node_id, replies in answers.items()
+            if not isinstance(replies, Unreachable)
+        }
 
     async def look(self, address: Address, patience: float | None = None) -> Member:
         """Ask a node for its view of the cluster.
@@ -160,11 +164,8 @@ class Fleet:
         if patience is None:
             replies = await self.pipeline(address, requests)
         else:
-            connection = self.open(address, patience)
-            try:
+            with contextlib.closing(self.open(address, patience)) as connection:
                 replies = await connection.pipeline(requests)
-            finally:
-                connection.close()
         nodes, about, keyspace, replication = replies
         if isinstance(nodes, ErrorReply):
             if nodes.code == "LOADING":
@@ -173,14 +174,14 @@ class Fleet:
                 raise Unreachable(f"{address}: {nodes.text}")
             raise Refused(f"{address} is not a cluster node: {nodes.text}")
         try:
-            view = parse_view(nodes.decode(errors="replace"))
-        except (NotClusterNodes, AttributeError) as error:
+            view = parse_view(nodes)
+        except NotClusterNodes as error:
             raise Refused(f"{address}: {error}") from None
         fields = parse_info(about) | parse_info(replication)
         return Member(
-            NodeAddress(*address, view.myself),
+            NodeAddress(*address, view.own.id),
             view,
-            keys=sum(count_by_database(keyspace).values()),
+            keys=sum(count_keys(parse_info(keyspace)).values()),
             state=fields.get("cluster_state", "ok"),
             current_epoch=int(fields.get("cluster_current_epoch", 0)),
             failed_commands=int(fields.get("slave_failed_commands", 0)),
@@ -196,9 +197,9 @@ class Fleet:
 
         async def visit(line: NodeLine) -> None:
             try:
-                if not line.usable:
+                if not line.is_usable:
                     raise Unreachable("its address is unknown")
-                member = await self.look(line.address, ABSENCE_LIMIT if line.failing else None)
+                member = await self.look(line.address, ABSENCE_LIMIT if line.is_failing else None)
                 if member.id != line.id:
                     raise Unreachable(f"another node answers at {line.address}")
             except (Unreachable, Refused) as error:
@@ -210,7 +211,7 @@ class Fleet:
                 topology.members[line.id] = member
 
         async with trio.open_nursery() as nursery:
-            for node_id, line in entry.view.known().items():
+            for node_id, line in entry.view.members().items():
                 if node_id != entry.id:
                     nursery.start_soon(visit, line)
         self._known = [member.address for member in topology.members.values()]
@@ -224,7 +225,7 @@ class Fleet:
         """
         try:
             entry = await self.look(self.entry)
-            if self._ids and self._ids.isdisjoint(entry.view.known()):
+            if self._ids and self._ids.isdisjoint(entry.view.members()):
                 raise Unreachable(f"{self.entry}: a node of another cluster answers there")
             return entry
         except Unreachable as error:
@@ -317,7 +318,7 @@ class Fleet:
         foreign = {slot: found[member.id] for slot, found in counts.items()}
         if await self.find_dialect(member) is not REDIS:
             return foreign
-        own = await self.count_keys([member], member.me.slots)
+        own = await self.count_keys([member], member.me.slot_set)
         if member.keys <= sum(found[member.id] for found in own.values()) + sum(foreign.values()):
             return foreign
         requests: list[list[Word]] = []
@@ -345,7 +346,7 @@ class Fleet:
                 raise replies
             if isinstance(replies[0], ErrorReply):
                 raise Failed(f"{known[node_id].address}: INFO: {replies[0].text}")
-            for database in count_by_database(replies[0]):
+            for database in count_keys(parse_info(replies[0])):
                 found.setdefault(database, []).append(known[node_id])
         return dict(sorted(found.items()))
 
@@ -410,5 +411,5 @@ def agree(topology: Topology) -> bool:
 
 def sees(view: View, ids: Iterable[str]) -> bool:
     """Return whether a node knows all of these nodes as members."""
-    known = view.known()
+    known = view.members()
     return all(node_id in known for node_id in ids)

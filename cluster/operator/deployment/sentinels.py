@@ -12,7 +12,9 @@ from sentrio.cluster.operator.deployment.diagnosis import Finding
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.node.client.connection import Address, ErrorReply, Reply
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, parse_pairs
+from sentrio.node.client.errors import ErrorReply
 
 SENTINEL: Final = "sentinel"
 """The kind of findings about sentinels. `fix` ignores them."""
@@ -94,31 +96,22 @@ def _node_json(node: MonitoredNode) -> dict[str, Any]:
     return fields
 
 
-def parse_fields(reply: Reply) -> dict[str, Any]:
-    """Convert a flat list of names and values to a dict. Raises ValueError if it is not such a
-    list.
-    """
-    if not isinstance(reply, list) or len(reply) % 2:
-        raise ValueError("not a list of fields")
-    return {_text(name): value for name, value in zip(reply[::2], reply[1::2], strict=True)}
-
-
 def parse_cluster(sentinel: Address, reply: Reply) -> MonitoredCluster:
     """Parse the reply to SENTINEL CLUSTER. Raises ValueError, KeyError."""
-    fields = parse_fields(reply)
+    fields = parse_pairs(reply)
     return MonitoredCluster(
         sentinel=sentinel,
-        name=_text(fields["name"]),
+        name=fields["name"],
         quorum=int(fields["quorum"]),
-        shards=tuple(_parse_shard(parse_fields(shard)) for shard in fields["shards"]),
+        shards=tuple(_parse_shard(parse_pairs(shard)) for shard in fields["shards"]),
     )
 
 
 def _parse_shard(fields: dict[str, Any]) -> MonitoredShard:
     return MonitoredShard(
-        name=_text(fields["name"]),
-        master=_parse_node(parse_fields(fields["master"])),
-        replicas=tuple(_parse_node(parse_fields(replica)) for replica in fields["replicas"]),
+        name=fields["name"],
+        master=_parse_node(parse_pairs(fields["master"])),
+        replicas=tuple(_parse_node(parse_pairs(replica)) for replica in fields["replicas"]),
         slots=int(fields["slots-count"]),
         epoch=int(fields["config-epoch"]),
         others=int(fields["num-other-sentinels"]),
@@ -127,14 +120,10 @@ def _parse_shard(fields: dict[str, Any]) -> MonitoredShard:
 
 def _parse_node(fields: dict[str, Any]) -> MonitoredNode:
     return MonitoredNode(
-        id=_text(fields["id"]),
-        address=Address(_text(fields["ip"]), int(fields["port"])),
-        flags=frozenset(_text(fields["flags"]).split(",")),
+        id=fields["id"],
+        address=Address(fields["ip"], int(fields["port"])),
+        flags=frozenset(fields["flags"].split(",")),
     )
-
-
-def _text(value: Reply) -> str:
-    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
 
 async def ask_sentinel(fleet: Fleet, sentinel: Address) -> list[MonitoredCluster]:
@@ -143,8 +132,8 @@ async def ask_sentinel(fleet: Fleet, sentinel: Address) -> list[MonitoredCluster
     Raises Unreachable, or Refused if the server is not a sentinel that monitors clusters.
     """
     try:
-        clusters = [parse_fields(row) for row in await fleet.call(sentinel, "SENTINEL", "CLUSTERS")]
-        names = [_text(fields["name"]) for fields in clusters]
+        clusters = [parse_pairs(row) for row in await fleet.call(sentinel, "SENTINEL", "CLUSTERS")]
+        names = [fields["name"] for fields in clusters]
         replies = await fleet.pipeline(sentinel, [["SENTINEL", "CLUSTER", name] for name in names])
         return [parse_cluster(sentinel, reply) for reply in replies]
     except ErrorReply as error:

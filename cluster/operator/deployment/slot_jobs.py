@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sentrio.cluster.operator.deployment.ranges import list_ranges, parse_ranges
-from sentrio.node.client.connection import Reply, Word
+from sentrio.node.client.codec import Reply, Word, parse_pairs
 
 SUCCESSES: Final = frozenset({"success", "completed"})
 CANCELLED: Final = frozenset({"cancelled", "canceled"})
@@ -88,12 +88,9 @@ class Dialect:
         """Return the jobs of a reply to ``listing``, the newest first."""
         jobs = []
         for row in reply:
-            fields = {name.decode(): value for name, value in zip(row[::2], row[1::2], strict=True)}
-            texts = {
-                ours: fields[theirs].decode(errors="replace").strip()
-                for ours, theirs in self.names.items()
-            }
-            unended = fields.get("operation") == b"import" and fields.get("end_time") == -1
+            fields = parse_pairs(row)
+            texts = {ours: fields[theirs].strip() for ours, theirs in self.names.items()}
+            unended = fields.get("operation") == "import" and fields.get("end_time") == -1
             again = unended and texts["state"] == FAILED
             jobs.append(Job(retries=fields.get("retries", 0), will_retry=again, **texts))
         return jobs

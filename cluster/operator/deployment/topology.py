@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.ranges import NodeLine, View
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
+from sentrio.node.client.topology import NodeLine, View
 from sentrio.node.protocol.slots import SLOTS
 
 
@@ -32,12 +32,12 @@ class Member:
     @property
     def id(self) -> str:
         """The node ID."""
-        return self.view.myself
+        return self.view.own.id
 
     @property
     def me(self) -> NodeLine:
         """The node's own line in its view."""
-        return self.view.me
+        return self.view.own
 
     @property
     def is_master(self) -> bool:
@@ -91,7 +91,7 @@ class Topology:
         """Return the IDs of the masters that claim each slot, for slots that any master claims."""
         owners: dict[int, list[str]] = defaultdict(list)
         for master in self.masters():
-            for slot in master.me.slots:
+            for slot in master.me.slot_set:
                 owners[slot].append(master.id)
         return owners
 
@@ -101,10 +101,10 @@ class Topology:
         seen: set[int] = set()
         twice: set[int] = set()
         for master in masters:
-            twice |= seen & master.me.slots
-            seen |= master.me.slots
+            twice |= seen & master.me.slot_set
+            seen |= master.me.slot_set
         return {
-            slot: [master.id for master in masters if slot in master.me.slots]
+            slot: [master.id for master in masters if slot in master.me.slot_set]
             for slot in sorted(twice)
         }
 
@@ -114,7 +114,7 @@ class Topology:
         """
         owners: dict[int, str] = {}
         for master in sorted(self.masters(), key=lambda m: (m.me.epoch, m.id)):
-            owners.update(dict.fromkeys(master.me.slots, master.id))
+            owners.update(dict.fromkeys(master.me.slot_set, master.id))
         return owners
 
     def owner(self, slot: int) -> str:
@@ -124,13 +124,13 @@ class Topology:
     def is_owner(self, node_id: str) -> bool:
         """Return whether any member believes that this node has slots."""
         return any(
-            node_id in member.view.nodes and bool(member.view.nodes[node_id].slots)
+            node_id in member.view.lines and bool(member.view.lines[node_id].slots)
             for member in self.members.values()
         )
 
     def covered(self) -> set[int]:
         """Return the slots that a reachable master claims."""
-        return set().union(*(master.me.slots for master in self.masters()))
+        return set().union(*(master.me.slot_set for master in self.masters()))
 
     def uncovered(self) -> set[int]:
         """Return the slots that no reachable master claims."""
@@ -148,9 +148,9 @@ class Topology:
         """
         found: dict[int, tuple[dict[str, str], dict[str, str]]] = {}
         for member in self.members.values():
-            for slot, other in member.view.migrating.items():
+            for slot, other in member.view.own.migrating.items():
                 found.setdefault(slot, ({}, {}))[0][member.id] = other
-            for slot, other in member.view.importing.items():
+            for slot, other in member.view.own.importing.items():
                 found.setdefault(slot, ({}, {}))[1][member.id] = other
         return dict(sorted(found.items()))
 

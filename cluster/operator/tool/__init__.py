@@ -1,12 +1,10 @@
 """`sentrio cluster`: the operator's tool, for clusters of Sentrio, of Redis, or of both.
 
-Theory of operation. No node holds the state of the whole cluster: each node has its own view. So
-the tool asks *every* node (:mod:`sentrio.cluster.operator.deployment.fleet`) and combines their views (:mod:`sentrio.cluster.operator.deployment.ranges`) into one topology
-(:mod:`sentrio.cluster.operator.deployment.topology`). Pure functions then decide what to do:
+Theory of operation. The tool asks every node for its view, and gets the topology of the cluster
+(`deployment/`). Pure functions then decide what to do:
 
 - :mod:`.layout`: the slots of each master and the master of each replica in a new cluster
 - :mod:`.planning`: the slots that a reshard or a rebalance moves
-- :mod:`sentrio.cluster.operator.deployment.diagnosis`: the problems of a cluster
 - :mod:`.repair`: the steps that repair a slot
 
 The tool shows the resulting plan before it changes anything. Executors carry the plan out:

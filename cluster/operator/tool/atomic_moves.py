@@ -19,12 +19,14 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display, Meter
 from sentrio.cluster.operator.deployment.disturbances import FATAL, Disturbed, classify
-from sentrio.cluster.operator.deployment.errors import Failed, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect, Job
 from sentrio.cluster.operator.deployment.topology import Member
 from sentrio.cluster.operator.tool.planning import cut_groups
-from sentrio.node.client.connection import ErrorReply, Word, parse_info
+from sentrio.node.client.codec import Word
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import SLOTS
 
 JOB_BYTES: Final = 1 << 30
@@ -99,7 +101,7 @@ class AtomicMover:
             )
             return list(slots)
         route = _Route(dialect, source, target)
-        opened = source.view.migrating.keys() | target.view.importing.keys()
+        opened = source.view.own.migrating.keys() | target.view.own.importing.keys()
         closed = [slot for slot in slots if slot not in opened]
         # If the target has keys of a slot already, Redis drops them, and Valkey 9.1 crashes.
         there = await self._fleet.count_foreign_keys(target, closed, source.id)
@@ -170,7 +172,7 @@ class AtomicMover:
             waited = await await_jobs(self._fleet, [route.source], self._display, route.source.id)
         if not waited:
             return slots
-        owned = (await self._fleet.look(route.source.address)).me.slots
+        owned = (await self._fleet.look(route.source.address)).me.slot_set
         left = [slot for slot in slots if slot in owned]
         self._meter.add(slots=len(slots) - len(left))
         return left

@@ -12,11 +12,12 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display, format_seconds
 from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.ranges import list_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.node.client.connection import Connection, ErrorReply
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.replication.payload import Payload, PayloadError
 from sentrio.node.system.files import SYSTEM_FILES, Sink
 from sentrio.node.system.replacement import replace_file
@@ -49,7 +50,7 @@ async def back_up(fleet: Fleet, folder: Path, display: Display) -> tuple[dict[st
         "complete": not troubles,
     }
     await _refuse_other_snapshots(folder, set(document["files"].values()))
-    rows = [[m.name, len(m.me.slots), m.keys, file_name(m)] for m in masters]
+    rows = [[m.name, m.me.slots.bit_count(), m.keys, file_name(m)] for m in masters]
     display.table(["master", "slots#", "keys#", "file"], rows, f"Backup to {folder}")
     if display.dry_run:
         return document, not troubles
@@ -102,9 +103,9 @@ def describe_layout(topology: Topology) -> list[dict[str, Any]]:
                 "host": member.address.host,
                 "port": member.address.port,
                 "replicate": me.master or None,
-                "slots": [list(ends) for ends in list_ranges(me.slots)],
-                "slots_count": len(me.slots),
-                "flags": ",".join(sorted(me.flags - {"myself"})),
+                "slots": [list(ends) for ends in list_ranges(me.slot_set)],
+                "slots_count": me.slots.bit_count(),
+                "flags": ",".join(sorted(me.flags - {"myself", "noflags"})),
                 "current_epoch": member.current_epoch,
             }
         )
@@ -127,12 +128,10 @@ async def _fetch(fleet: Fleet, master: Member, path: Path) -> int:
         await _receive(connection, sink)
         await trio.to_thread.run_sync(sink.finish)
         await trio.to_thread.run_sync(_publish, aside, path)
-    except (PayloadError, ErrorReply) as error:
+    except (PayloadError, ErrorReply, Unreachable) as error:
         raise Failed(f"{master.name}: {error}") from None
     except OSError as error:
         raise Failed(f"{path}: {error.strerror or error}") from None
-    except Unreachable as error:
-        raise Failed(f"{master.name}: {error}") from None
     finally:
         connection.close()
         if sink is not None:
@@ -142,7 +141,7 @@ async def _fetch(fleet: Fleet, master: Member, path: Path) -> int:
     return sink.size
 
 
-async def _receive(connection: Connection, sink: Sink) -> None:
+async def _receive(connection: AsyncConnection, sink: Sink) -> None:
     payload = Payload()
     first = last = b""
     while not payload.complete:

@@ -1,4 +1,8 @@
-"""The command line of `sentrio cluster`."""
+"""The command line of `sentrio cluster`.
+
+A shell that completes a command line waits for the declarations in this module. So each command
+imports the modules that do its work only when it runs.
+"""
 
 from __future__ import annotations
 
@@ -7,42 +11,21 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from sentrio.cluster.operator.cli.options import ADDRESS, common
 from sentrio.cluster.operator.tool.move_options import OWNER, REPORT, STRAY
 from sentrio.cluster.operator.tool.options import (
-    ADDRESS,
     SLOTS,
     WEIGHT,
     changing,
-    common,
     moving,
     take_move_options,
     with_sentinel,
 )
 from sentrio.help import Group
-from sentrio.node.system.deferral import Deferred
 
-# A shell that completes a command line needs the declarations below, but none of these modules.
 if TYPE_CHECKING:
-    from sentrio.cluster.operator.cli import run
-    from sentrio.cluster.operator.tool import (
-        backup,
-        fixing,
-        importing,
-        inspection,
-        journal,
-        membership,
-        reshaping,
-    )
-    from sentrio.node.client import connection
-    from sentrio.node.client.connection import Address
-else:
-    backup, connection, fixing, importing, inspection, journal, membership, reshaping, run = (
-        Deferred(f"{__package__}.{name}")
-        for name in (
-            *("backup", "connection", "fixing", "importing", "inspection", "journal", "membership"),
-            *("reshaping", "run"),
-        )
-    )
+    from sentrio.cluster.operator.cli.run import Run
+    from sentrio.node.client.address import Address
 
 EXIT_CODES = {
     0: "The command was successful, or there was nothing to do.",
@@ -53,6 +36,13 @@ EXIT_CODES = {
     5: "The plan was not confirmed.",
     130: "The command was interrupted by Ctrl-C.",
 }
+
+
+def start_run(options: dict[str, Any], entry: Address) -> Run:
+    """Return the run of a command. It takes the common options out of ``options``."""
+    from sentrio.cluster.operator.cli.run import Run
+
+    return Run(options, entry)
 
 
 @click.group(
@@ -98,7 +88,9 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
 
     If an earlier run was interrupted, this completes the cluster.
     """
-    task = run.Run(options, nodes[0])
+    from sentrio.cluster.operator.tool import membership
+
+    task = start_run(options, nodes[0])
     places = [task.place(node) for node in nodes]
     task(lambda: membership.create(task.fleet, places, replicas, task.display))
 
@@ -124,7 +116,9 @@ def check(
     entry: Address, strays: bool, strict: bool, sentinel: Address | None, **options: Any
 ) -> None:
     """Check the cluster for problems. The exit code is 1 if there are any."""
-    task = run.Run(options, entry)
+    from sentrio.cluster.operator.tool import inspection
+
+    task = start_run(options, entry)
     monitor = task.place(sentinel) if sentinel else None
     task(lambda: inspection.check(task.fleet, strays, strict, monitor, task.display))
 
@@ -162,8 +156,10 @@ def fix(
     **options: Any,
 ) -> None:
     """Repair slots, stray keys and disagreement."""
+    from sentrio.cluster.operator.tool import fixing
+
     moves = take_move_options(options, STRAY if replace else conflicts)
-    task = run.Run(options, entry)
+    task = start_run(options, entry)
     task(lambda: fixing.fix(task.fleet, moves, fix_with_unreachable_masters, task.display))
 
 
@@ -178,7 +174,9 @@ def fix(
 @common
 def info(entry: Address, sentinel: Address | None, **options: Any) -> None:
     """Show the keys, slots and replicas of each master."""
-    task = run.Run(options, entry)
+    from sentrio.cluster.operator.tool import inspection
+
+    task = start_run(options, entry)
     monitor = task.place(sentinel) if sentinel else None
     task(lambda: inspection.inform(task.fleet, monitor, task.display))
 
@@ -194,7 +192,9 @@ def info(entry: Address, sentinel: Address | None, **options: Any) -> None:
 @common
 def nodes(entry: Address, **options: Any) -> None:
     """Show all nodes: role, keys, slots, master, epoch and ID."""
-    task = run.Run(options, entry)
+    from sentrio.cluster.operator.tool import inspection
+
+    task = start_run(options, entry)
     task(lambda: inspection.list_nodes(task.fleet, task.display))
 
 
@@ -217,7 +217,9 @@ def nodes(entry: Address, **options: Any) -> None:
 @common
 def add_node(new: Address, entry: Address, replica: bool, master_id: str, **options: Any) -> None:
     """Add the empty node NEW to the cluster of ENTRY."""
-    task = run.Run(options, entry)
+    from sentrio.cluster.operator.tool import membership
+
+    task = start_run(options, entry)
     place = task.place(new)
     task(lambda: membership.add_node(task.fleet, place, replica, master_id, task.display))
 
@@ -238,8 +240,10 @@ def add_node(new: Address, entry: Address, replica: bool, master_id: str, **opti
 @common
 def del_node(entry: Address, node: str, empty: bool, **options: Any) -> None:
     """Remove a node from the cluster. If it has no slots, it need not answer."""
+    from sentrio.cluster.operator.tool import membership
+
     moves = take_move_options(options, REPORT)
-    task = run.Run(options, entry)
+    task = start_run(options, entry)
     task(lambda: membership.del_node(task.fleet, node, empty, moves, task.display))
 
 
@@ -293,6 +297,8 @@ def reshard(
 
     If a reshard with the same options was interrupted, this continues it.
     """
+    from sentrio.cluster.operator.tool import journal, reshaping
+
     moves = take_move_options(options, STRAY if replace else REPORT)
     request = reshaping.ReshardRequest(
         sources=sources,
@@ -302,7 +308,7 @@ def reshard(
         journal=folder or journal.default_folder(),
         anew=anew,
     )
-    task = run.Run(options, entry)
+    task = start_run(options, entry)
     task(lambda: reshaping.reshard(task.fleet, request, moves, task.display))
 
 
@@ -372,9 +378,11 @@ def rebalance(
 
     With --by, masters share the load instead of the slots, and as few slots as possible move.
     """
+    from sentrio.cluster.operator.tool import reshaping
+
     moves = take_move_options(options, STRAY if replace else REPORT)
     options["dry_run"] = options["dry_run"] or simulate
-    task = run.Run(options, entry)
+    task = start_run(options, entry)
     request = reshaping.RebalanceRequest(dict(weights), threshold, use_empty_masters, by, measure)
     task(lambda: reshaping.rebalance(task.fleet, request, moves, task.display))
 
@@ -392,7 +400,9 @@ def rebalance(
 @common
 def set_timeout(entry: Address, milliseconds: int, **options: Any) -> None:
     """Set cluster-node-timeout on all nodes."""
-    task = run.Run(options, entry)
+    from sentrio.cluster.operator.tool import inspection
+
+    task = start_run(options, entry)
     task(lambda: inspection.set_timeout(task.fleet, milliseconds, task.display))
 
 
@@ -426,10 +436,12 @@ def failover(
 
     Without REPLICA, ENTRY itself is promoted.
     """
+    from sentrio.cluster.operator.tool import membership
+
     if force and takeover:
         raise click.UsageError("--force and --takeover cannot be combined.")
     how = "FORCE" if force else "TAKEOVER" if takeover else ""
-    task = run.Run(options, entry)
+    task = start_run(options, entry)
     name = replica or str(task.fleet.entry)
     task(lambda: membership.fail_over(task.fleet, name, how, wait, task.display))
 
@@ -455,10 +467,12 @@ def call(
 
     Options must come before ENTRY.
     """
+    from sentrio.cluster.operator.tool import inspection
+
     if only_masters and only_replicas:
         raise click.UsageError("--only-masters and --only-replicas cannot be combined.")
     only = "masters" if only_masters else "replicas" if only_replicas else ""
-    task = run.Run(options, entry)
+    task = start_run(options, entry)
     task(lambda: inspection.call_all(task.fleet, words, only, task.display))
 
 
@@ -503,12 +517,15 @@ def import_(
     **options: Any,
 ) -> None:
     """Import the keys and functions of a server without cluster mode."""
+    from sentrio.cluster.operator.tool import importing
+    from sentrio.node.client.login import Credentials
+
     moves = take_move_options(options, REPORT)
-    task = run.Run(options, entry)
+    task = start_run(options, entry)
     place = task.place(source)
 
     async def work() -> dict[str, Any]:
-        credentials = connection.Credentials(from_user, from_password)
+        credentials = Credentials(from_user, from_password)
         if from_askpass:
             question, variable = "Password of the source", "SENTRIO_FROM_AUTH"
             credentials = await task.ask_password(question, from_user, place, variable)
@@ -535,5 +552,7 @@ def backup_(entry: Address, folder: Path, **options: Any) -> None:
 
     The folder also gets the layout of the cluster, as nodes.json.
     """
-    task = run.Run(options, entry)
+    from sentrio.cluster.operator.tool import backup
+
+    task = start_run(options, entry)
     task(lambda: backup.back_up(task.fleet, folder, task.display))

@@ -18,10 +18,13 @@ from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.mover import SHOWN_KEYS, show_typed
 from sentrio.cluster.operator.tool.planning import Move, gather
-from sentrio.node.client.connection import Address, Connection, ErrorReply, parse_info
+from sentrio.node.client.address import Address
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.info import parse_info
 from sentrio.node.rdb.format import HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH
 
-Check: TypeAlias = Callable[[Connection, Container[int]], Awaitable[None]]
+Check: TypeAlias = Callable[[AsyncConnection, Container[int]], Awaitable[None]]
 """Raises Refused if the connection's database has unreadable keys in these slots, and Failed or
 Unreachable if it cannot tell."""
 
@@ -67,7 +70,7 @@ async def check_transfers(
                     await check(connection, slots)
 
 
-async def choose_check(target: Connection) -> Check | None:
+async def choose_check(target: AsyncConnection) -> Check | None:
     """Return the check for keys that go to this server, if any. Raises Unreachable."""
     (reply,) = await target.pipeline([["INFO", "server"]])
     about = parse_info(reply)
@@ -80,7 +83,7 @@ async def choose_check(target: Connection) -> Check | None:
     return None
 
 
-async def _refuse_other_types(source: Connection, slots: Container[int]) -> None:
+async def _refuse_other_types(source: AsyncConnection, slots: Container[int]) -> None:
     """Look at every key, unless the server has no other types than Sentrio."""
     if not await _may_have_more_types(source):
         return
@@ -92,7 +95,7 @@ async def _refuse_other_types(source: Connection, slots: Container[int]) -> None
         )
 
 
-async def _refuse_expiring_fields(source: Connection, slots: Container[int]) -> None:
+async def _refuse_expiring_fields(source: AsyncConnection, slots: Container[int]) -> None:
     """Look at every hash, unless no field in the database expires."""
     (reply,) = await source.pipeline([["INFO", "keyspace"]])
     if not EXPIRING_FIELDS.search(parse_info(reply).get(f"db{source.database}", "")):
@@ -111,7 +114,7 @@ async def _refuse_expiring_fields(source: Connection, slots: Container[int]) -> 
 
 
 async def _find(
-    source: Connection,
+    source: AsyncConnection,
     slots: Container[int],
     command: str,
     judge: Callable[[bytes], bytes],
@@ -142,7 +145,7 @@ async def _find(
     return found
 
 
-async def _may_have_more_types(source: Connection) -> bool:
+async def _may_have_more_types(source: AsyncConnection) -> bool:
     replies = await source.pipeline([["INFO", "server"], ["INFO", "modules"]])
     server, modules = map(parse_info, replies)
     if "sentrio_version" in server:

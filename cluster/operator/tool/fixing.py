@@ -1,4 +1,4 @@
-"""`fix`: repairs the problems that :mod:`sentrio.cluster.operator.deployment.diagnosis` finds, in the way that :mod:`.repair`
+"""`fix`: repairs the problems that a diagnosis finds, in the way that :mod:`.repair`
 plans.
 """
 
@@ -19,7 +19,7 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     disputed,
 )
 from sentrio.cluster.operator.deployment.disturbances import Disturbed
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.fleet import POLL_INTERVAL, Fleet, add_up
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Topology
@@ -29,7 +29,8 @@ from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import Mover, execute_moves
 from sentrio.cluster.operator.tool.planning import Move
 from sentrio.cluster.operator.tool.repair import Repair, plan_repairs, slots_to_examine
-from sentrio.node.client.connection import ErrorReply, Word
+from sentrio.node.client.codec import Request, Word
+from sentrio.node.client.errors import ErrorReply, Unreachable
 
 SETTLE_LIMIT: Final = 5.0
 """Seconds that gossip may take to settle a disagreement without a repair."""
@@ -271,7 +272,7 @@ async def _assign(fleet: Fleet, topology: Topology, repairs: Sequence[Repair]) -
 
 
 async def _tell(
-    fleet: Fleet, topology: Topology, node_id: str, requests: Sequence[Sequence[Word]]
+    fleet: Fleet, topology: Topology, node_id: str, requests: Sequence[Request]
 ) -> None:
     address = topology.members[node_id].address
     for words, reply in zip(requests, await fleet.pipeline(address, requests), strict=True):

@@ -17,10 +17,11 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.disturbances import Disturbed, Pause
-from sentrio.cluster.operator.deployment.errors import Unreachable
 from sentrio.cluster.operator.deployment.fleet import POLL_INTERVAL, Fleet
 from sentrio.cluster.operator.deployment.topology import Member
-from sentrio.node.client.connection import Connection, ErrorReply, parse_info
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NotClusterNodes, parse_view
 
 GOSSIP_LIMIT: Final = 5.0
@@ -28,7 +29,7 @@ GOSSIP_LIMIT: Final = 5.0
 FIRST_INTERVAL: Final = 0.001
 
 
-async def await_epoch(source: Connection, target: Connection, patience: float) -> None:
+async def await_epoch(source: AsyncConnection, target: AsyncConnection, patience: float) -> None:
     """Wait until SETSLOT NODE will leave the target with a greater config epoch than the source.
 
     Raises Failed after ``patience`` seconds, Disturbed, and Unreachable.
@@ -47,7 +48,7 @@ async def await_epoch(source: Connection, target: Connection, patience: float) -
         await pause.wait()
 
 
-async def _read_epochs(node: Connection) -> tuple[int, int]:
+async def _read_epochs(node: AsyncConnection) -> tuple[int, int]:
     """Return a master's config epoch, and the greatest epoch that it knows."""
     try:
         fields = parse_info(await node.call("CLUSTER", "INFO"))

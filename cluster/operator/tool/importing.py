@@ -10,7 +10,7 @@ import trio
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.cli.display import Display, Meter
 from sentrio.cluster.operator.deployment.disturbances import BUSY_KEY, MOVED_ON, PASSING, classify
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.batches import Batch, Sizer, cut_round
@@ -19,15 +19,13 @@ from sentrio.cluster.operator.tool.libraries import copy_libraries, read_librari
 from sentrio.cluster.operator.tool.membership import survey_sound
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import show_key, time_trip
-from sentrio.node.client.connection import (
-    Address,
-    Connection,
-    Credentials,
-    ErrorReply,
-    Word,
-    count_by_database,
-    resolve_host,
-)
+from sentrio.cluster.operator.tool.names import resolve_host
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import count_keys, parse_info
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import Connector
 
 SCAN_COUNT: Final = 1000
@@ -57,7 +55,7 @@ async def import_keys(
     """
     topology = await survey_sound(fleet)
     source = Address(await resolve_host(source.host), source.port)
-    connections = [Connection(network, source, credentials, fleet.timeout)]
+    connections = [AsyncConnection(network, source, credentials, fleet.timeout)]
     try:
         counts = await _examine(connections[0])
         foreign = await _find_missing(fleet, topology, counts)
@@ -67,7 +65,8 @@ async def import_keys(
                 f"cluster does not have their databases ({', '.join(map(str, foreign))})"
             )
         by_database = [
-            Connection(network, source, credentials, fleet.timeout, database) for database in counts
+            AsyncConnection(network, source, credentials, fleet.timeout, database)
+            for database in counts
         ]
         connections += by_database
         await _check_types(fleet, topology, by_database)
@@ -103,14 +102,16 @@ async def import_keys(
     return {**document, "done": True, "moved": meter.keys_done, "seconds": round(meter.seconds, 3)}
 
 
-async def _check_types(fleet: Fleet, topology: Topology, sources: Sequence[Connection]) -> None:
+async def _check_types(
+    fleet: Fleet, topology: Topology, sources: Sequence[AsyncConnection]
+) -> None:
     """Raise Refused if a master would get a key that it cannot read."""
     wanted: dict[Check, set[int]] = {}
     for master in topology.masters():
         async with fleet.connected(master.address) as connection:
             check = await choose_check(connection)
         if check is not None and master.me.slots:
-            wanted.setdefault(check, set()).update(master.me.slots)
+            wanted.setdefault(check, set()).update(master.me.slot_set)
     for check, slots in wanted.items():
         for source in sources:
             await check(source, slots)
@@ -126,7 +127,7 @@ def _list_conflicts(kind: str, names: Sequence[bytes]) -> str:
     )
 
 
-async def _examine(connection: Connection) -> dict[int, int]:
+async def _examine(connection: AsyncConnection) -> dict[int, int]:
     """Return the source's number of keys by database. Raises Refused if it is a cluster node."""
     try:
         about = await connection.call("INFO", "cluster")
@@ -138,7 +139,7 @@ async def _examine(connection: Connection) -> dict[int, int]:
             f"{connection.address} is a cluster node. Keys can only be imported from a server "
             "without cluster mode."
         )
-    return count_by_database(keyspace)
+    return count_keys(parse_info(keyspace))
 
 
 async def _find_missing(fleet: Fleet, topology: Topology, databases: Iterable[int]) -> list[int]:
@@ -166,7 +167,7 @@ class _Import:
         self,
         fleet: Fleet,
         topology: Topology,
-        connection: Connection,
+        connection: AsyncConnection,
         copy: bool,
         replace: bool,
         options: MoveOptions,
@@ -189,7 +190,7 @@ class _Import:
 
     def _learn(self, topology: Topology) -> None:
         self._places = {
-            slot: master.address for master in topology.masters() for slot in master.me.slots
+            slot: master.address for master in topology.masters() for slot in master.me.slot_set
         }
 
     async def run(self) -> None:
@@ -251,7 +252,7 @@ class _Import:
         reply = (
             await self._connection.pipeline(
                 [[*words, timeout, *self._words, "KEYS", *keys]],
-                patience=timeout / 1000 + 1,
+                extra_timeout=timeout / 1000 + 1,
             )
         )[0]
         seconds = trio.current_time() - begin

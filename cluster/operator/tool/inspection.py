@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose, diagnose_replicas
-from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
-from sentrio.cluster.operator.deployment.ranges import NodeLine, format_ranges
+from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.sentinels import (
     MonitoredCluster,
     ask_about,
@@ -22,7 +22,10 @@ from sentrio.cluster.operator.deployment.sentinels import (
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.fixing import show_findings
 from sentrio.cluster.operator.tool.membership import describe_members
-from sentrio.node.client.connection import Address, ErrorReply, Reply
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.slots import SLOTS
 
 SHORTEST_TIMEOUT: Final = 100
@@ -83,9 +86,18 @@ def show_nodes(topology: Topology, display: Display) -> None:
         me = member.me
         role = "master" if me.is_master else "  replica"
         of = "" if me.is_master else topology.name(me.master)
-        slots = format_ranges(me.slots, 4) if me.is_master else ""
+        slots = format_ranges(me.slot_set, 4) if me.is_master else ""
         rows.append(
-            [member.address, role, member.keys, len(me.slots), slots, of, me.epoch, member.id]
+            [
+                member.address,
+                role,
+                member.keys,
+                me.slots.bit_count(),
+                slots,
+                of,
+                me.epoch,
+                member.id,
+            ]
         )
     for node_id, line in topology.absent.items():
         role = "master" if line.is_master else "  replica"
@@ -95,8 +107,8 @@ def show_nodes(topology: Topology, display: Display) -> None:
                 line.address,
                 role,
                 state,
-                len(line.slots),
-                format_ranges(line.slots, 4),
+                line.slots.bit_count(),
+                format_ranges(line.slot_set, 4),
                 topology.name(line.master) if line.master else "",
                 line.epoch,
                 node_id,
@@ -121,9 +133,9 @@ def _describe_absent(line: NodeLine, topology: Topology) -> dict[str, Any]:
         "address": str(line.address),
         "role": "master" if line.is_master else "replica",
         "master": line.master or None,
-        "slots": format_ranges(line.slots) if line.slots else "",
-        "slots_count": len(line.slots),
-        "flags": sorted(line.flags),
+        "slots": format_ranges(line.slot_set) if line.slots else "",
+        "slots_count": line.slots.bit_count(),
+        "flags": sorted(line.flags - {"noflags"}),
         "reason": topology.reasons.get(line.id, ""),
     }
 
@@ -133,18 +145,18 @@ async def inform(fleet: Fleet, sentinel: Address | None, display: Display) -> An
     topology = await fleet.survey()
     masters = topology.masters()
     keys = sum(master.keys for master in masters)
-    slots = sum(len(master.me.slots) for master in masters)
+    slots = sum(master.me.slots.bit_count() for master in masters)
     rows: list[list[object]] = []
     described = []
     for master in masters:
         replicas = topology.replicas_of(master.id)
-        rows.append([master.name, master.keys, len(master.me.slots), len(replicas)])
+        rows.append([master.name, master.keys, master.me.slots.bit_count(), len(replicas)])
         described.append(
             {
                 "id": master.id,
                 "address": str(master.address),
                 "keys": master.keys,
-                "slots_count": len(master.me.slots),
+                "slots_count": master.me.slots.bit_count(),
                 "replicas": [replica.id for replica in replicas],
             }
         )

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
 FEWEST_MASTERS: Final = 3

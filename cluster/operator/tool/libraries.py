@@ -5,10 +5,12 @@ from __future__ import annotations
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.node.client.connection import Address, Connection, ErrorReply
+from sentrio.node.client.address import Address
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
 
 
-async def read_libraries(connection: Connection) -> dict[bytes, bytes]:
+async def read_libraries(connection: AsyncConnection) -> dict[bytes, bytes]:
     """Return the code of a server's libraries by name; none if it is older than Redis 7.0.
 
     Raises Failed if the server refuses to list them, and Unreachable.

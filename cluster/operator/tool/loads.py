@@ -12,10 +12,11 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.node.client.connection import ErrorReply, Reply
+from sentrio.node.client.codec import Reply, parse_pairs
+from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.slots import SLOTS
 
 KEYS: Final = "key-count"
@@ -42,8 +43,8 @@ def parse_figures(reply: Reply) -> dict[str, dict[int, int]]:
     """Return the figures of a reply to CLUSTER SLOT-STATS."""
     found: dict[str, dict[int, int]] = {}
     for slot, words in reply:
-        for name, value in zip(words[::2], words[1::2], strict=True):
-            found.setdefault(name.decode(), {})[slot] = value
+        for name, value in parse_pairs(words).items():
+            found.setdefault(name, {})[slot] = value
     return found
 
 

@@ -17,18 +17,22 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     diagnose,
     diagnose_replicas,
 )
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet, agree, sees
-from sentrio.cluster.operator.deployment.ranges import NodeLine, format_ranges
+from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.data_types import check_transfers
 from sentrio.cluster.operator.tool.layout import FEWEST_MASTERS, Place, count_together, plan_layout
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import execute_moves
-from sentrio.cluster.operator.tool.names import find_master, find_member, find_node
+from sentrio.cluster.operator.tool.names import find_master, find_member, find_node, resolve_host
 from sentrio.cluster.operator.tool.planning import Move, plan_emptying
 from sentrio.cluster.operator.tool.reshaping import show_moves
-from sentrio.node.client.connection import Address, ErrorReply, Word, resolve_host
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Word
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.topology import NodeLine
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.protocol.slots import SLOTS
 
 JOIN_LIMIT: Final = 60.0
@@ -60,7 +64,7 @@ async def create(
         _compare_with_plan(members, places)
         display.good(f"These {len(nodes)} nodes already form a cluster. Nothing to do.")
         return {"state": "formed", "nodes": describe_members(members.values()), "changed": False}
-    begun = any(len(m.view.known()) > 1 or m.me.slots for m in members.values())
+    begun = any(len(m.view.members()) > 1 or m.me.slots for m in members.values())
     for place in places:
         _refuse_unfit(members[place.address], place, ids)
     if begun:
@@ -109,8 +113,8 @@ def describe_member(member: Member) -> dict[str, Any]:
         "address": str(member.address),
         "role": "master" if me.is_master else "replica",
         "master": me.master or None,
-        "slots": format_ranges(me.slots) if me.slots else "",
-        "slots_count": len(me.slots),
+        "slots": format_ranges(me.slot_set) if me.slots else "",
+        "slots_count": me.slots.bit_count(),
         "keys": member.keys,
         "epoch": me.epoch,
         "state": member.state,
@@ -148,7 +152,7 @@ async def _look_at(fleet: Fleet, nodes: Sequence[Address]) -> dict[Address, Memb
 def _refuse_other_clusters(members: dict[Address, Member]) -> None:
     ids = {member.id for member in members.values()}
     for member in members.values():
-        unknown = set(member.view.known()) - ids
+        unknown = set(member.view.members()) - ids
         if unknown:
             raise Refused(
                 f"{member.name} belongs to another cluster: it knows {len(unknown)} nodes that are "
@@ -183,7 +187,7 @@ def _refuse_unfit(member: Member, place: Place, ids: dict[Address, str]) -> None
         raise Refused(
             f"{member.name} has {member.keys} keys. Delete them with FLUSHALL, or use another node."
         )
-    if foreign := member.me.slots - planned:
+    if foreign := member.me.slot_set - planned:
         raise Refused(
             f"{member.name} already has slots that the layout assigns to other nodes "
             f"({format_ranges(foreign, 5)}). To use it here, send it CLUSTER RESET."
@@ -207,9 +211,9 @@ def _show_places(places: Sequence[Place], members: dict[Address, Member], displa
 async def _assign(fleet: Fleet, places: Sequence[Place], members: dict[Address, Member]) -> None:
     for number, place in enumerate(places, start=1):
         member = members[place.address]
-        missing = sorted(set(place.slots or ()) - member.me.slots)
+        missing = sorted(set(place.slots or ()) - member.me.slot_set)
         # Once the nodes know each other, they resolve equal config epochs themselves.
-        if member.me.epoch == 0 and len(member.view.nodes) == 1:
+        if member.me.epoch == 0 and len(member.view.lines) == 1:
             await _tell(fleet, place.address, "CLUSTER", "SET-CONFIG-EPOCH", number)
         if missing:
             await _tell(fleet, place.address, "CLUSTER", "ADDSLOTS", *missing)
@@ -227,7 +231,7 @@ async def meet_words(member: Member) -> list[Word]:
     default.
     """
     bus_port = member.me.bus_port
-    usual = bus_port in (0, member.address.port + 10000)
+    usual = bus_port in (0, member.address.port + BUS_PORT_OFFSET)
     host = await resolve_host(member.address.host)
     return [host, member.address.port, *([] if usual else [bus_port])]
 
@@ -253,7 +257,7 @@ async def _introduce(fleet: Fleet, members: dict[Address, Member]) -> None:
             meet_again = trio.current_time() + MEET_INTERVAL
             # Gossip alone would take seconds until each node knows all others.
             for position, node in enumerate(nodes):
-                known = now[node].view.known()
+                known = now[node].view.members()
                 for other in nodes[:position]:
                     if members[other].id not in known:
                         words = await meet_words(members[other])
@@ -282,7 +286,8 @@ def _is_complete(topology: Topology, masters: set[str], count: int) -> bool:
         return False
     return all(
         member.state == "ok"
-        and {node_id for node_id, line in member.view.known().items() if line.is_master} == masters
+        and {node_id for node_id, line in member.view.members().items() if line.is_master}
+        == masters
         for member in topology.members.values()
     )
 
@@ -342,14 +347,14 @@ async def add_node(
                 f"{new.name} is already a member, and has slots. Move them to other masters before "
                 "you make it a replica."
             )
-    elif len(new.view.known()) > 1:
+    elif len(new.view.members()) > 1:
         raise Refused(
             f"{new.name} belongs to another cluster. To use it here, send it CLUSTER RESET."
         )
     elif new.keys or new.me.slots:
         raise Refused(
-            f"{new.name} is not empty: it has {new.keys} keys and {len(new.me.slots)} slots. Send "
-            "it FLUSHALL and CLUSTER RESET, or use another node."
+            f"{new.name} is not empty: it has {new.keys} keys and {len(new.me.slot_set)} slots. "
+            "Send it FLUSHALL and CLUSTER RESET, or use another node."
         )
     if wanted:
         await check_transfers(fleet, [(topology.members[wanted], address, range(SLOTS))])
@@ -365,7 +370,7 @@ async def add_node(
         await _replicate(fleet, address, wanted)
     await fleet.wait_for(
         lambda now: all(
-            new.id in m.view.known() and m.view.nodes[new.id].master == wanted
+            new.id in m.view.members() and m.view.lines[new.id].master == wanted
             for m in now.members.values()
         ),
         f"Not all nodes learned of {new.name}",
@@ -381,7 +386,7 @@ async def _join(fleet: Fleet, topology: Topology, address: Address, new: Member)
     while True:
         now = await fleet.look(address)
         topology = await fleet.survey()
-        known = all(new.id in member.view.known() for member in topology.members.values())
+        known = all(new.id in member.view.members() for member in topology.members.values())
         if known and sees(now.view, topology.members):
             return
         if trio.current_time() > deadline:
@@ -421,14 +426,15 @@ async def del_node(
     plan: list[dict[str, Any]] = []
     if topology.is_owner(node_id) or _find_line(topology, node_id).slots:
         if not empty:
+            count = _find_line(topology, node_id).slots.bit_count()
             raise Refused(
-                f"{topology.name(node_id)} has {len(_find_line(topology, node_id).slots)} slots. "
+                f"{topology.name(node_id)} has {count} slots. "
                 "To move them to the other masters first, use --empty, or choose their masters "
                 "with `sentrio cluster reshard`."
             )
         topology = await survey_sound(fleet)
         await find_master(topology, node_id)  # raises Refused if it does not answer
-        moves = plan_emptying({m.id: m.me.slots for m in topology.masters()}, node_id)
+        moves = plan_emptying({m.id: m.me.slot_set for m in topology.masters()}, node_id)
         plan = await show_moves(fleet, topology, moves, display)
     others = [m for m in topology.members.values() if m.id != node_id]
     if not others:
@@ -463,10 +469,10 @@ async def del_node(
     if orphans:
         await fleet.wait_for(
             lambda now: all(
-                m.view.nodes[o.id].master not in ("", node_id)
+                m.view.lines[o.id].master not in ("", node_id)
                 for m in now.members.values()
                 for o in orphans
-                if o.id in m.view.nodes
+                if o.id in m.view.lines
             ),
             "The replicas did not get other masters",
         )
@@ -542,7 +548,7 @@ async def fail_over(
     # Do not wait for agreement about the slots: gossip does not update open ones.
     await fleet.wait_for(
         lambda now: all(
-            replica.id in member.view.nodes and member.view.nodes[replica.id].is_master
+            replica.id in member.view.lines and member.view.lines[replica.id].is_master
             for member in now.members.values()
         ),
         f"Not all nodes reported {replica.name} as master",

@@ -37,7 +37,7 @@ from sentrio.cluster.operator.deployment.disturbances import (
     Pause,
     classify,
 )
-from sentrio.cluster.operator.deployment.errors import Failed, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.atomic_moves import AtomicMover
@@ -50,7 +50,10 @@ from sentrio.cluster.operator.tool.batches import (
 from sentrio.cluster.operator.tool.handover import await_claim, await_epoch
 from sentrio.cluster.operator.tool.move_options import OWNER, STRAY, MoveOptions
 from sentrio.cluster.operator.tool.planning import Move, cut_groups, gather, remaining
-from sentrio.node.client.connection import Address, Connection, ErrorReply, Reply, Word
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
 
 GROUP_SLOTS: Final = 256
 """The most slots that are open at the same time."""
@@ -78,7 +81,7 @@ class _Route:
     along, or None if the source does not own the slots.
     """
 
-    source: Connection
+    source: AsyncConnection
     target: Member
     trusted: set[int] | None
 
@@ -99,7 +102,7 @@ def show_typed(types: Mapping[bytes, bytes]) -> str:
     return ", ".join(f"{show_key(key)} ({kind.decode()})" for key, kind in shown)
 
 
-async def time_trip(fleet: Fleet, source: Connection, target: Address) -> float:
+async def time_trip(fleet: Fleet, source: AsyncConnection, target: Address) -> float:
     """Return how many seconds it takes now to ask two nodes for nothing."""
     begin = trio.current_time()
     await source.call("PING")
@@ -190,8 +193,8 @@ class Mover:
             for slot in slots
             if slot not in there
             or (
-                source.view.migrating.get(slot) == target.id
-                and target.view.importing.get(slot) == source.id
+                source.view.own.migrating.get(slot) == target.id
+                and target.view.own.importing.get(slot) == source.id
             )
         }
         async with (
@@ -228,7 +231,7 @@ class Mover:
     def _list_masters(self, besides: set[str]) -> list[Member]:
         return [master for master in self._topology.masters() if master.id not in besides]
 
-    async def _set_slots(self, node: Connection, slots: Sequence[int], *state: str) -> None:
+    async def _set_slots(self, node: AsyncConnection, slots: Sequence[int], *state: str) -> None:
         """Send CLUSTER SETSLOT for each of these slots. Raises Failed, Disturbed."""
         waiting = list(slots)
         pause = Pause(self._options.patience)
@@ -324,14 +327,14 @@ class Mover:
         return {key: size for key, size in zip(keys, replies, strict=True) if isinstance(size, int)}
 
     async def _ask(
-        self, node: Connection, asking: bool, requests: Sequence[Sequence[Word]]
+        self, node: AsyncConnection, asking: bool, requests: Sequence[Request]
     ) -> list[Reply]:
         """Send a pipeline to a node, with ASKING before each request if the node is not the
         owner.
         """
         if not asking:
             return await node.pipeline(requests)
-        doubled: list[Sequence[Word]] = []
+        doubled: list[Request] = []
         for words in requests:
             doubled += [["ASKING"], words]
         return (await node.pipeline(doubled))[1::2]
@@ -354,7 +357,7 @@ class Mover:
             words += self._fleet.credentials.migrate_words()
             requests.append([*words, "KEYS", *batch.keys])
         replies = await route.source.pipeline(
-            requests, patience=len(requests) * (options.timeout / 1000 + 1)
+            requests, extra_timeout=len(requests) * (options.timeout / 1000 + 1)
         )
         moved = 0
         for batch, reply in zip(batches, replies, strict=True):
@@ -395,8 +398,8 @@ class Mover:
         """Return the target's address as the source knows it, which may differ from ours."""
         for member in self._topology.members.values():
             if member.address == route.source.address:
-                line = member.view.nodes.get(route.target.id)
-                if line is not None and line.usable:
+                line = member.view.lines.get(route.target.id)
+                if line is not None and line.is_usable:
                     return line.address
         return route.target.address
 

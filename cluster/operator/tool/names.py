@@ -10,9 +10,11 @@ import contextlib
 from difflib import get_close_matches
 from typing import Final
 
-from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.node.client.connection import Address, parse_address, resolve_host
+from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.system.network import find_addresses
 
 SHORTEST: Final = 4
 """The least characters of an ID that name a node."""
@@ -106,3 +108,13 @@ def suggest_name(topology: Topology, text: str) -> str:
         else:
             names += [node_id[: len(text)], *(address.host for address in known)]
     return next(iter(get_close_matches(text, names, 1)), "")
+
+
+async def resolve_host(host: str) -> str:
+    """Return a host's IP address, since CLUSTER MEET accepts no names. Raises Unreachable."""
+    try:
+        found = await find_addresses(host)
+    except OSError as error:
+        raise Unreachable(f"{host}: {error.strerror or error}") from None
+    # Prefer IPv4 where a name has both kinds of address: most clusters use it.
+    return min(found, key=lambda address: ":" in address)

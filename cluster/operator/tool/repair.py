@@ -126,8 +126,8 @@ def plan_repairs(
     """
     if not slots:
         return []
-    masters = {m.id: (m.me.epoch, len(m.me.slots)) for m in topology.masters()}
-    load = {m.id: len(m.me.slots) for m in topology.masters()}
+    masters = {m.id: (m.me.epoch, m.me.slots.bit_count()) for m in topology.masters()}
+    load = {m.id: m.me.slots.bit_count() for m in topology.masters()}
     owners = topology.owners()
     open_slots = topology.open_slots()
     repairs: list[Repair] = []

@@ -91,7 +91,7 @@ async def survey_movable(fleet: Fleet, display: Display) -> tuple[Topology, list
 
 def current_slots(topology: Topology, repairs: Sequence[Repair]) -> dict[str, set[int]]:
     """Return the slots of each master after interrupted moves are finished."""
-    slots = {master.id: set(master.me.slots) for master in topology.masters()}
+    slots = {master.id: set(master.me.slot_set) for master in topology.masters()}
     for repair in repairs:
         if repair.finish:
             slots[repair.owner].discard(repair.slot)
@@ -319,7 +319,7 @@ async def show_moves(
 
 def _show_masters(topology: Topology, display: Display) -> None:
     rows: list[list[object]] = [
-        [master.id, master.address, len(master.me.slots), master.keys]
+        [master.id, master.address, master.me.slots.bit_count(), master.keys]
         for master in topology.masters()
     ]
     display.table(["id", "node", "slots#", "keys#"], rows)

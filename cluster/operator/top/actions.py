@@ -10,11 +10,13 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
-from sentrio.cluster.operator.top.monitoring import as_text
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import Node, Role, Survey
-from sentrio.node.client.connection import Address, ErrorReply, Reply
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 
 SLOW_LOG_LENGTH: Final = 128
 FAILOVER_LIMIT: Final = 30.0
@@ -114,7 +116,7 @@ async def _replace_alone(
         await _send(observer, new, "REPLICAOF", "NO", "ONE")
     with trio.move_on_after(FAILOVER_LIMIT) as scope:
         while True:
-            if b"role:master" in await observer.call(new, "INFO", "replication"):
+            if parse_info(await observer.call(new, "INFO", "replication")).get("role") == "master":
                 break
             await trio.sleep(POLL_INTERVAL)
     if scope.cancelled_caught:
@@ -146,8 +148,8 @@ async def read_slow_log(observer: Observer, address: Address) -> Listing:
 
 def _describe_entry(entry: Sequence[Reply]) -> list[str]:
     at = dt.datetime.fromtimestamp(entry[1]).astimezone()
-    command = " ".join(as_text(word) for word in entry[3])
-    client = as_text(entry[4]) if len(entry) > 4 else ""
+    command = " ".join(_as_text(word) for word in entry[3])
+    client = _as_text(entry[4]) if len(entry) > 4 else ""
     return [f"{at:%H:%M:%S}", f"{entry[2] / 1000:.1f} ms", client, command]
 
 
@@ -156,7 +158,7 @@ async def read_clients(observer: Observer, address: Address) -> Listing:
     reply = await observer.call(address, "CLIENT", "LIST")
     clients = [
         dict(word.partition("=")[::2] for word in line.split(" "))
-        for line in as_text(reply).splitlines()
+        for line in _as_text(reply).splitlines()
     ]
     clients.sort(key=lambda fields: (int(fields.get("idle", 0)), fields.get("addr", "")))
     rows = [
@@ -171,3 +173,7 @@ async def read_clients(observer: Observer, address: Address) -> Listing:
     ]
     columns = ("client", "name", "connected#", "idle#", "last command")
     return Listing(f"Clients of {address}", columns, rows)
+
+
+def _as_text(value: Reply) -> str:
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)

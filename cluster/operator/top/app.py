@@ -15,7 +15,10 @@ from textual.events import Resize
 from textual.widget import Widget
 from textual.widgets import Footer, Static
 
-from sentrio.cluster.operator.deployment.errors import ToolError
+from sentrio.cluster.operator.deployment.errors import (
+    EXPECTED_ERRORS,
+    ToolError,
+)
 from sentrio.cluster.operator.top.actions import (
     Listing,
     Plan,
@@ -38,7 +41,8 @@ from sentrio.cluster.operator.top.table import (
     draw_row,
     draw_title,
 )
-from sentrio.node.client.connection import Address, ErrorReply
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply, Unreachable
 
 W = TypeVar("W", bound=Widget)
 
@@ -211,7 +215,7 @@ class Top(App[int]):
         if chosen is not None and self._observer is not None:
             try:
                 self._confirm(plan_failover(self._observer, chosen))
-            except ToolError as error:
+            except EXPECTED_ERRORS as error:
                 self.notify(str(error), severity="warning", markup=False)
 
     def _confirm(self, plan: Plan) -> None:
@@ -226,7 +230,7 @@ class Top(App[int]):
         assert self._guest is not None
         try:
             await self._guest.call(work)
-        except (ToolError, ErrorReply) as error:
+        except (ToolError, Unreachable, ErrorReply) as error:
             self.notify(str(error), severity="error", markup=False)
 
     def action_slow_log(self) -> None:

@@ -2,29 +2,35 @@
 
 from __future__ import annotations
 
-import importlib
 import json
 import math
 import shutil
 from dataclasses import asdict
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 import trio
 
+from sentrio.cluster.operator.cli.options import ADDRESS, common
 from sentrio.cluster.operator.cli.run import Run
 from sentrio.cluster.operator.cli.terminal import is_interactive
-from sentrio.cluster.operator.deployment.errors import EXIT_DONE, ToolError, run_to_end
+from sentrio.cluster.operator.deployment.errors import (
+    EXIT_DONE,
+    EXPECTED_ERRORS,
+    run_to_end,
+)
 from sentrio.cluster.operator.deployment.local.folder import DEFAULT, read_size
-from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, HOST
-from sentrio.cluster.operator.tool.options import ADDRESS, common
+from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import CONNECTING, Node, Survey
 from sentrio.cluster.operator.top.table import format_lines
 from sentrio.help import Command
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.protocol.slots import find_ranges
+
+if TYPE_CHECKING:
+    from sentrio.cluster.operator.top.app import Top
 
 PLAIN_WIDTH: Final = 120
 """Columns without a terminal, unless the variable COLUMNS is set."""
@@ -71,8 +77,9 @@ def top(entry: Address | None, **options: Any) -> None:
             click.echo(format_json(survey) if as_json else format_plain(survey))
             return EXIT_DONE
         # Imported only now, because it takes long.
-        app = importlib.import_module("sentrio.cluster.operator.top.app")
-        return int(app.run_app(app.Top(partial(observe, observer))))
+        from sentrio.cluster.operator.top.app import Top, run_app
+
+        return run_app(Top(partial(observe, observer)))
 
     click.get_current_context().exit(run_to_end(work, partial(click.echo, err=True)))
 
@@ -81,12 +88,12 @@ def find_local_entry() -> Address:
     """Return the first node of the cluster that `sentrio up` keeps in the working directory."""
     try:
         port = read_size(DEFAULT).get("port", FIRST_PORT)
-    except ToolError as error:
+    except EXPECTED_ERRORS as error:
         raise click.UsageError(f"{error} Name a node: sentrio top HOST:PORT") from None
-    return Address(HOST, port)
+    return Address(LOOPBACK, port)
 
 
-async def observe(observer: Observer, app: Any) -> int:
+async def observe(observer: Observer, app: Top) -> int:
     """Show what the observer sees until the view is closed."""
     app.attach(observer)
     await observer.run()

@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 
 REQUEST_LIMIT: Final = 30.0
 """Seconds after which a requested failover is not expected any more."""

@@ -7,9 +7,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sentrio.cluster.operator.deployment.sentinels import DOWN_FLAGS, parse_fields
+from sentrio.cluster.operator.deployment.sentinels import DOWN_FLAGS
 from sentrio.cluster.operator.top.survey import Event, Level
-from sentrio.node.client.connection import Address, Reply
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, parse_pairs
 
 HELLO_CHANNEL: Final = "__sentinel__:hello"
 HELLO_FIELDS: Final = 8
@@ -56,18 +57,18 @@ def read_masters(reply: Reply) -> list[Monitored]:
         return []
     return [
         Monitored(
-            name=as_text(fields["name"]),
+            name=fields["name"],
             address=_address(fields),
-            flags=frozenset(as_text(fields["flags"]).split(",")),
-            cluster=as_text(fields.get("cluster", b"")),
+            flags=frozenset(fields["flags"].split(",")),
+            cluster=fields.get("cluster", ""),
         )
-        for fields in map(parse_fields, reply)
+        for fields in map(parse_pairs, reply)
     ]
 
 
 def read_peers(reply: Sequence[Reply]) -> list[Address]:
     """Parse the reply to SENTINEL SENTINELS."""
-    return [_address(fields) for fields in map(parse_fields, reply)]
+    return [_address(fields) for fields in map(parse_pairs, reply)]
 
 
 def parse_hello(payload: bytes) -> tuple[Address, str] | None:
@@ -82,7 +83,7 @@ def read_event(message: Reply) -> Event | None:
     """Return the event that a sentinel has published, or None if it is not shown."""
     if not isinstance(message, list) or message[0] != b"pmessage":
         return None
-    channel, payload = as_text(message[2]), as_text(message[3])
+    channel, payload = (word.decode(errors="replace") for word in message[2:4])
     if not channel.startswith(SHOWN):
         return None
     level = Level.BAD if channel.startswith(ALARMS) else Level.GOOD
@@ -106,9 +107,4 @@ def shorten(payload: str) -> str:
 
 
 def _address(fields: Mapping[str, Any]) -> Address:
-    return Address(as_text(fields["ip"]), int(fields["port"]))
-
-
-def as_text(value: Reply) -> str:
-    """Return a reply as text."""
-    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+    return Address(fields["ip"], int(fields["port"]))

@@ -9,8 +9,9 @@ import trio
 
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.top.failovers import Sighting, find_orphans
-from sentrio.cluster.operator.top.probes import NodeProbe, read_master, read_replicas
-from sentrio.node.client.connection import Address
+from sentrio.cluster.operator.top.probes import NodeProbe, read_master
+from sentrio.node.client.address import Address
+from sentrio.node.client.info import list_replicas
 from sentrio.node.client.topology import NodeLine
 
 INTERVAL: Final = 1.0
@@ -91,7 +92,7 @@ class Nodes:
             master = read_master(probe.info)
             if master is not None:
                 yield master
-            yield from read_replicas(probe.info)
+            yield from list_replicas(probe.info)
 
     def _merge(self) -> None:
         """Keep one probe of each node that has several addresses.

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.top.changes import compare
 from sentrio.cluster.operator.top.failovers import Recognizer, Succession
@@ -23,7 +23,11 @@ from sentrio.cluster.operator.top.probes import number, read_master
 from sentrio.cluster.operator.top.reading import arrange, read_node, read_sentinel
 from sentrio.cluster.operator.top.sentinels import Sentinels
 from sentrio.cluster.operator.top.survey import Event, Failover, Node, Role, Survey
-from sentrio.node.client.connection import Address, Credentials, ErrorReply, Reply, Word
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.system.network import Connector
 
@@ -96,9 +100,9 @@ class Observer:
         """
         entry = self._entries[0]
         try:
-            info = await self._fleet.call(entry, "INFO", "server")
+            info = parse_info(await self._fleet.call(entry, "INFO", "server"))
             # The field is `redis_mode`, or `server_mode` in Valkey.
-            if b"_mode:sentinel" not in info:
+            if "sentinel" not in (info.get("redis_mode"), info.get("server_mode")):
                 # The user may not be allowed to ask this.
                 with contextlib.suppress(ErrorReply):
                     reply = await self._fleet.call(entry, "PUBSUB", "NUMSUB", HELLO_CHANNEL)

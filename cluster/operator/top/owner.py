@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 
 
 class Owner(Protocol):

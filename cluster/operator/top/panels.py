@@ -13,9 +13,11 @@ from textual.containers import VerticalScroll
 from textual.screen import ModalScreen, Screen
 from textual.widgets import Footer, Static
 
-from sentrio.cluster.operator.deployment.errors import ToolError
+from sentrio.cluster.operator.deployment.errors import (
+    ToolError,
+)
 from sentrio.cluster.operator.top.actions import Listing
-from sentrio.node.client.connection import ErrorReply
+from sentrio.node.client.errors import ErrorReply, Unreachable
 
 
 class Confirmation(ModalScreen[bool]):
@@ -68,7 +70,7 @@ class ListingPage(Screen[None]):
         listing = self.query_one("#listing", Static)
         try:
             found = await self._read()
-        except (ToolError, ErrorReply) as error:
+        except (ToolError, Unreachable, ErrorReply) as error:
             listing.update(Text(str(error), "red"))
         else:
             self.query_one("#title", Static).update(Text(found.title, "bold"))

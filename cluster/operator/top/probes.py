@@ -13,15 +13,11 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Unreachable
-from sentrio.node.client.connection import (
-    Address,
-    Connection,
-    ErrorReply,
-    Reply,
-    Word,
-    parse_info,
-)
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info, parse_integer
 from sentrio.node.client.topology import NodeLine, NotClusterNodes, parse_view
 
 EAGER_INTERVAL: Final = 0.1
@@ -42,10 +38,10 @@ class Probe:
 
     def __init__(
         self,
-        connection: Connection,
+        connection: AsyncConnection,
         interval: float,
         on_news: Callable[[], None],
-        spare: Connection | None = None,
+        spare: AsyncConnection | None = None,
     ) -> None:
         self.address = connection.address
         self.silent_since: float | None = None
@@ -60,7 +56,7 @@ class Probe:
         self._asked_at: float | None = None
         self._rest = trio.CancelScope()
 
-    def questions(self) -> Sequence[Sequence[Word]]:
+    def questions(self) -> Sequence[Request]:
         """Return the requests to send."""
         raise NotImplementedError
 
@@ -150,7 +146,7 @@ class NodeProbe(Probe):
     """
 
     def __init__(
-        self, connection: Connection, interval: float, on_news: Callable[[], None]
+        self, connection: AsyncConnection, interval: float, on_news: Callable[[], None]
     ) -> None:
         super().__init__(connection, interval, on_news)
         self.info: Mapping[str, str] = {}
@@ -172,11 +168,11 @@ class NodeProbe(Probe):
         """The node's `role`: `master`, `slave`, or empty if it never answered."""
         return self.info.get("role", "")
 
-    def questions(self) -> Sequence[Sequence[Word]]:
+    def questions(self) -> Sequence[Request]:
         # The first answer after a failure may be that of another process.
         is_new = not self.server or self.silent_since is not None
         sections = (*SECTIONS, "server", "cluster") if is_new else SECTIONS
-        asked: list[Sequence[Word]] = [("INFO", *sections) if self._knows_sections else ("INFO",)]
+        asked: list[Request] = [("INFO", *sections) if self._knows_sections else ("INFO",)]
         if self.is_cluster or not self.server:
             asked.append(("CLUSTER", "INFO"))
             if self.is_informant or not self.server:
@@ -194,7 +190,7 @@ class NodeProbe(Probe):
         if "run_id" in self.info:
             self.server = self.info
         self.cluster = parse_info(replies[1]) if self.is_cluster else {}
-        if self.is_cluster and len(replies) > 2 and isinstance(replies[2], bytes):
+        if self.is_cluster and len(replies) > 2:
             with contextlib.suppress(NotClusterNodes):
                 view = parse_view(replies[2])
                 self.own, self.lines = view.own, list(view.lines.values())
@@ -203,17 +199,6 @@ class NodeProbe(Probe):
         elif self.writable_since is None:
             self.writable_since = trio.current_time()
         return before != (self.role, self.cluster.get("cluster_state"))
-
-
-def read_replicas(info: Mapping[str, str]) -> list[Address]:
-    """Return the addresses of the replicas that a master lists in INFO."""
-    found = []
-    for name, value in info.items():
-        if name.startswith("slave") and name[5:].isdigit():
-            fields = dict(part.partition("=")[::2] for part in value.split(","))
-            if fields.get("port", "").isdigit() and fields.get("ip"):
-                found.append(Address(fields["ip"], int(fields["port"])))
-    return found
 
 
 def read_master(info: Mapping[str, str]) -> Address | None:
@@ -226,14 +211,4 @@ def read_master(info: Mapping[str, str]) -> Address | None:
 
 def number(fields: Mapping[str, str], name: str) -> int:
     """Return a field of INFO as a number; 0 if it is missing."""
-    text = fields.get(name, "")
-    return int(text) if text.lstrip("-").isdigit() else 0
-
-
-def count_keys(info: Mapping[str, str]) -> int:
-    """Return the number of keys in all databases."""
-    total = 0
-    for name, value in info.items():
-        if name.startswith("db") and name[2:].isdigit():
-            total += number(dict(part.partition("=")[::2] for part in value.split(",")), "keys")
-    return total
+    return parse_integer(fields.get(name, "")) or 0

@@ -7,10 +7,11 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.top.probes import NodeProbe, Probe, count_keys, number
+from sentrio.cluster.operator.top.probes import NodeProbe, Probe, number
 from sentrio.cluster.operator.top.sentinels import SentinelProbe
 from sentrio.cluster.operator.top.survey import CONNECTING, LINK_DOWN, OK, Level, Node, Role
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
+from sentrio.node.client.info import count_keys
 from sentrio.node.client.topology import NodeLine
 
 REFUSED: Final = os.strerror(errno.ECONNREFUSED)
@@ -48,7 +49,7 @@ def read_node(
         role,
         master,
         slots=line.slots if line is not None else 0,
-        keys=count_keys(info),
+        keys=sum(count_keys(info).values()),
         memory=number(info, "used_memory"),
         memory_limit=number(info, "maxmemory"),
         ops=number(info, "instantaneous_ops_per_sec"),

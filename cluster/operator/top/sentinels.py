@@ -13,13 +13,10 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Unreachable
 from sentrio.cluster.operator.deployment.fleet import Fleet
-from sentrio.cluster.operator.deployment.sentinels import parse_fields
 from sentrio.cluster.operator.top.monitoring import (
     HELLO_CHANNEL,
     Monitored,
-    as_text,
     parse_hello,
     read_event,
     read_masters,
@@ -27,13 +24,10 @@ from sentrio.cluster.operator.top.monitoring import (
 )
 from sentrio.cluster.operator.top.probes import Probe
 from sentrio.cluster.operator.top.survey import Event, Failover
-from sentrio.node.client.connection import (
-    Address,
-    Connection,
-    ErrorReply,
-    Reply,
-    Word,
-)
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request, Word, parse_pairs
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
 
 INTERVAL: Final = 5.0
 """Seconds between two questions to a sentinel, which also reports events by itself."""
@@ -147,10 +141,10 @@ class SentinelProbe(Probe):
 
     def __init__(
         self,
-        connection: Connection,
+        connection: AsyncConnection,
         interval: float,
         on_news: Callable[[], None],
-        spare: Connection,
+        spare: AsyncConnection,
         name: str,
     ) -> None:
         super().__init__(connection, interval, on_news, spare)
@@ -158,7 +152,7 @@ class SentinelProbe(Probe):
         self.peers: Sequence[Address] = ()
         self.name = name
 
-    def questions(self) -> Sequence[Sequence[Word]]:
+    def questions(self) -> Sequence[Request]:
         return [("SENTINEL", "MASTERS"), ("SENTINEL", "SENTINELS", self.name)]
 
     def accept(self, replies: Sequence[Reply]) -> bool:
@@ -173,7 +167,7 @@ class SentinelProbe(Probe):
         return before != (self.masters, self.peers)
 
 
-async def find_sentinel(connection: Connection) -> tuple[Address, str]:
+async def find_sentinel(connection: AsyncConnection) -> tuple[Address, str]:
     """Wait until a sentinel announces itself on this node, and return its address and the name of a
     master that it monitors. Raises Unreachable.
     """
@@ -195,7 +189,7 @@ async def find_sentinel(connection: Connection) -> tuple[Address, str]:
 
 
 async def ask_past(
-    connection: Connection, clusters: Iterable[str], names: Mapping[str, Address]
+    connection: AsyncConnection, clusters: Iterable[str], names: Mapping[str, Address]
 ) -> list[Failover]:
     """Return the last failover of each shard, as far as the sentinel remembers them.
 
@@ -206,11 +200,11 @@ async def ask_past(
     for reply in await connection.pipeline([("SENTINEL", "CLUSTER", name) for name in clusters]):
         if isinstance(reply, ErrorReply):
             continue
-        for shard in parse_fields(reply)["shards"]:
-            last = parse_fields(shard).get("last-failover")
+        for shard in parse_pairs(reply)["shards"]:
+            last = parse_pairs(shard).get("last-failover")
             if last:
-                fields = parse_fields(last)
-                ids = as_text(fields["old-master-id"]), as_text(fields["new-master-id"])
+                fields = parse_pairs(last)
+                ids = fields["old-master-id"], fields["new-master-id"]
                 old, new = (str(names.get(node_id, node_id[:8])) for node_id in ids)
                 ago = dt.timedelta(milliseconds=int(fields["milliseconds-ago"]))
                 found.append(Failover(now - ago, old, new, None))

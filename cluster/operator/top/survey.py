@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import Enum, IntEnum
 from typing import Final
 
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
 OK: Final = "ok"

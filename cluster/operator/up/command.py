@@ -15,9 +15,11 @@ import trio
 from sentrio.cluster.operator.cli.terminal import is_interactive
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
+    EXPECTED_ERRORS,
     Refused,
-    ToolError,
+    describe_error,
     find_failure,
+    get_exit_code,
     run_to_end,
 )
 from sentrio.cluster.operator.deployment.local.certificates import describe_options
@@ -28,7 +30,7 @@ from sentrio.cluster.operator.deployment.local.folder import (
     describe_folder,
     require_cluster,
 )
-from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, HOST, LAST_PORT, ROUTER_PORT
+from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, ROUTER_PORT
 from sentrio.cluster.operator.up.foreground import Foreground, await_answer
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
@@ -38,6 +40,8 @@ from sentrio.cluster.operator.up.options import (
     parse_router_port,
 )
 from sentrio.help import Command
+from sentrio.node.client.address import LOOPBACK
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.system.compilation import explain_fallback
 
 
@@ -99,7 +103,7 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
 )
 @click.option(
     "--metrics-port",
-    type=click.IntRange(min=0, max=LAST_PORT),
+    type=click.IntRange(min=0, max=MAX_PORT),
     default=0,
     metavar="PORT",
     help="The port on which the first node serves metrics for Prometheus. The other nodes use the "
@@ -239,11 +243,11 @@ def up(
         work()
     except BaseException as raised:
         error = find_failure(raised)
-        if not isinstance(error, ToolError):
+        if not isinstance(error, EXPECTED_ERRORS):
             raise error from None
         tell(f"Error: {error}")
-        show({"error": str(error), "exit_code": error.exit_code})
-        context.exit(error.exit_code)
+        show(describe_error(error))
+        context.exit(get_exit_code(error))
 
 
 @click.command(
@@ -312,6 +316,6 @@ def describe_uses(folder: Path, port: int, tls: bool) -> str:
     """Return what can be done with a running cluster."""
     options = describe_options(folder, tls)
     return (
-        f"To see it: sentrio top {HOST}:{port}{options}. "
+        f"To see it: sentrio top {LOOPBACK}:{port}{options}. "
         f"To stop it: sentrio down{describe_folder(folder)}"
     )

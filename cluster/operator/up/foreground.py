@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
-import importlib
 import os
 import signal
 import socket
@@ -15,7 +14,10 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import EXIT_DONE, ToolError
+from sentrio.cluster.operator.deployment.errors import (
+    EXIT_DONE,
+    EXPECTED_ERRORS,
+)
 from sentrio.cluster.operator.deployment.local.certificates import open_folder
 from sentrio.cluster.operator.deployment.local.control import Tell, ask, wrap
 from sentrio.cluster.operator.deployment.local.plan import Plan
@@ -92,10 +94,11 @@ class Foreground:
     def show_table(self) -> None:
         """Show the live view, whose keys also kill and start processes. Raises ToolError."""
         # Imported only now, because it takes long.
-        view = importlib.import_module("sentrio.cluster.operator.top.app")
+        from sentrio.cluster.operator.top.app import Top, run_app
+
         last = ""
 
-        async def work(app: Any) -> int:
+        async def work(app: Top) -> int:
             def tell(text: str) -> None:
                 nonlocal last
                 last = text
@@ -105,10 +108,10 @@ class Foreground:
             await self._attend(tell, hear_answer)
             return EXIT_DONE
 
-        app = view.Top(work, self._processes)
+        app = Top(work, self._processes)
         # The view also calls this when it receives a signal.
         app.on_leave = partial(os.kill, self._pid, signal.SIGINT)
-        view.run_app(app)
+        run_app(app)
         self._tell(last)
 
     async def _attend(
@@ -132,7 +135,7 @@ class Foreground:
 
             async def follow() -> None:
                 # The supervisor also reports errors as events.
-                with contextlib.suppress(ToolError):
+                with contextlib.suppress(*EXPECTED_ERRORS):
                     await self._processes.follow()
                 nursery.cancel_scope.cancel()
 
@@ -141,7 +144,7 @@ class Foreground:
             await self._observer.run()
 
     async def _await_ready(self) -> None:
-        with contextlib.suppress(ToolError):
+        with contextlib.suppress(*EXPECTED_ERRORS):
             description = await ask(self._folder, "ready")
             # A failover can be measured only if the nodes were observed before it.
             await self._observer.has_surveyed.wait()

@@ -11,7 +11,7 @@ from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.fleet import Fleet, sees
 from sentrio.cluster.operator.deployment.local.plan import Plan
 from sentrio.cluster.operator.tool.membership import create
-from sentrio.node.client.connection import ErrorReply
+from sentrio.node.client.errors import ErrorReply
 
 RESUME_LIMIT: Final = 15.0
 """Seconds to wait until the nodes of a resumed cluster have connected to each other."""

@@ -20,14 +20,15 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS
+from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, get_exit_code
 from sentrio.cluster.operator.deployment.local import certificates
 from sentrio.cluster.operator.deployment.local.control import Control, listen, remove, wrap
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME, claim_folder
-from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, HOST, ROUTER_PORT, Plan
+from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, ROUTER_PORT, Plan
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
 from sentrio.cluster.operator.up.requests import Requests
 from sentrio.cluster.operator.up.supervisor import Supervisor
+from sentrio.node.client.address import LOOPBACK
 
 FAREWELL_LIMIT: Final = 10.0
 """Seconds for the last answers, which some clients may not read."""
@@ -42,13 +43,13 @@ def launch(plan: Plan, folder: Path, request: str) -> tuple[int, socket.socket]:
     """
     with contextlib.ExitStack() as claims:
         claims.enter_context(claim_folder(folder, plan))
-        claims.enter_context(claim_ports(HOST, plan.ports))
-        claims.enter_context(claim_ports(HOST, plan.metrics_ports, "--metrics-port"))
+        claims.enter_context(claim_ports(LOOPBACK, plan.ports))
+        claims.enter_context(claim_ports(LOOPBACK, plan.metrics_ports, "--metrics-port"))
         if plan.router == ANY_PORT:
-            port = claims.enter_context(claim_next_port(HOST, ROUTER_PORT))
+            port = claims.enter_context(claim_next_port(LOOPBACK, ROUTER_PORT))
             plan = replace(plan, router=port)
         elif plan.router:
-            claims.enter_context(claim_ports(HOST, [plan.router], "--router"))
+            claims.enter_context(claim_ports(LOOPBACK, [plan.router], "--router"))
         listener = claims.enter_context(listen(folder))
         if plan.tls:
             certificates.prepare(folder)
@@ -132,4 +133,4 @@ async def _supervise(
             with trio.move_on_after(FAREWELL_LIMIT):
                 await control.drain()
             nursery.cancel_scope.cancel()
-    return supervisor.failure.exit_code if supervisor.failure else EXIT_DONE
+    return get_exit_code(supervisor.failure) if supervisor.failure else EXIT_DONE

@@ -12,24 +12,20 @@ import click
 from click.core import ParameterSource
 
 from sentrio.cluster.operator.deployment.local.folder import read_size
-from sentrio.cluster.operator.deployment.local.plan import (
-    ANY_PORT,
-    FIRST_PORT,
-    HOST,
-    LAST_PORT,
-    Plan,
-)
+from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, FIRST_PORT, Plan
 from sentrio.cluster.operator.tool.layout import FEWEST_MASTERS
 from sentrio.cluster.operator.up.ports import find_ports
+from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config import make_config
 from sentrio.node.config.settings import STATEMENTS
+from sentrio.node.protocol.ports import MAX_PORT
 
 
 def parse_port(_: click.Context, __: click.Parameter, value: str) -> int:
     """Return a port, or 0 for `auto`. Raises BadParameter."""
     if value == "auto":
         return 0
-    if not value.isdecimal() or not 1 <= int(value) <= 65535:
+    if not value.isdecimal() or not 1 <= int(value) <= MAX_PORT:
         raise click.BadParameter(f"'{value}' is neither a port nor `auto`.")
     return int(value)
 
@@ -38,7 +34,7 @@ def parse_router_port(_: click.Context, __: click.Parameter, value: str) -> int:
     """Return a port, 0 for `no`, or ANY_PORT for `auto`. Raises BadParameter."""
     if value in ("auto", "no"):
         return ANY_PORT if value == "auto" else 0
-    if not value.isdecimal() or not 1 <= int(value) <= LAST_PORT:
+    if not value.isdecimal() or not 1 <= int(value) <= MAX_PORT:
         raise click.BadParameter(f"'{value}' is neither a port, `auto` nor `no`.")
     return int(value)
 
@@ -77,14 +73,14 @@ def make_plan(
         )
     if not plan.port:
         plan = replace(plan, port=FIRST_PORT)
-        plan = replace(plan, port=find_ports(HOST, plan.ports, least=0) or FIRST_PORT)
-    if max(plan.ports) > LAST_PORT:
+        plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, least=0) or FIRST_PORT)
+    if max(plan.ports) > MAX_PORT:
         raise click.UsageError(
-            f"The cluster needs ports up to {max(plan.ports)}, and there are only {LAST_PORT}. "
+            f"The cluster needs ports up to {max(plan.ports)}, and there are only {MAX_PORT}. "
             "Lower --port."
         )
-    if max(plan.metrics_ports, default=0) > LAST_PORT:
-        raise click.UsageError(f"The ports for metrics would exceed {LAST_PORT}.")
+    if max(plan.metrics_ports, default=0) > MAX_PORT:
+        raise click.UsageError(f"The ports for metrics would exceed {MAX_PORT}.")
     if plan.router in (*plan.ports, *plan.metrics_ports):
         raise click.UsageError(
             f"--router: the cluster itself needs port {plan.router}. Choose another port."

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.node.protocol.ports import MAX_PORT
 
-LARGEST: Final = 65535
 STEP: Final = 100
 """The distance between the ports in use and the ones that are suggested instead."""
 _LISTENING: Final = "0A"
@@ -41,7 +41,7 @@ def claim_ports(host: str, ports: Sequence[int], option: str = "--port") -> Iter
 @contextlib.contextmanager
 def claim_next_port(host: str, port: int) -> Iterator[int]:
     """Claim the first port from this one on that is free, and return it. Raises Refused."""
-    for number in range(port, LARGEST + 1):
+    for number in range(port, MAX_PORT + 1):
         with contextlib.ExitStack() as claims:
             if _claim(claims, number) and is_free(host, number):
                 yield number
@@ -85,7 +85,7 @@ def find_ports(host: str, ports: Sequence[int], least: int = STEP) -> int:
 
     The range is at least ``least`` ports above.
     """
-    for shift in range(least, LARGEST - max(ports) + 1, STEP):
+    for shift in range(least, MAX_PORT - max(ports) + 1, STEP):
         if all(is_free(host, port + shift) for port in ports):
             return ports[0] + shift
     return 0

@@ -21,7 +21,7 @@ from typing import Final
 
 import trio
 
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from sentrio.node.system.parent import die_with_parent
 
 LOG_NAME: Final = "node.log"

@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.diagnosis import EPOCHS, OPEN, diagnose
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.sentinels import (
     MonitoredCluster,
@@ -17,7 +17,8 @@ from sentrio.cluster.operator.deployment.sentinels import (
 )
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.up.processes import Process
-from sentrio.node.client.connection import ErrorReply, parse_info
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 
 START_LIMIT: Final = 600.0
 """Seconds until all nodes must answer. Loading a large dataset takes long."""
@@ -90,13 +91,7 @@ async def find_obstacle(fleet: Fleet, sentinels: Sequence[Process]) -> str:
     """
     try:
         topology = await fleet.survey()
-        answers = await fleet.ask_all(topology.members.values(), [["INFO", "replication"]])
-        links = {
-            node_id: parse_info(replies[0]).get("master_link_status", "")
-            for node_id, replies in answers.items()
-            if not isinstance(replies, Unreachable)
-        }
-        found = check_nodes(topology, links)
+        found = check_nodes(topology, await fleet.ask_links(topology))
         for process in sentinels:
             if not found:
                 monitored = await ask_sentinel(fleet, process.address)

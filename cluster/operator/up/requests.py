@@ -21,13 +21,14 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.control import Handler
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
-from sentrio.cluster.operator.deployment.local.plan import HOST
 from sentrio.cluster.operator.tool.membership import describe_member
 from sentrio.cluster.operator.up.processes import LOG_NAME, Process
 from sentrio.cluster.operator.up.supervisor import Supervisor
+from sentrio.node.client.address import LOOPBACK
+from sentrio.node.client.errors import Unreachable
 
 MEMBER_FIELDS: Final = ("id", "role", "master", "slots", "slots_count", "keys", "epoch", "state")
 """What `status` adds to each node: None if the node does not answer."""
@@ -59,7 +60,7 @@ class Requests:
             "log": str(folder / UP_LOG_NAME),
             "process_id": os.getpid(),
             "connect": {
-                "host": HOST,
+                "host": LOOPBACK,
                 "port": plan.port,
                 "url": plan.make_url(plan.port),
                 "command": plan.connect_command(folder),

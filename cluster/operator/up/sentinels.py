@@ -7,13 +7,13 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.deployment.errors import Unreachable
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES
 from sentrio.cluster.operator.deployment.local.folder import SENTINEL_PREFIX, sentinel_home
 from sentrio.cluster.operator.deployment.local.plan import Plan
 from sentrio.cluster.operator.up.processes import Process
-from sentrio.node.client.connection import Address, ErrorReply
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.words import quote, split_words
 from sentrio.node.system.replacement import replace_file
 

@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.local.control import ask, connect
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 
 START_INTERVAL: Final = 0.2
 """Seconds between two looks whether the cluster has been formed."""

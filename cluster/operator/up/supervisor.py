@@ -12,7 +12,13 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError, find_failure
+from sentrio.cluster.operator.deployment.errors import (
+    EXPECTED_ERRORS,
+    Failed,
+    Refused,
+    ToolError,
+    find_failure,
+)
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.local.certificates import describe_options, open_folder
 from sentrio.cluster.operator.deployment.local.folder import (
@@ -21,12 +27,13 @@ from sentrio.cluster.operator.deployment.local.folder import (
     node_home,
     sentinel_home,
 )
-from sentrio.cluster.operator.deployment.local.plan import HOST, OWN_SENTINEL, Plan
+from sentrio.cluster.operator.deployment.local.plan import OWN_SENTINEL, Plan
 from sentrio.cluster.operator.up.formation import form
 from sentrio.cluster.operator.up.processes import Process, start, stop
 from sentrio.cluster.operator.up.readiness import await_answers, await_router, find_obstacle
 from sentrio.cluster.operator.up.sentinels import CLUSTER_NAME, CONFIG_NAME, adjust, prepare
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.client.errors import Unreachable
 
 READY_LIMIT: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""
@@ -59,7 +66,7 @@ class Supervisor:
         it is stopped.
         """
         self.stopped = trio.Event()
-        self.failure: ToolError | None = None
+        self.failure: ToolError | Unreachable | None = None
         """Why the cluster stopped without a request."""
         self._work = trio.CancelScope()
         self._ending = trio.CancelScope(shield=True)
@@ -83,7 +90,7 @@ class Supervisor:
                 await self._run_cluster()
         except Exception as raised:
             error = find_failure(raised)
-            if not isinstance(error, ToolError):
+            if not isinstance(error, EXPECTED_ERRORS):
                 raise
             self.failure = error
         finally:
@@ -162,7 +169,9 @@ class Supervisor:
         self._start_sentinels()
         if plan.router:
             home = self.folder.absolute() / ROUTER_HOME
-            self.routers.append(self._start(plan.router_words(), home, Address(HOST, plan.router)))
+            self.routers.append(
+                self._start(plan.router_words(), home, Address(LOOPBACK, plan.router))
+            )
         await form(self.fleet, plan, self.tell)
         await self._adjust_sentinels()
         await self.await_answers(self.routers)

@@ -6,7 +6,7 @@ import pytest
 
 from sentrio.node.protocol.resp import Error
 from sentrio.sentinel.machine.handover import CATCH_UP_TIMEOUT, SWAP_TIMEOUT
-from sentrio.sentinel.machine.information import parse_information
+from sentrio.sentinel.machine.information import read_information
 from sentrio.sentinel.machine.machine import Refused, Request
 from sentrio.sentinel.machine.state import Link
 from tests.unit.sentinel.stage import IP, MASTER, Stage, master_info, replica_info
@@ -146,7 +146,7 @@ def test_the_links_stay_until_the_old_master_has_been_sent_its_demotion() -> Non
     stage.run(100)
     link = stage.replica(1001).link
     stage.silent.add(1001)
-    stage.machine.roles.refresh(stage.replica(1001), parse_information(master_info(1001)))
+    stage.machine.roles.refresh(stage.replica(1001), read_information(master_info(1001)))
     stage.run(300)
     assert link.pending
     assert stage.master.address.port == MASTER

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from sentrio.sentinel.machine.hello import Hello, parse_hello
-from sentrio.sentinel.machine.information import parse_information
+from sentrio.sentinel.machine.information import read_information
 
 ID = "0123456789abcdef0123456789abcdef01234567"
 
 
 def test_a_master_tells_its_replicas_in_both_formats() -> None:
-    information = parse_information(
+    information = read_information(
         f"# Server\r\nrun_id:{ID}\r\n# Replication\r\nrole:master\r\nconnected_slaves:4\r\n"
         "slave0:ip=10.0.0.2,port=6380,state=online,offset=14,lag=1\r\n"
         "slave1:10.0.0.3,6381,online\r\n"
@@ -25,7 +25,7 @@ def test_a_master_tells_its_replicas_in_both_formats() -> None:
 
 
 def test_a_replica_tells_how_it_is() -> None:
-    information = parse_information(
+    information = read_information(
         f"run_id:{ID}\r\nrole:slave\r\nmaster_host:master.example\r\nmaster_port:6379\r\n"
         "master_link_status:down\r\nmaster_link_down_since_seconds:12\r\n"
         "slave_repl_offset:42\r\nslave_priority:7\r\nreplica_announced:0\r\n"
@@ -41,7 +41,7 @@ def test_a_replica_tells_how_it_is() -> None:
 
 
 def test_what_is_missing_or_damaged_has_no_value() -> None:
-    information = parse_information("run_id:short\r\nrole:other\r\nmaster_port:x\r\nno line\r\n")
+    information = read_information("run_id:short\r\nrole:other\r\nmaster_port:x\r\nno line\r\n")
     assert information.run_id == ""
     assert information.role == ""
     assert information.master_port is None

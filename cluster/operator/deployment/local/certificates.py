@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import os
 import shlex
-from importlib import import_module
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from sentrio.cluster.operator.deployment.encryption import open_network
 from sentrio.node.system.network import Connector, SystemNetwork
@@ -32,7 +31,8 @@ def prepare(folder: Path) -> None:
     home = folder / FOLDER
     if (home / AUTHORITY).exists():
         return
-    trustme: Any = import_module("trustme")  # takes long, and is needed only once
+    import trustme  # takes long, and is needed only once
+
     home.mkdir(parents=True, exist_ok=True)
     authority = trustme.CA(organization_name="sentrio up")
     for name in ("server", "client"):

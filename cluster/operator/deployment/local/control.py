@@ -3,7 +3,7 @@
 A client sends requests, one a line, of words that are separated by spaces. Each is answered by JSON
 objects, one a line. While the request is in progress, `{"event": TEXT}` tells what happens in the
 cluster. The last object is `{"result": ANY}` or `{"error": TEXT, "exit_code": NUMBER}`. Requests on
-one connection are executed in turn. :mod:`sentrio.cluster.operator.up.requests` lists them. To try one:
+one connection are executed in turn. `up/requests.py` lists them. To try one:
 
     echo processes | nc -U sentrio-cluster/up.sock
 
@@ -26,8 +26,16 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError, Unreachable
+from sentrio.cluster.operator.deployment.errors import (
+    EXIT_REFUSED,
+    EXIT_UNREACHABLE,
+    EXPECTED_ERRORS,
+    Failed,
+    Refused,
+    describe_error,
+)
 from sentrio.cluster.operator.deployment.local.folder import SOCKET_NAME, UP_LOG_NAME
+from sentrio.node.client.errors import Unreachable
 from sentrio.node.system.network import SystemNetwork
 
 LONGEST_PATH: Final = 103
@@ -101,9 +109,9 @@ class Link:
         await self._stream.aclose()
 
 
-def find_error(code: int) -> type[ToolError]:
+def find_error(code: int) -> type[Exception]:
     """Return the error that has an exit code."""
-    known = {error.exit_code: error for error in (Refused, Unreachable)}
+    known: dict[int, type[Exception]] = {EXIT_REFUSED: Refused, EXIT_UNREACHABLE: Unreachable}
     return known.get(code, Failed)
 
 
@@ -288,5 +296,5 @@ class Control:
             if handler is None:
                 raise Refused(f"Unknown request. There are: {', '.join(self._handlers)}.")
             return {"result": await handler(words[1:])}
-        except ToolError as error:
-            return {"error": str(error), "exit_code": error.exit_code}
+        except EXPECTED_ERRORS as error:
+            return describe_error(error)

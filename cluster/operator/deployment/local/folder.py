@@ -23,7 +23,7 @@ from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.local.plan import Plan
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from sentrio.node.system.replacement import read_file, replace_file
 
 DEFAULT: Final = Path("sentrio-cluster")

@@ -11,12 +11,11 @@ from typing import Final
 
 import sentrio
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES, describe_options
-from sentrio.node.client.connection import Address, Credentials
+from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.client.login import Credentials
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
-HOST: Final = "127.0.0.1"
 FIRST_PORT: Final = 7000
-LAST_PORT: Final = 65535
-BUS_DISTANCE: Final = 10000
 SENTINEL_DISTANCE: Final = 20000
 """The distance from the first node's port to the first sentinel's."""
 PROGRAM: Final = [sys.executable, str(Path(sentrio.__file__).with_name("__main__.py"))]
@@ -73,20 +72,20 @@ class Plan:
     @property
     def addresses(self) -> list[Address]:
         """The addresses at which the nodes listen."""
-        return [Address(HOST, self.port + n) for n in range(self.nodes)]
+        return [Address(LOOPBACK, self.port + n) for n in range(self.nodes)]
 
     @property
     def sentinel_addresses(self) -> list[Address]:
         """The addresses at which the sentinels listen."""
         first = self.port + SENTINEL_DISTANCE
-        return [Address(HOST, first + n) for n in range(self.sentinels)]
+        return [Address(LOOPBACK, first + n) for n in range(self.sentinels)]
 
     @property
     def ports(self) -> list[int]:
         """The ports of the nodes, of their bus and of the sentinels, which all follow `port`."""
         nodes = [address.port for address in self.addresses]
         sentinels = [address.port for address in self.sentinel_addresses]
-        return [*nodes, *(port + BUS_DISTANCE for port in nodes), *sentinels]
+        return [*nodes, *(port + BUS_PORT_OFFSET for port in nodes), *sentinels]
 
     @property
     def metrics_ports(self) -> list[int]:
@@ -123,7 +122,7 @@ class Plan:
 
     def make_url(self, port: int) -> str:
         """Return the URL of a port of the cluster, without a password."""
-        return f"redis{'s' if self.tls else ''}://{HOST}:{port}"
+        return f"redis{'s' if self.tls else ''}://{LOOPBACK}:{port}"
 
     @property
     def node_timeout(self) -> int:
@@ -157,7 +156,7 @@ class Plan:
         return [
             *OWN_ROUTER,
             *("--cluster", ",".join(map(str, self.addresses))),
-            *("--tls-port" if self.tls else "--port", str(self.router), "--bind", HOST),
+            *("--tls-port" if self.tls else "--port", str(self.router), "--bind", LOOPBACK),
             *(ENCRYPTED if self.tls else ()),
             *(("--masteruser", self.user) if self.user else ()),
             *(("--masterauth", self.password) if self.password else ()),

@@ -17,7 +17,7 @@ from sentrio.cluster.operator.chaos.follower import (
 )
 from sentrio.cluster.operator.chaos.lookout import Lookout, find_disagreement, find_trouble, locate
 from sentrio.cluster.operator.chaos.schedule import MASTER, REPLICA, SENTINEL, ClusterSize, Place
-from sentrio.cluster.operator.deployment.errors import Failed, Unreachable
+from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.sentinels import (
     MonitoredCluster,
@@ -25,14 +25,11 @@ from sentrio.cluster.operator.deployment.sentinels import (
     MonitoredShard,
 )
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.node.client.connection import (
-    Address,
-    Connection,
-    Credentials,
-    ErrorReply,
-    Reply,
-    Word,
-)
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.tool.drawn import Node, member, node_id, topology
 
@@ -45,7 +42,7 @@ def address(number: int) -> Address:
     return Address("127.0.0.1", 7000 + number)
 
 
-class Script(Connection):
+class Script(AsyncConnection):
     """Answers from the fleet's script. An exception in the script is raised."""
 
     def __init__(self, where: Address, fleet: ScriptedFleet) -> None:
@@ -77,7 +74,9 @@ class ScriptedFleet(Fleet):
         self.closed: set[Address] = set()
 
     @asynccontextmanager
-    async def connected(self, address: Address, database: int = 0) -> AsyncIterator[Connection]:
+    async def connected(
+        self, address: Address, database: int = 0
+    ) -> AsyncIterator[AsyncConnection]:
         yield Script(address, self)
 
 

@@ -33,7 +33,7 @@ from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.control import Control, listen
 from sentrio.cluster.operator.deployment.local.folder import PLAN_NAME
 from sentrio.cluster.operator.up.processes import start, stop
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 from sentrio.testing import scale_timeout
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from sentrio.cluster.operator.deployment.ranges import format_ranges, parse_view
+from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
+from sentrio.node.client.topology import parse_view
 
 
 def node_id(number: int) -> str:

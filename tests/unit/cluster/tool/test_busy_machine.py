@@ -15,14 +15,11 @@ from sentrio.cluster.operator.tool.batches import ROUND_SECONDS
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import Mover
 from sentrio.cluster.operator.tool.planning import Move
-from sentrio.node.client.connection import (
-    Address,
-    Connection,
-    Credentials,
-    ErrorReply,
-    Reply,
-    Word,
-)
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.tool.drawn import Node, node_id, topology
 
@@ -59,7 +56,7 @@ class Machine:
         self.rounds.append(trio.current_time() - begin)
 
 
-class Line(Connection):
+class Line(AsyncConnection):
     """A connection to one of the machine's nodes."""
 
     def __init__(self, machine: Machine, address: Address) -> None:
@@ -67,7 +64,7 @@ class Line(Connection):
         self._machine = machine
 
     async def pipeline(
-        self, requests: Iterable[Sequence[Word]], patience: float = 0.0
+        self, requests: Iterable[Sequence[Word]], extra_timeout: float = 0.0
     ) -> list[Reply]:
         await self._machine.wake()
         return [await self._answer(words) for words in requests]
@@ -97,7 +94,7 @@ class LocalFleet(Fleet):
         super().__init__(SystemNetwork(), Address("127.0.0.1", 7001), Credentials(), 1.0)
         self._machine = machine
 
-    def open(self, address: Address, timeout: float, database: int = 0) -> Connection:
+    def open(self, address: Address, timeout: float, database: int = 0) -> AsyncConnection:
         return Line(self._machine, address)
 
 

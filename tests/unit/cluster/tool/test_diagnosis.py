@@ -47,7 +47,7 @@ def test_open_slots() -> None:
 def test_uncovered_slots_and_unreachable_nodes() -> None:
     one, two = Node(1, FIRST, epoch=1), Node(2, SECOND, epoch=2)
     cluster = Topology({one.id: member(one, [one, two])})
-    cluster.absent[two.id] = cluster.members[one.id].view.nodes[two.id]
+    cluster.absent[two.id] = cluster.members[one.id].view.lines[two.id]
     cluster.reasons[two.id] = "Connection refused"
     found = diagnose(cluster)
     assert [finding.kind for finding in found] == [UNCOVERED, UNREACHABLE]

@@ -10,11 +10,12 @@ import trio
 import trio.testing
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Unreachable
 from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.tool.membership import del_node
 from sentrio.cluster.operator.tool.move_options import MoveOptions
-from sentrio.node.client.connection import Address, Credentials
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 
 A, B, FOREIGN = "a" * 40, "b" * 40, "f" * 40

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.layout import count_together, plan_layout, share_slots
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.ranges import parse_view
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.names import find_master, find_member, find_node
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
+from sentrio.node.client.topology import parse_view
 
 ENTRY, NEIGHBOUR, FAR, DOWN = (
     start.ljust(40, "0") for start in ("aaaa1111", "aaaa2222", "7002cccc", "dddddddd")
@@ -27,9 +27,9 @@ def survey(host: str = "10.0.0.1") -> Topology:
     for at, node_id in enumerate((ENTRY, NEIGHBOUR, FAR)):
         marks = ["myself," if at == other else "" for other in range(3)]
         view = parse_view("\n".join(line.format(*marks) for line in LINES))
-        address = Address(host, 7000) if node_id == ENTRY else view.me.address
+        address = Address(host, 7000) if node_id == ENTRY else view.own.address
         members[node_id] = Member(address, view)
-    down = members[ENTRY].view.nodes[DOWN]
+    down = members[ENTRY].view.lines[DOWN]
     return Topology(members, {DOWN: down}, {DOWN: "Connection refused"}, ENTRY)
 
 

@@ -8,10 +8,11 @@ import click
 import trio
 from click.testing import CliRunner
 
+from sentrio.cluster.operator.cli.options import common
 from sentrio.cluster.operator.cli.run import Run
 from sentrio.cluster.operator.deployment.errors import EXIT_PROBLEMS
-from sentrio.cluster.operator.tool.options import common
-from sentrio.node.client.connection import Address, ErrorReply
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply
 
 
 def test_an_error_reply_is_reported_without_a_traceback() -> None:

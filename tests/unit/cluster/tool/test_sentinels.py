@@ -13,11 +13,11 @@ from sentrio.cluster.operator.deployment.sentinels import (
     diagnose_sentinel,
     list_shards,
     parse_cluster,
-    parse_fields,
 )
 from sentrio.cluster.operator.up.readiness import check_sentinel
 from sentrio.cluster.operator.up.sentinels import describe, read_password
-from sentrio.node.client.connection import Address, Reply
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, parse_pairs
 from tests.unit.cluster.tool.drawn import Node, node_id, topology
 
 HERE = Address("127.0.0.1", 27001)
@@ -109,7 +109,7 @@ def test_when_a_sentinel_is_ready() -> None:
 @pytest.mark.parametrize("reply", [None, [b"a"], 5, b"x"])
 def test_what_is_no_answer(reply: Reply) -> None:
     with pytest.raises(ValueError, match="not a list of fields"):
-        parse_fields(reply)
+        parse_pairs(reply)
 
 
 def test_config_files() -> None:

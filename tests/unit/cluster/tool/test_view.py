@@ -8,14 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.cluster.operator.deployment.ranges import (
-    format_ranges,
-    list_ranges,
-    parse_ranges,
-    parse_view,
-)
-from sentrio.node.client.connection import Address, Credentials, parse_address
-from sentrio.node.client.topology import NotClusterNodes
+from sentrio.cluster.operator.deployment.ranges import format_ranges, list_ranges, parse_ranges
+from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import NotClusterNodes, parse_view
 from sentrio.node.protocol.slots import SLOTS
 
 A, B, C = (letter * 40 for letter in "abc")
@@ -32,21 +28,21 @@ TEXT = f"""\
 
 def test_a_view() -> None:
     view = parse_view(TEXT)
-    assert view.myself == A
-    assert view.me.address == Address("127.0.0.1", 7000)
-    assert view.me.bus_port == 17000
-    assert view.me.hostname == "one.example"
-    assert view.me.epoch == 3
-    assert view.me.slots == {*range(100), 200}
-    assert view.migrating == {5: B}
-    assert view.importing == {7: C}
-    assert view.nodes[B].failing
-    assert not view.nodes[B].linked
-    assert view.nodes[C].address == Address("::1", 7002)
-    assert view.nodes[C].master == B
-    assert not view.nodes[C].is_master
-    assert not view.nodes["d" * 40].usable
-    assert set(view.known()) == {A, B, C, "d" * 40}
+    assert view.own.id == A
+    assert view.own.address == Address("127.0.0.1", 7000)
+    assert view.own.bus_port == 17000
+    assert view.own.hostname == "one.example"
+    assert view.own.epoch == 3
+    assert view.own.slot_set == {*range(100), 200}
+    assert view.own.migrating == {5: B}
+    assert view.own.importing == {7: C}
+    assert view.lines[B].is_failing
+    assert not view.lines[B].is_connected
+    assert view.lines[C].address == Address("::1", 7002)
+    assert view.lines[C].master == B
+    assert not view.lines[C].is_master
+    assert not view.lines["d" * 40].is_usable
+    assert set(view.members()) == {A, B, C, "d" * 40}
     assert view.owner(300) == B
     assert view.owner(301) == ""
 

@@ -6,7 +6,7 @@ import datetime as dt
 from dataclasses import replace
 
 from sentrio.cluster.operator.top.survey import Failover, Node, Role, Survey
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
 MOMENT = dt.datetime(2026, 1, 2, 3, 4, 5, tzinfo=dt.UTC)

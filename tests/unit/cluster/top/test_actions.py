@@ -10,7 +10,7 @@ from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.top.actions import choose_method, choose_replica, plan_failover
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.survey import Level, Survey
-from sentrio.node.client.connection import Credentials
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.top.surveys import at, change, make_cluster
 

@@ -17,7 +17,9 @@ from sentrio.cluster.operator.top.chooser import Chooser
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.panels import Confirmation, ListingPage
 from sentrio.cluster.operator.top.survey import Event, Level, Role, Survey
-from sentrio.node.client.connection import Address, Credentials, Reply, Word
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout
 from tests.unit.cluster.top.surveys import MOMENT, at, change, make_cluster, make_failover

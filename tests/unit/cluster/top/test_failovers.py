@@ -9,7 +9,7 @@ from sentrio.cluster.operator.top.failovers import (
     Succession,
     find_orphans,
 )
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from tests.unit.cluster.top.surveys import at
 
 OLD, NEW, OTHER = at(7000), at(7001), at(7002)

@@ -6,7 +6,7 @@ import pytest
 
 from sentrio.cluster.operator.top.monitoring import parse_hello, read_event, read_masters
 from sentrio.cluster.operator.top.survey import Level
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from tests.unit.cluster.top.surveys import at
 
 

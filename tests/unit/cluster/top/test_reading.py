@@ -6,17 +6,19 @@ from collections.abc import Mapping
 
 import pytest
 
-from sentrio.cluster.operator.top.probes import NodeProbe, count_keys, read_replicas
+from sentrio.cluster.operator.top.probes import NodeProbe
 from sentrio.cluster.operator.top.reading import REFUSED, arrange, describe, describe_version
 from sentrio.cluster.operator.top.survey import Level
-from sentrio.node.client.connection import Connection, Credentials
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.info import count_keys, list_replicas
+from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.top.surveys import at, change, make_cluster
 
 
 def probe(info: Mapping[str, str], fault: str = "") -> NodeProbe:
     """Return a probe of a node that has answered with these fields."""
-    connection = Connection(SystemNetwork(), at(7000), Credentials(), 1.0)
+    connection = AsyncConnection(SystemNetwork(), at(7000), Credentials(), 1.0)
     made = NodeProbe(connection, 1.0, lambda: None)
     made.has_answered = True
     made.info = info
@@ -80,8 +82,9 @@ def test_replicas_of_replicas_and_lost_replicas_are_shown() -> None:
 
 
 def test_figures() -> None:
-    assert count_keys({"db0": "keys=3,expires=0,avg_ttl=0", "db12": "keys=4", "dbx": "keys=9"}) == 7
+    keyspace = {"db0": "keys=3,expires=0,avg_ttl=0", "db12": "keys=4", "dbx": "keys=9"}
+    assert count_keys(keyspace) == {0: 3, 12: 4}
     info = {"slave0": "ip=127.0.0.1,port=7001,state=online", "slave_repl_offset": "7"}
-    assert read_replicas(info) == [at(7001)]
+    assert list_replicas(info) == [at(7001)]
     assert describe_version({"redis_version": "7.2.4", "valkey_version": "9.1.2"}) == "Valkey 9.1.2"
     assert describe_version({"redis_version": "7.0.15"}) == "Redis 7.0.15"

@@ -17,7 +17,7 @@ from sentrio.cluster.operator.top.table import (
     format_count,
     format_lines,
 )
-from sentrio.node.client.connection import Address
+from sentrio.node.client.address import Address
 from tests.unit.cluster.top.surveys import change, make_cluster, make_failover, slots
 
 

@@ -1,0 +1,108 @@
+"""The options with which a program reaches servers. Those for TLS have redis-cli's names.
+
+A shell that completes a command line waits for this module, so it imports the network only on use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import click
+
+from sentrio.node.client.address import parse_address
+
+if TYPE_CHECKING:
+    from sentrio.node.system.network import Connector
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class Notation(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
+    """A type of values that ``read`` parses. It raises ValueError for typing errors."""
+
+    def __init__(self, name: str, read: Callable[[str], Any]) -> None:
+        self.name = name
+        self._read = read
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the parsed value, or the text itself while a shell completes a command line."""
+        if ctx is not None and ctx.resilient_parsing:
+            return value
+        try:
+            return self._read(value)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
+ADDRESS: Final = Notation("address", parse_address)
+
+
+def add_options(function: F, options: Sequence[Callable[[F], F]]) -> F:
+    """Add options to a command. Its help lists them in this order."""
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def common(function: F) -> F:
+    """Add the options that all commands have."""
+    options = [
+        click.option("--user", default="", help="The user to authenticate as."),
+        click.option(
+            "-a",
+            "--password",
+            default="",
+            envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
+            help="The nodes' password. It is safer to set SENTRIO_AUTH or REDISCLI_AUTH.",
+        ),
+        click.option("--askpass", is_flag=True, help="Ask for the password."),
+        click.option(
+            "--timeout",
+            type=click.FloatRange(min=0, min_open=True),
+            default=5.0,
+            show_default=True,
+            metavar="SECONDS",
+            help="How long to wait for a node's answer.",
+        ),
+        click.option(
+            "--json", "as_json", is_flag=True, help="Print one JSON document to standard output."
+        ),
+    ]
+    return add_options(encrypted(function), options)
+
+
+def encrypted(function: F) -> F:
+    """Add redis-cli's options for TLS."""
+    options = [
+        click.option("--tls", is_flag=True, help="Connect with TLS."),
+        click.option("--cacert", default="", metavar="FILE", help="The authority to trust."),
+        click.option("--cacertdir", default="", metavar="DIR", help="A folder of authorities."),
+        click.option("--cert", default="", metavar="FILE", help="The certificate to present."),
+        click.option("--key", default="", metavar="FILE", help="Its private key."),
+        click.option("--insecure", is_flag=True, help="Trust any server."),
+        click.option("--sni", default="", metavar="HOST", help="The name to ask the server for."),
+        click.option("--tls-ciphers", default="", metavar="LIST", help="Ciphers up to TLS 1.2."),
+        click.option("--tls-ciphersuites", default="", metavar="LIST", help="Those of TLS 1.3."),
+    ]
+    return add_options(function, options)
+
+
+def take_network(options: dict[str, Any]) -> Connector:
+    """Remove the options for TLS from ``options``, and return the network to use.
+
+    Raises UsageError.
+    """
+    from sentrio.cluster.operator.deployment.encryption import open_network
+    from sentrio.node.system.network import SystemNetwork
+
+    names = ("cacert", "cacertdir", "cert", "key", "insecure", "sni")
+    values = {name: options.pop(name) for name in names}
+    ciphers = options.pop("tls_ciphers"), options.pop("tls_ciphersuites")
+    if not options.pop("tls"):
+        if any(values.values()) or any(ciphers):
+            raise click.UsageError("The options for certificates and ciphers need --tls.")
+        return SystemNetwork()
+    if bool(values["cert"]) != bool(values["key"]):
+        raise click.UsageError("--cert and --key are only useful together.")
+    return open_network(ciphers=ciphers, **values)
