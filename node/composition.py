@@ -45,7 +45,6 @@ from sentrio.node.services.keys.expiration import Expiration
 from sentrio.node.services.memory.commands import Memory
 from sentrio.node.services.memory.eviction import Eviction
 from sentrio.node.services.memory.lazy_free import Reclamation
-from sentrio.node.services.producer_memory import ProducerMemory
 from sentrio.node.services.pubsub import PubSub
 from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.services.transactions import Transactions
@@ -65,6 +64,7 @@ from sentrio.node.types.stream import group_commands as stream_groups
 from sentrio.node.types.stream import info_commands as stream_information
 from sentrio.node.types.stream import producer_commands as stream_producers
 from sentrio.node.types.stream import read_commands as stream_reads
+from sentrio.node.types.stream.component import ProducerMemory
 from sentrio.node.types.string import bit_fields, bitmaps, bounded_increments, comparisons
 from sentrio.node.types.string import commands as strings
 from sentrio.node.types.string import hyperloglog_commands as hyperloglogs

@@ -82,7 +82,6 @@ from sentrio.node.rdb.format import (
 )
 from sentrio.node.rdb.lzf import MOST_EXPANSION, decompress
 from sentrio.node.rdb.packed import decode_listpack, decode_ziplist
-from sentrio.node.rdb.stream_reader import StreamReader
 from sentrio.node.rdb.values import (
     NESTED,
     decode_nested,
@@ -96,6 +95,7 @@ from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.types.hash.value import LATEST, Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
+from sentrio.node.types.stream.reader import StreamReader
 from sentrio.node.types.zset.value import SortedSet
 
 Value = bytes | bytearray | Collection

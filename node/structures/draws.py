@@ -6,7 +6,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.structures.collection import SMALL
-from sentrio.node.types.hash.fields import ALL
+from sentrio.node.structures.fields import ALL
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields, Members, ScoreMap

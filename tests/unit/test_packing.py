@@ -17,7 +17,7 @@ from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.structures.collection import Collection, Limits
-from sentrio.node.types.hash.fields import ALL, make_fields
+from sentrio.node.structures.fields import ALL, make_fields
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.elements import make_elements
 from sentrio.node.types.list.value import List

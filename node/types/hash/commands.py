@@ -20,7 +20,7 @@ from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Dat
 from sentrio.node.protocol.long_double import INFINITE, add, format_long_double, parse_long_double
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
-from sentrio.node.types.hash.fields import ALL
+from sentrio.node.structures.fields import ALL
 from sentrio.node.types.hash.value import Hash
 
 GROUP: Final = Group("hash")

@@ -11,9 +11,9 @@ from mypy_extensions import mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.structures.draws import random_name, random_names, sample_names
+from sentrio.node.structures.fields import ALL, EMPTY_BYTES, make_fields
 from sentrio.node.structures.table import scan_buckets
 from sentrio.node.types.hash.field_deadlines import NO_DEADLINE, FieldDeadlines
-from sentrio.node.types.hash.fields import ALL, EMPTY_BYTES, make_fields
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields
@@ -29,7 +29,7 @@ LATEST: Final = (1 << 46) - 1
 class Hash(Packable):
     """Fields and their values, both bytes.
 
-    `fields` may be read directly (see :mod:`.fields`). `compact` is true while the encoding is
+    `fields` may be read directly (see :mod:`sentrio.node.structures.fields`). `compact` is true while the encoding is
     "listpack".
 
     `deadlines` is None until a field expires. Fields that have expired remain until they are

@@ -2,7 +2,7 @@
 
 With a compiler they are packed (``members.h``): a member takes a byte more than its characters, and
 a few more in a large set. Without one, they are in a dict, or a Table, like the fields of a hash
-(:mod:`sentrio.node.types.hash.fields`), which describes the buckets.
+(:mod:`sentrio.node.structures.fields`), which describes the buckets.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.protocol.number import is_integer
+from sentrio.node.structures.fields import ALL, PlainFields, measure_empty
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.types.hash.fields import ALL, PlainFields, measure_empty
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Members

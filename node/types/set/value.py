@@ -12,8 +12,8 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.protocol.number import is_integer
 from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.structures.draws import random_name, random_names, sample_names
+from sentrio.node.structures.fields import ALL
 from sentrio.node.structures.table import scan_buckets
-from sentrio.node.types.hash.fields import ALL
 from sentrio.node.types.set.members import EMPTY_BYTES, HASHTABLE, INTSET, LISTPACK, make_members
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from struct import Struct
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.structures.fields import PlainFields, measure_empty
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.types.hash.fields import PlainFields, measure_empty
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import ScoreMap

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from sentrio.node.types.hash.fields import ALL, PlainFields, make_fields
+from sentrio.node.structures.fields import ALL, PlainFields, make_fields
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from sentrio.node.types.hash.fields import ALL
+from sentrio.node.structures.fields import ALL
 from sentrio.node.types.set.members import (
     DIFFERENCE,
     HASHTABLE,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from sentrio.node.structures.draws import random_name
-from sentrio.node.types.hash.fields import ALL
+from sentrio.node.structures.fields import ALL
 from sentrio.node.types.zset.score_map import PlainScoreMap, make_score_map
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure

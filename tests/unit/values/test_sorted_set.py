@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.node.protocol.resp import encode
 from sentrio.node.structures.collection import Limits
-from sentrio.node.types.hash.fields import ALL
+from sentrio.node.structures.fields import ALL
 from sentrio.node.types.zset.long_scores import LongScores
 from sentrio.node.types.zset.member_range import Bound
 from sentrio.node.types.zset.ranking import MOVED, SAME
