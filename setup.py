@@ -107,6 +107,8 @@ CORE = [
     "sentrio/node/system/tls_wire.py",
     "sentrio/node/types/*/*.py",
 ]
+# Exceptions from CORE. A component derives from an interpreted class.
+INTERPRETED = ["sentrio/node/types/*/component.py", "sentrio/node/types/*/registration.py"]
 # The modules that a profile of a busy server shows. The compiler optimizes them for speed, and
 # hardly optimizes the others, which takes half the time.
 HOT = (
@@ -156,7 +158,7 @@ REASON = "sentrio/node/system/uncompiled.txt"
 def core_modules() -> list[str]:
     """Return the files to compile."""
     found = {path for pattern in CORE for path in Path().glob(pattern) if path.stem != "__init__"}
-    return sorted(map(str, found))
+    return sorted(str(path) for path in found if not any(map(path.match, INTERPRETED)))
 
 
 def find_compiler() -> list[str]:

@@ -1,4 +1,4 @@
-"""The composition of a data node: its command families and components.
+"""The composition of a data node: its data types and components.
 
 Programs that need a different set (cluster mode, a sentinel) pass further components or have a
 composition of their own.
@@ -13,6 +13,7 @@ from typing import Final
 from sentrio.node.config import Config
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component, find_component
+from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.migration.migration import Migration
 from sentrio.node.persistence import dump
 from sentrio.node.persistence.aof import AppendOnlyFile
@@ -38,9 +39,7 @@ from sentrio.node.services.diagnostics.info import Information
 from sentrio.node.services.diagnostics.latency import Latency
 from sentrio.node.services.diagnostics.monitor import Monitor
 from sentrio.node.services.diagnostics.slowlog import SlowLog
-from sentrio.node.services.keys import commands as keys
-from sentrio.node.services.keys import expiry_commands as expiry
-from sentrio.node.services.keys import sort
+from sentrio.node.services.keys import commands, expiry_commands, sort
 from sentrio.node.services.keys.expiration import Expiration
 from sentrio.node.services.memory.commands import Memory
 from sentrio.node.services.memory.eviction import Eviction
@@ -53,57 +52,26 @@ from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import Network
 from sentrio.node.telemetry.telemetry import Telemetry
-from sentrio.node.types.hash import commands as hashes
-from sentrio.node.types.hash import field_commands as hash_fields
-from sentrio.node.types.list import blocking as blocking_lists
-from sentrio.node.types.list import commands as lists
-from sentrio.node.types.set import commands as sets
-from sentrio.node.types.stream import commands as streams
-from sentrio.node.types.stream import deletion_commands as stream_deletion
-from sentrio.node.types.stream import group_commands as stream_groups
-from sentrio.node.types.stream import info_commands as stream_information
-from sentrio.node.types.stream import producer_commands as stream_producers
-from sentrio.node.types.stream import read_commands as stream_reads
-from sentrio.node.types.stream.component import ProducerMemory
-from sentrio.node.types.string import bit_fields, bitmaps, bounded_increments, comparisons
-from sentrio.node.types.string import commands as strings
-from sentrio.node.types.string import hyperloglog_commands as hyperloglogs
-from sentrio.node.types.zset import commands as sorted_sets
-from sentrio.node.types.zset import geo
-from sentrio.node.types.zset import operations as sorted_set_operations
-from sentrio.node.types.zset import pops as sorted_set_pops
+from sentrio.node.types.hash.registration import HASH_TYPE
+from sentrio.node.types.list.registration import LIST_TYPE
+from sentrio.node.types.set.registration import SET_TYPE
+from sentrio.node.types.stream.registration import STREAM_TYPE
+from sentrio.node.types.string.registration import STRING_TYPE
+from sentrio.node.types.zset.registration import ZSET_TYPE
 
-FAMILIES: Final[Sequence[Group]] = (
-    strings.GROUP,
-    comparisons.GROUP,
-    bounded_increments.GROUP,
-    bitmaps.GROUP,
-    bit_fields.GROUP,
-    hyperloglogs.GROUP,
-    geo.GROUP,
-    keys.GROUP,
-    dump.GROUP,
-    expiry.GROUP,
-    sort.GROUP,
-    lists.GROUP,
-    blocking_lists.GROUP,
-    hashes.GROUP,
-    hash_fields.GROUP,
-    sets.GROUP,
-    sorted_sets.GROUP,
-    sorted_set_operations.GROUP,
-    sorted_set_pops.GROUP,
-    streams.GROUP,
-    stream_reads.GROUP,
-    stream_groups.GROUP,
-    stream_deletion.GROUP,
-    stream_producers.GROUP,
-    stream_information.GROUP,
+DATA_TYPES: Final[Sequence[DataType]] = (
+    STRING_TYPE,
+    LIST_TYPE,
+    HASH_TYPE,
+    SET_TYPE,
+    ZSET_TYPE,
+    STREAM_TYPE,
 )
+# The commands for keys of any type.
+KEY_GROUPS: Final[Sequence[Group]] = (commands.GROUP, dump.GROUP, expiry_commands.GROUP, sort.GROUP)
 COMPONENTS: Final[Sequence[Callable[[Server], Component]]] = (
     Information,
     Expiration,
-    ProducerMemory,
     Reclamation,
     Eviction,
     Connections,
@@ -129,6 +97,11 @@ COMPONENTS: Final[Sequence[Callable[[Server], Component]]] = (
 )
 
 
+def list_data_groups(types: Sequence[DataType]) -> list[Group]:
+    """Return all commands that work on data, for a server with these types."""
+    return [*(group for data_type in types for group in data_type.groups), *KEY_GROUPS]
+
+
 def compose(
     config: Config,
     log: Log,
@@ -138,6 +111,7 @@ def compose(
     files: Files = SYSTEM_FILES,
     make_child: Callable[[Server], Child] = Child,
     seed: int | None = None,
+    types: Sequence[DataType] = DATA_TYPES,
 ) -> Server:
     """Return a server with everything that a data node has.
 
@@ -146,9 +120,10 @@ def compose(
     """
 
     def build(server: Server) -> list[Component]:
-        for group in (*FAMILIES, modules.GROUP):
+        for group in (*list_data_groups(types), modules.GROUP):
             server.engine.table.install(group)
         components = [make(server) for make in COMPONENTS]
+        components += [make(server.engine) for each in types for make in each.components]
         functions = Functions(server, find_component(components, Scripts))
         find_component(components, Memory).figures.measure_scripts = functions.measure
         components.append(functions)
@@ -157,7 +132,7 @@ def compose(
             components += extend(server, components)
         return components
 
-    return Server(config, log, clock, network, build, files, seed)
+    return Server(config, log, clock, network, build, files, seed, types)
 
 
 def _make_durable(server: Server, components: Sequence[Component], child: Child) -> list[Component]:

@@ -23,6 +23,8 @@ from sentrio.node.system.compilation import USE_C
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
+from sentrio.node.types.hash.expiry import ExpiringHashes
+from sentrio.node.types.hash.value import Hash
 from tests.wire import Argument, Client, Closed, to_bytes
 
 SLOT_MEMORY: Final = 9 if USE_C else 0
@@ -161,8 +163,8 @@ def read_log(reader: hiredis.Reader) -> list[list[bytes]]:
 def measure_database(db: Database) -> int:
     """Return the memory that a database should have, calculated from its entries."""
     total = SLOT_MEMORY * (db.table.size - 1) + TIMED_MEMORY * db.volatile
-    if db.perishing is not None:
-        total += db.perishing.memory
+    if isinstance(index := db.value_indexes.get(Hash), ExpiringHashes):
+        total += index.keys.memory
     for entry in map(db.table.seek, db.keys()):
         assert entry is not None
         total += entry_memory(entry)

@@ -11,8 +11,9 @@ from sentrio.node.rdb.format import (
     RdbError,
 )
 from sentrio.node.rdb.reader import RdbReader
-from sentrio.node.rdb.writer import RdbWriter, encode_value
+from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.structures.collection import Collection, Limits
+from tests.keyspaces import CODECS, TYPES, encode_value
 
 NOW = 1_700_000_000_000
 Data = dict[bytes, tuple[Any, ...]]
@@ -21,7 +22,7 @@ Data = dict[bytes, tuple[Any, ...]]
 def save(keyspace: Keyspace, policy: str, *, compress: bool = True) -> bytes:
     """Return a file with all keys."""
     parts: list[bytes] = []
-    writer = RdbWriter(parts.append, compress, True)
+    writer = RdbWriter(CODECS, parts.append, compress, True)
     writer.begin({})
     write_dataset(writer, keyspace, policy, lambda _: None)
     writer.end()
@@ -33,7 +34,7 @@ def load(data: bytes, keyspace: Keyspace, policy: str, *, alone: bool, step: int
 
     ``alone``: the table reads nothing itself.
     """
-    reader = RdbReader(keyspace.limits)
+    reader = RdbReader(CODECS, keyspace.limits)
     intake = Intake(keyspace, NOW, policy, sizes=reader.sizes)
     assert reader.feed(data[:9]) == []
     reader.take_simple = None if alone else intake.take_simple
@@ -54,7 +55,7 @@ def load_both_ways(file: bytes, limits: Limits, step: int) -> list[object]:
     """
     found: list[object] = []
     for alone in (True, False):
-        keyspace = Keyspace(2, limits)
+        keyspace = Keyspace(2, TYPES, limits)
         keyspace.now = NOW
         try:
             load(file, keyspace, "noeviction", alone=alone, step=step)

@@ -9,7 +9,7 @@ from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.cluster.router.door import Door
 from sentrio.cluster.router.relay import Relay
 from sentrio.node.client.address import parse_address
-from sentrio.node.composition import FAMILIES
+from sentrio.node.composition import DATA_TYPES, list_data_groups
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.guards import STAGE_ROUTE
@@ -59,7 +59,7 @@ COMPONENTS: Final[Sequence[Callable[[Server], Component]]] = (
 )
 # Commands that the nodes execute. The router has their declarations only.
 REMOTE: Final[Sequence[Group]] = (
-    *FAMILIES,
+    *list_data_groups(DATA_TYPES),
     acl.GROUP,
     configuration.GROUP,
     debugging.GROUP,

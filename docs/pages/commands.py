@@ -8,7 +8,7 @@ from typing import Final
 
 from docs.pages.evidence import find_evidence, find_servers
 from sentrio.cluster.composition import install_cluster
-from sentrio.node.composition import compose
+from sentrio.node.composition import DATA_TYPES, compose
 from sentrio.node.config import make_config
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.syntax import parse, render
@@ -49,15 +49,7 @@ compared with those of Redis 7.0, for all commands that it has.
 """
 
 _TITLES: Final = {
-    "string": "Strings",
-    "bitmap": "Bitmaps",
-    "list": "Lists",
-    "hash": "Hashes",
-    "set": "Sets",
-    "sorted-set": "Sorted sets",
-    "stream": "Streams",
-    "geo": "Geospatial indexes",
-    "hyperloglog": "HyperLogLogs",
+    **{group: title for each in DATA_TYPES for group, title in each.titles.items()},
     "generic": "Keys of any type",
     "pubsub": "Publish and subscribe",
     "transactions": "Transactions",

@@ -31,8 +31,7 @@ from sentrio.node.config.special import (
 )
 from sentrio.node.config.syntax import INT64_MAX, UINT64_MAX
 from sentrio.node.protocol.ports import MAX_PORT
-from sentrio.node.structures.collection import Limits
-from sentrio.node.types.stream.producers import LONGEST_DURATION, MOST_REMEMBERED
+from sentrio.node.structures.collection import MAX_IDMP_DURATION_SECONDS, MAX_IDMP_SIZE, Limits
 
 PERMISSIONS: Final = ("no", "yes", "local")
 LOG_LEVELS: Final = ("debug", "verbose", "notice", "warning", "nothing")
@@ -545,7 +544,7 @@ ENCODINGS: Final[list[Directive]] = [
         "stream-idmp-duration",
         _LIMITS.stream_idmp_duration,
         1,
-        LONGEST_DURATION,
+        MAX_IDMP_DURATION_SECONDS,
         "How many seconds a stream remembers that an entry was added with an idempotent ID, unless "
         "XCFGSET says otherwise.",
     ),
@@ -553,7 +552,7 @@ ENCODINGS: Final[list[Directive]] = [
         "stream-idmp-maxsize",
         _LIMITS.stream_idmp_maxsize,
         1,
-        MOST_REMEMBERED,
+        MAX_IDMP_SIZE,
         "How many such entries a stream remembers of each producer.",
     ),
     Memory(

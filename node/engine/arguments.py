@@ -11,7 +11,6 @@ from typing import Final, TypeVar
 
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
-from sentrio.node.keyspace.key_table import Value
 from sentrio.node.protocol.long_double import INFINITE, parse_long_double
 from sentrio.node.protocol.number import (
     MAX_INTEGER,
@@ -22,7 +21,7 @@ from sentrio.node.protocol.number import (
     to_integer,
 )
 from sentrio.node.protocol.resp import Reply, ReplyError, Status
-from sentrio.node.structures.collection import Collection
+from sentrio.node.structures.collection import Collection, Value
 
 WRONG_TYPE: Final = b"WRONGTYPE Operation against a key holding the wrong kind of value"
 SYNTAX_ERROR: Final = b"ERR syntax error"

@@ -21,12 +21,13 @@ from sentrio.node.engine.session import (
 )
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.observer import KeyspaceObserver
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
 
 
-class Propagation:
+class Propagation(KeyspaceObserver):
     """The changes of one keyspace on their way to the command log.
 
     Whoever changes the data calls :meth:`settle` or :meth:`settle_background` before anything else
@@ -44,6 +45,7 @@ class Propagation:
     )
 
     def __init__(self, engine: Engine, keyspace: Keyspace, log: CommandLog) -> None:
+        super().__init__()
         self._engine = engine
         self._keyspace = keyspace
         self._log = log
@@ -55,7 +57,7 @@ class Propagation:
         # transaction is running.
         self._unit: list[tuple[int, list[bytes]]] | None = None
         self._after_unit: list[Callable[[], None]] = []  # to be called when they have been logged
-        keyspace.on_automatic_deletion = self._log_deletion
+        keyspace.observe(self)
 
     def settle(self, session: Session, argv: list[bytes]) -> None:
         """Log the changes of the running command, then serve clients blocked on new keys.
@@ -189,6 +191,6 @@ class Propagation:
             self._engine.refresh()
             self._engine.blocking.serve()
 
-    def _log_deletion(self, db: Database, request: list[bytes]) -> None:
+    def deleted_automatically(self, db: Database, request: list[bytes]) -> None:
         if self._log.readers:
             self._deletions.append((db.index, request))

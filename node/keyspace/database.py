@@ -7,6 +7,10 @@ A handler changes a key in two steps. First it changes the data: it stores a val
 :meth:`Database.put`, or modifies a collection in place. Then it calls :meth:`Database.changed`,
 which counts the change, updates the memory account, fails transactions that WATCH the key, and
 emits the keyspace event.
+
+This class has what commands do to single keys. Operations on all keys are in :mod:`.replacement`
+and :mod:`.listing`, WATCH is in :mod:`.watches`, and what a data type keeps in a database is in
+:mod:`.value_index`.
 """
 
 from __future__ import annotations
@@ -15,22 +19,14 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.keyspace.key_index import KeyIndex
-from sentrio.node.keyspace.key_table import (
-    Value,
-    make_table,
-    object_memory,
-)
-from sentrio.node.keyspace.trash import Trash
-from sentrio.node.structures.collection import Collection, Packable
-from sentrio.node.types.hash.field_deadlines import NO_DEADLINE
-from sentrio.node.types.hash.value import Hash
-from sentrio.node.types.stream.value import Stream
-from sentrio.node.types.zset.value import SortedSet
+from sentrio.node.keyspace.key_table import make_table, object_memory
+from sentrio.node.keyspace.value_index import ValueIndex
+from sentrio.node.keyspace.watches import Watch, fail_watches
+from sentrio.node.structures.collection import Collection, Packable, Value
 
 if TYPE_CHECKING:
     from sentrio.node.keyspace.keyspace import Keyspace
-    from sentrio.node.keyspace.watches import Watch
-    from sentrio.node.native.key_table import Entry, KeyTable, Row
+    from sentrio.node.native.key_table import KeyTable, Row
 
 # Classes of keyspace events (notify-keyspace-events), with Redis's bits.
 EVENT_KEYSPACE: Final = 1 << 0  # K
@@ -64,12 +60,19 @@ SCRIPT_SUSPENDED: Final = 1 << 4
 # For these reasons, expired keys are not even hidden.
 EXPIRED_KEYS_VISIBLE: Final = LOADING_DATA | APPLYING_MASTER_STREAM
 
-# How often a random key is drawn if clients must not see those that were drawn before.
-MAX_DRAWS: Final = 100
-
 
 class Database:
-    """One numbered database."""
+    """One numbered database. Keys are bytes, and deadlines are in Unix milliseconds.
+
+    Example, for a handler that appends to a list::
+
+        value = find_typed_for_write(db, key, List)
+        if value is None:
+            value = List(db.keyspace.limits)
+            db.put(key, value)
+        value.push_right(element)
+        db.changed(key, value, EVENT_LIST, b"rpush")
+    """
 
     __slots__ = (
         "index",
@@ -77,8 +80,7 @@ class Database:
         "table",
         "_find",
         "value_memory",
-        "perishing",
-        "produced",
+        "value_indexes",
         "watches",
         "has_observers",
         "blocking_keys",
@@ -95,11 +97,8 @@ class Database:
         self.table: KeyTable
         self.use_table(make_table(keyspace.packer))
         self.value_memory = 0  # bytes of collections, strings changed in place, and indexes
-        # The keys of hashes with fields that expire, ranked by their `soonest`, or None.
-        self.perishing: SortedSet | None = None
-        # The keys of streams that remember what producers have added, or have limits of their own
-        # for that. Other keys may be left over from such streams.
-        self.produced: dict[bytes, None] = {}
+        # The indexes of data types, by the class of their values. None is empty.
+        self.value_indexes: dict[type, ValueIndex] = {}
         # An index of all keys in `table`, or None. A flush replaces it by an empty one.
         self.key_index: KeyIndex | None = None
         self.expire_cursor = 0  # where active expiry continues, a position in `table.timed`
@@ -146,7 +145,7 @@ class Database:
             if value is None:
                 keyspace.statistics.misses += 1
                 if keyspace.notify_flags & EVENT_KEY_MISS:
-                    keyspace.on_event(EVENT_KEY_MISS, b"keymiss", key, self.index)
+                    keyspace.emit(self, key, EVENT_KEY_MISS, b"keymiss")
                 return None
         if keyspace.lfu:
             self._count_use(key)
@@ -213,21 +212,20 @@ class Database:
         self.keyspace.statistics.expired += 1
         self._delete_automatically(key, EVENT_EXPIRED, b"expired", self.keyspace.expire_command)
 
-    def expire_fields(self, key: bytes, value: Hash, fields: list[bytes]) -> None:
-        """Delete expired fields of the hash at ``key``, as :meth:`expire` deletes a key."""
-        keyspace = self.keyspace
-        keyspace.statistics.expired_fields += len(fields)
-        for field in fields:
-            value.delete(field)
-        self.value_memory += value.memory - value.accounted
-        value.accounted = value.memory
-        self.reschedule(key, value)
-        keyspace.pending = True
-        keyspace.on_automatic_deletion(self, [b"HDEL", key, *fields])
+    def expired_elements(
+        self, key: bytes, value: Collection, request: list[bytes], event_class: int, event: bytes
+    ) -> None:
+        """Record that expired elements were deleted from ``value``, as :meth:`expire` does.
+
+        ``request`` is logged for it. The key is deleted if no element is left.
+        """
+        self.account(value)
+        self.reindex(key, value)
+        self.keyspace.pending = True
+        self.keyspace.report_deletion(self, request)
         if self.has_observers:
             self._report(key)
-        if keyspace.notify_flags & EVENT_HASH:
-            keyspace.on_event(EVENT_HASH, b"hexpired", key, self.index)
+        self.notify(event_class, event, key)
         self.delete_if_empty(key, value)
 
     def evict(self, key: bytes) -> None:
@@ -245,7 +243,7 @@ class Database:
             self.delete(key)
             self.changed(key, None, event_class, b"del")
         keyspace = self.keyspace
-        keyspace.on_automatic_deletion(self, [keyspace.expire_command, *keys])
+        keyspace.report_deletion(self, [keyspace.expire_command, *keys])
 
     def _delete_automatically(
         self, key: bytes, event_class: int, event: bytes, command: bytes
@@ -255,9 +253,9 @@ class Database:
         keyspace.pending = True
         if self.has_observers:
             self._report(key)
-        keyspace.on_automatic_deletion(self, [command, key])
+        keyspace.report_deletion(self, [command, key])
         if keyspace.notify_flags & event_class:
-            keyspace.on_event(event_class, event, key, self.index)
+            keyspace.emit(self, key, event_class, event)
 
     # Changing.
 
@@ -330,8 +328,8 @@ class Database:
         if old is value:
             return
         if isinstance(old, Collection):
-            if self.perishing is not None:
-                self._unschedule(key)
+            if self.value_indexes:
+                self._unindex(key)
             self.value_memory -= old.accounted
             self.keyspace.trash.discard(old)
         elif old is not None:
@@ -345,10 +343,8 @@ class Database:
         self.value_memory += memory
         if isinstance(value, Collection):
             value.accounted = memory
-            if type(value) is Hash and value.soonest != NO_DEADLINE:
-                self.reschedule(key, value)
-            elif type(value) is Stream and value.producers is not None:
-                self.produced[key] = None
+            if value.needs_index():
+                self.reindex(key, value)
 
     def replace(self, key: bytes, value: bytes | bytearray) -> None:
         """Replace the string under ``key``, which must exist. Keep its deadline and access clock.
@@ -366,23 +362,6 @@ class Database:
         self.put(key, value)
         return True
 
-    def load(self, data: bytes, at: int, earliest: int, has_idle: bool) -> tuple[int, int]:
-        """Insert keys from an RDB file, as far as that is simple (``KeyTable.load``).
-
-        ``has_idle``: whether idle times in the file count.
-        """
-        keyspace = self.keyspace
-        if keyspace.lfu or self.blocking_keys or keyspace.notify_flags & EVENT_NEW:
-            return at, 0
-        clock = keyspace.clock if has_idle else -1
-        index = self.key_index
-        entries: list[Entry] | None = None if index is None else []
-        found = self.table.load(data, at, keyspace.now, earliest, clock, entries)
-        if index is not None and entries is not None:
-            for entry in entries:
-                self.value_memory += index.add(entry)
-        return found
-
     def _added(self, key: bytes, value: Value) -> None:
         """Account for a new key, and tell those that wait for it."""
         if type(value) is not bytes:
@@ -395,7 +374,7 @@ class Database:
             self.signal_ready(key)
         keyspace = self.keyspace
         if keyspace.notify_flags & EVENT_NEW:
-            keyspace.on_event(EVENT_NEW, b"new", key, self.index)
+            keyspace.emit(self, key, EVENT_NEW, b"new")
 
     def delete(self, key: bytes) -> bool:
         """Delete ``key``, without calling :meth:`changed`. Return whether it existed.
@@ -419,8 +398,8 @@ class Database:
             return None
         if self.blocking_keys and self.blocking_keys.get(key):
             self.signal_ready(key)
-        if self.perishing is not None:
-            self._unschedule(key)
+        if self.value_indexes:
+            self._unindex(key)
         if isinstance(value, Collection):
             self.value_memory -= value.accounted
         elif type(value) is bytearray:
@@ -447,20 +426,13 @@ class Database:
         if self.has_observers:
             self._report(key)
         if keyspace.notify_flags & event_class:
-            keyspace.on_event(event_class, event, key, self.index)
+            keyspace.emit(self, key, event_class, event)
 
     def signal_ready(self, key: bytes) -> None:
         """Let the engine serve the clients that are blocked on ``key``, which has changed."""
         if key in self.blocking_keys:
             self.keyspace.ready.append((self, key))
             self.keyspace.pending = True
-
-    def signal_all_ready(self) -> None:
-        """Do the same for all keys, because all data have been replaced."""
-        for key, needed in self.blocking_keys.items():
-            if needed or key in self.table:
-                self.keyspace.ready.append((self, key))
-                self.keyspace.pending = True
 
     def adjusted(self, key: bytes, value: Collection, dirty: int = 1) -> None:
         """Record a change that is no reason to fail transactions, such as one of consumer groups.
@@ -470,16 +442,20 @@ class Database:
         keyspace = self.keyspace
         keyspace.dirty += dirty
         keyspace.pending = True
-        self.value_memory += value.memory - value.accounted
-        value.accounted = value.memory
+        self.account(value)
         if keyspace.lrm:
             self._note_change_time(key)
+
+    def account(self, value: Collection) -> None:
+        """Account for the memory of a value that has changed in a way that clients cannot see."""
+        self.value_memory += value.memory - value.accounted
+        value.accounted = value.memory
 
     def notify(self, event_class: int, event: bytes, key: bytes) -> None:
         """Emit another event for a change that :meth:`changed` has already recorded."""
         keyspace = self.keyspace
         if keyspace.notify_flags & event_class:
-            keyspace.on_event(event_class, event, key, self.index)
+            keyspace.emit(self, key, event_class, event)
 
     def delete_if_empty(self, key: bytes, value: Collection) -> bool:
         """Delete a collection if it is empty, and emit the event ``del``. Return whether it was."""
@@ -517,51 +493,44 @@ class Database:
         """Remove the deadline of ``key``. Return True if it had one."""
         return self.table.drop_deadline(key)
 
-    def reschedule(self, key: bytes, value: Hash) -> None:
-        """Note when the next field of the hash at ``key`` expires.
+    # The indexes of data types.
 
-        Every command that changes the fields of a hash with deadlines calls this.
-        """
-        if value.soonest == NO_DEADLINE:
-            if self.perishing is not None:
-                self._unschedule(key)
+    def reindex(self, key: bytes, value: Collection) -> None:
+        """Update the index of the value's type (:class:`ValueIndex`) after a change in place."""
+        if not value.needs_index():
+            if self.value_indexes:
+                self._unindex(key)
             return
-        perishing = self.perishing
-        if perishing is None:
-            perishing = self.perishing = SortedSet(self.keyspace.limits)
-            self.value_memory += perishing.memory
-        before = perishing.memory
-        perishing.add(key, float(value.soonest))
-        self.value_memory += perishing.memory - before
-
-    def _unschedule(self, key: bytes) -> None:
-        perishing = self.perishing
-        assert perishing is not None
-        self.value_memory -= perishing.memory
-        perishing.remove(key)
-        if len(perishing):
-            self.value_memory += perishing.memory
+        index = self.value_indexes.get(type(value))
+        if index is None:
+            make_index = self.keyspace.types.of(value).make_index
+            assert make_index is not None, "a value needs an index, but its type makes none"
+            index = self.value_indexes[type(value)] = make_index(self.keyspace.limits)
         else:
-            self.perishing = None
+            self.value_memory -= index.memory
+        index.add(key, value)
+        self.value_memory += index.memory
 
-    def note_produced(self, key: bytes) -> None:
-        """Note that the stream at ``key`` remembers its producers. A new stream is noted anyway."""
-        self.produced[key] = None
+    def _unindex(self, key: bytes) -> None:
+        has_empty = False
+        for index in self.value_indexes.values():
+            self.value_memory -= index.memory
+            index.discard(key)
+            if len(index):
+                self.value_memory += index.memory
+            else:
+                has_empty = True
+        if has_empty:
+            self.value_indexes = {
+                cls: each for cls, each in self.value_indexes.items() if len(each)
+            }
 
-    def forget_produced(self, key: bytes) -> None:
-        """Let the stream at ``key`` forget what producers have added too long ago.
+    @property
+    def subexpiring(self) -> int:
+        """The number of keys with elements that expire."""
+        return sum([len(index) for index in self.value_indexes.values() if index.expires])
 
-        For clients, this is no change. The key must be in `produced`, and is the last one then.
-        """
-        del self.produced[key]
-        value = self.stored(key)
-        if isinstance(value, Stream) and value.producers is not None:
-            value.forget_old(self.keyspace.now)
-            self.value_memory += value.memory - value.accounted
-            value.accounted = value.memory
-            self.produced[key] = None
-
-    # Iteration, and operations on all keys.
+    # Iteration.
 
     def index_keys(self, index: KeyIndex) -> None:
         """Add all keys to an empty ``index``, and keep it up to date from now on."""
@@ -574,23 +543,6 @@ class Database:
     def __len__(self) -> int:
         """Return the number of keys that are not concealed, including expired ones."""
         return self.count - (0 if self.key_index is None else self.key_index.concealed)
-
-    def count_listed(self) -> int:
-        """Return the number of keys that clients can list, including expired ones."""
-        return self.count - (0 if self.key_index is None else self.key_index.count_unlisted())
-
-    def select_listed(self, keys: list[bytes]) -> list[bytes]:
-        """Return the keys that clients can list, see :class:`.key_index.KeyIndex`."""
-        return keys if self.key_index is None else self.key_index.select_listed(keys)
-
-    def random_listed_key(self) -> bytes | None:
-        """Do the same as :meth:`random_key`, for the keys that clients can list."""
-        if self.count_listed() == 0:
-            return None
-        for _ in range(MAX_DRAWS):
-            if found := self.select_listed([self.table.pick(self.keyspace.random)]):
-                return found[0]
-        return self.select_listed(list(self.keys()))[0]
 
     def conceals(self, key: bytes) -> bool:
         """Return whether clients must not see ``key`` yet, see :class:`.key_index.KeyIndex`."""
@@ -618,104 +570,22 @@ class Database:
         for key, value, _, _ in self.rows():
             yield key, value
 
-    def random_key(self) -> bytes | None:
-        """Return a random key that is not concealed, or None if there is none.
+    # Observers of single keys.
 
-        The key may have expired. Each has the same probability, unless most keys are concealed.
-        """
-        if len(self) == 0:
-            return None
-        for _ in range(MAX_DRAWS):
-            key = self.table.pick(self.keyspace.random)
-            if not self.conceals(key):
-                return key
-        return next(key for key in self.keys() if not self.conceals(key))
-
-    def exchange(self, other: Database) -> None:
-        """Exchange all data with ``other``."""
-        table = self.table
-        self.use_table(other.table)
-        other.use_table(table)
-        self.value_memory, other.value_memory = other.value_memory, self.value_memory
-        self.perishing, other.perishing = other.perishing, self.perishing
-        self.produced, other.produced = other.produced, self.produced
-        self.key_index, other.key_index = other.key_index, self.key_index
-        self.expire_cursor, other.expire_cursor = other.expire_cursor, self.expire_cursor
-
-    def touch_watched(self, replacement: Database | None) -> None:
-        """Fail the watches on keys that exist here or in ``replacement``, which replaces the data.
-
-        An expired key counts as missing, so that replacing a missing key by an expired one is no
-        change (``touchAllWatchedKeysInDb`` in multi.c).
-        """
-        now = self.keyspace.now
-        for key, watches in list(self.watches.items()):
-            here = key in self.table
-            there = replacement is not None and key in replacement.table
-            if not here and not there:
-                continue
-            expired = False
-            if there:
-                assert replacement is not None
-                deadline = replacement.deadline(key)
-                expired = deadline is not None and deadline <= now
-            for watch in list(watches):
-                if (watch.expired or not here) and (expired or not there):
-                    watch.expired = expired
-                else:
-                    watch.owner.fail()
-
-    def update_reporting(self) -> None:
+    def update_observers(self) -> None:
         """Decide whether changes need :meth:`_report`. Call this when a reason comes or goes."""
-        self.has_observers = self.keyspace.tracking or self.keyspace.lrm or bool(self.watches)
+        keyspace = self.keyspace
+        self.has_observers = keyspace.lrm or bool(keyspace.key_observers) or bool(self.watches)
 
     def _report(self, key: bytes) -> None:
-        """Report that ``key`` has changed to its clock, and to clients that watch or track it."""
+        """Report that ``key`` has changed to its clock, its watches and the observers."""
         if self.keyspace.lrm:
             self._note_change_time(key)
         if key in self.watches:
-            self._tell_watchers(key)
-        if self.keyspace.tracking:
-            self.keyspace.on_stale(key)
+            fail_watches(self, key)
+        for observer in self.keyspace.key_observers:
+            observer.key_changed(self, key)
 
     def _note_change_time(self, key: bytes) -> None:
         if key in self.table:
             self.table.set_clock(key, self.keyspace.clock)
-
-    def _tell_watchers(self, key: bytes) -> None:
-        """Fail the transactions that watch ``key``, which has changed."""
-        gone = key not in self.table
-        for watch in list(self.watches[key]):
-            if watch.expired and gone:
-                # The key had already expired when the client began to watch it. Its deletion is
-                # no change, but the next change is one.
-                watch.expired = False
-            else:
-                watch.owner.fail()
-
-    def move_to_trash(self, trash: Trash) -> None:
-        """Move all data into the trash. The caller must replace them here."""
-        memory = self.memory
-        if self.perishing is not None:
-            self.perishing.accounted = self.perishing.memory
-            memory -= self.perishing.memory
-            trash.defer(self.perishing)
-        trash.discard_database(self.table, self.key_index, memory)
-
-    def clear(self) -> int:
-        """Delete all keys (FLUSHDB). Return their number. The memory is freed incrementally."""
-        count = self.count
-        if count:
-            self.touch_watched(None)
-            self.move_to_trash(self.keyspace.trash)
-            self.keyspace.trash.on_filled()
-            if self.key_index is not None:
-                self.key_index = self.key_index.fresh()
-        self.use_table(make_table(self.keyspace.packer))
-        self.value_memory = 0
-        self.perishing = None
-        self.produced = {}
-        self.expire_cursor = 0
-        if self.blocking_keys:
-            self.signal_all_ready()
-        return count

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
 
-from sentrio.node.structures.collection import Collection, Packable, measure_string
+from sentrio.node.structures.collection import Collection, Packable, Value, measure_string
 from sentrio.node.structures.packer import Packer
 from sentrio.node.structures.table import Table, scan_buckets
 from sentrio.node.system.compilation import USE_C
@@ -21,7 +21,6 @@ from sentrio.node.system.compilation import USE_C
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry, KeyTable, Note, Row
 
-Value = bytes | Collection | bytearray  # in the order in which compiled code tests the type
 
 MAX_RESERVED_SLOTS: Final = 1 << 20
 """Allocating this many slots in advance takes a millisecond and some megabytes."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 
+from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import (
     CLOCK_MASK,
@@ -12,9 +12,10 @@ from sentrio.node.keyspace.key_table import (
     TIMED_MEMORY,
     share_tables,
 )
+from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.keyspace.replacement import clear, exchange, move_to_trash
 from sentrio.node.keyspace.trash import Trash
 from sentrio.node.structures.collection import Limits
-from sentrio.node.structures.packer import Packer
 
 
 class Statistics:
@@ -46,6 +47,7 @@ class Keyspace:
     __slots__ = (
         "databases",
         "libraries",
+        "types",
         "limits",
         "packer",
         "present",
@@ -58,11 +60,8 @@ class Keyspace:
         "dirty",
         "pending",
         "notify_flags",
-        "on_event",
-        "on_automatic_deletion",
-        "on_flushall",
-        "tracking",
-        "on_stale",
+        "observers",
+        "key_observers",
         "expire_command",
         "evict_command",
         "ready",
@@ -76,9 +75,12 @@ class Keyspace:
         "lfu_decay_minutes",
     )
 
-    def __init__(self, count: int, limits: Limits, seed: int | None = None) -> None:
+    def __init__(
+        self, count: int, types: TypeRegistry, limits: Limits, seed: int | None = None
+    ) -> None:
+        self.types = types
         self.limits = limits  # the sizes at which collections change their encoding
-        self.packer = Packer(limits)
+        self.packer = types.make_packer(limits)
 
         self._now = 0
         self.present: object = 0
@@ -101,11 +103,10 @@ class Keyspace:
         # Keys that were created while clients are blocked on them, in the order of their creation.
         self.ready: list[tuple[Database, bytes]] = []
 
-        # Keyspace events: the enabled classes (EVENT_...), and the function that publishes an
-        # event, called with (event class, event, key, database index). The pub/sub component sets
-        # both.
-        self.notify_flags = 0
-        self.on_event: Callable[[int, bytes, bytes, int], None] = _ignore
+        # Observers. The lists are replaced, never changed, so an observer may leave during a call.
+        self.observers: list[KeyspaceObserver] = []
+        self.key_observers: list[KeyspaceObserver] = []  # those with `observes_keys`
+        self.notify_flags = 0  # the classes of events (EVENT_...) that any of them asks for
 
         # Expiry and eviction.
         self.expiry_inhibitors = 0  # the reasons not to delete expired keys, as bits
@@ -113,16 +114,7 @@ class Keyspace:
         self.active_expiry = True  # expire keys in the background (DEBUG SET-ACTIVE-EXPIRE)
         self.expire_command = b"DEL"  # what an expiration is logged as: DEL or UNLINK
         self.evict_command = b"DEL"  # the same for an eviction
-        # Called with (database, request) when a key or fields of a hash were deleted because they
-        # had expired, were evicted or belong to another node. The engine logs the request.
-        self.on_automatic_deletion: Callable[[Database, list[bytes]], None] = _ignore
 
-        # Called when FLUSHALL has deleted all data. Set by the component that saves snapshots.
-        self.on_flushall: Callable[[], None] = _ignore
-        # Client-side caching: while `tracking` is set, `on_stale` is called with each key that has
-        # changed, and with None when all may have.
-        self.tracking = False
-        self.on_stale: Callable[[bytes | None], None] = _ignore
         # The source texts of function libraries, which are persisted and replicated with the data.
         # The list is never changed, but replaced.
         self.libraries: list[bytes] = []
@@ -193,28 +185,66 @@ class Keyspace:
         )
         self.expiring = not self.expiry_inhibitors
 
-    def track(self, on: bool) -> None:
-        """Report changes to :attr:`on_stale`, or stop doing so."""
-        self.tracking = on
-        for db in self.databases:
-            db.update_reporting()
-
     def use_policy(self, policy: str) -> None:
         """Let the access clocks of keys record what this `maxmemory-policy` needs."""
         self.lfu = policy.endswith("lfu")
         self.lrm = policy.endswith("lrm")
         self.lru = not self.lfu and not self.lrm
         for db in self.databases:
-            db.update_reporting()
+            db.update_observers()
 
-    def invalidate(self) -> None:
-        """Report that all keys may have changed. Called when a database is flushed or replaced."""
-        if self.tracking:
-            self.on_stale(None)
+    # Observers.
+
+    def observe(self, observer: KeyspaceObserver) -> None:
+        """Tell ``observer`` about changes from now on. What it asks for must stay the same."""
+        self._set_observers([*self.observers, observer])
+
+    def unobserve(self, observer: KeyspaceObserver) -> None:
+        """Stop telling ``observer`` about changes, if it is told."""
+        self._set_observers([each for each in self.observers if each is not observer])
+
+    def _set_observers(self, observers: list[KeyspaceObserver]) -> None:
+        self.observers = observers
+        self.key_observers = [each for each in observers if each.observes_keys]
+        self.notify_flags = 0
+        for observer in observers:
+            self.notify_flags |= observer.event_classes
+        for db in self.databases:
+            db.update_observers()
+
+    def emit(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
+        """Pass on a keyspace event. Callers test `notify_flags` first, which is cheaper."""
+        for observer in self.observers:
+            if observer.event_classes & event_class:
+                observer.event_emitted(db, key, event)
+
+    def report_deletion(self, db: Database, request: list[bytes]) -> None:
+        """Report a deletion that no client has asked for, as the request that has its effect."""
+        for observer in self.observers:
+            observer.deleted_automatically(db, request)
+
+    def report_loaded(self) -> None:
+        """Report that loading has ended."""
+        for observer in self.observers:
+            observer.loaded()
+
+    # Operations on whole databases.
+
+    def flush(self, databases: list[Database]) -> int:
+        """Delete all keys of ``databases`` and return their number. Memory is freed later."""
+        count = sum([clear(db) for db in databases])
+        for observer in self.observers:
+            observer.flushed(databases)
+        return count
+
+    def report_erased(self) -> None:
+        """Report that all databases were flushed for good, not in order to load other data."""
+        for observer in self.observers:
+            observer.erased()
 
     def sibling(self) -> Keyspace:
         """Return an empty keyspace with the same databases and indexes, to load data into."""
-        other = Keyspace(len(self.databases), self.limits)
+        other = Keyspace(len(self.databases), self.types, self.limits)
         other.lfu = self.lfu
         other.now = self.now
         for db, fresh in zip(self.databases, other.databases, strict=True):
@@ -223,38 +253,27 @@ class Keyspace:
         return other
 
     def swap(self, first: int, second: int) -> None:
-        """Exchange the data of two databases (SWAPDB). Waits and watches stay with the index.
-
-        Transactions that watch a key which existed before, or exists afterwards, fail. Clients that
-        are blocked on a key which exists afterwards are served.
-        """
+        """Exchange the data of two databases (SWAPDB), see :func:`.replacement.exchange`."""
         if first == second:
             return
-        self.invalidate()  # Redis does not do this here, so its clients keep stale values
         one, other = self.databases[first], self.databases[second]
-        one.touch_watched(other)
-        other.touch_watched(one)
-        one.exchange(other)
-        for db in (one, other):
-            db.signal_all_ready()
+        exchange(one, other)
+        for observer in self.observers:
+            observer.swapped(one, other)
 
     def replace_all(self, fresh: Keyspace) -> None:
-        """Replace all data by those of a :meth:`sibling`.
-
-        Waits and watches are treated as by :meth:`swap`. ``fresh`` must not be used afterwards.
-        """
-        self.invalidate()
+        """Replace all data by those of a :meth:`sibling`, which must not be used afterwards."""
         for db, other in zip(self.databases, fresh.databases, strict=True):
-            db.touch_watched(other)
-            db.exchange(other)
-            db.signal_all_ready()
+            exchange(db, other)
+        for observer in self.observers:
+            observer.flushed(self.databases)
         self.discard_all(fresh)
 
     def discard_all(self, other: Keyspace) -> None:
         """Free the data of another keyspace incrementally. It must not be used afterwards."""
         for db in other.databases:
             if db.count:
-                db.move_to_trash(self.trash)
+                move_to_trash(db, self.trash)
         self.trash.on_filled()
 
     # The LFU counter: 16 bits of minutes, 8 bits of a logarithmic count (Redis's evict.c).
@@ -279,7 +298,3 @@ class Keyspace:
             if self.random.random() < 1.0 / (base * self.lfu_log_factor + 1):
                 count += 1
         return (self.now // 60000 & 0xFFFF) << 8 | count
-
-
-def _ignore(*_: object) -> None:
-    return None

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.keyspace.key_index import KeyIndex
-from sentrio.node.keyspace.key_table import Value
-from sentrio.node.structures.collection import Collection
+from sentrio.node.keyspace.value_index import ValueIndex
+from sentrio.node.structures.collection import Collection, Value
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import KeyTable
@@ -38,7 +38,7 @@ class Trash:
         # Called after something was added. Set by the component that frees it.
         self.on_filled: Callable[[], None] = _ignore
         # Freed from right to left.
-        self._items: deque[Collection | DiscardedTable | KeyIndex] = deque()
+        self._items: deque[Collection | DiscardedTable | KeyIndex | ValueIndex] = deque()
 
     def __len__(self) -> int:
         return len(self._items)
@@ -61,11 +61,11 @@ class Trash:
         if index is not None:
             self._items.append(index)  # freed first, because it may hold entries of the table
 
-    def defer(self, value: Collection) -> None:
-        """Add a large value that was found while its database was being freed."""
+    def defer(self, item: Collection | ValueIndex, memory: int) -> None:
+        """Add a large part of a database that is being freed. It occupies ``memory`` bytes."""
         # On the left, because the rightmost item is being freed.
-        self._items.appendleft(value)
-        self.memory += value.accounted
+        self._items.appendleft(item)
+        self.memory += memory
 
     def drain(self, budget: int) -> bool:
         """Free up to about ``budget`` elements. Return True when nothing is left."""
@@ -113,7 +113,7 @@ class DiscardedTable:
         size = len(value)
         if size <= LAZY_FREE_SIZE:
             return size
-        self._trash.defer(value)
+        self._trash.defer(value, value.accounted)
         return 0
 
 

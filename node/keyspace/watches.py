@@ -80,6 +80,42 @@ class WatchedKeys:
             if not watches:
                 db = watch.db
                 del db.watches[watch.key]
-                db.update_reporting()
+                db.update_observers()
         self.watches = {}
         self.memory = 0
+
+
+def fail_watches(db: Database, key: bytes) -> None:
+    """Fail the transactions that watch ``key``, which has changed."""
+    gone = key not in db.table
+    for watch in list(db.watches[key]):
+        if watch.expired and gone:
+            # The key had already expired when the client began to watch it. Its deletion is
+            # no change, but the next change is one.
+            watch.expired = False
+        else:
+            watch.owner.fail()
+
+
+def fail_replaced_watches(db: Database, replacement: Database | None) -> None:
+    """Fail the watches on keys of ``db`` or of ``replacement``, which replaces its data.
+
+    An expired key counts as missing, so that replacing a missing key by an expired one is no
+    change (``touchAllWatchedKeysInDb`` in multi.c).
+    """
+    now = db.keyspace.now
+    for key, watches in list(db.watches.items()):
+        here = key in db.table
+        there = replacement is not None and key in replacement.table
+        if not here and not there:
+            continue
+        expired = False
+        if there:
+            assert replacement is not None
+            deadline = replacement.deadline(key)
+            expired = deadline is not None and deadline <= now
+        for watch in list(watches):
+            if (watch.expired or not here) and (expired or not there):
+                watch.expired = expired
+            else:
+                watch.owner.fail()

@@ -28,13 +28,10 @@ from typing import Final
 from sentrio.node.client.errors import InvalidReply
 from sentrio.node.client.lines import LineReader
 from sentrio.node.keyspace.database import EVENT_GENERIC, Database
-from sentrio.node.keyspace.key_table import Value
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.rdb.format import HASH_METADATA, VALKEY_HASH
-from sentrio.node.rdb.payload import dump, dump_portions
-from sentrio.node.structures.collection import Collection
-from sentrio.node.types.hash.field_deadlines import NO_DEADLINE
-from sentrio.node.types.hash.value import Hash
+from sentrio.node.rdb.payload import dump, dump_chunks
+from sentrio.node.structures.collection import Collection, Value
 
 # The size of a portion in bytes.
 PORTION: Final = 64 * 1024
@@ -234,15 +231,16 @@ class Shipment:
         ttl = self._ttl(key)
         if ttl < 0:
             return 0
+        codecs = self.db.keyspace.types.codecs
         if len(value) > (LARGE_SIZE if isinstance(value, Collection) else PORTION):
-            # Fields that expire are deleted even while the key is being moved.
+            # Elements that expire are deleted even while the key is being moved.
             fixed: Value = value
-            if type(value) is Hash and value.soonest != NO_DEADLINE:
+            if isinstance(value, Collection) and value.has_expiring_elements():
                 fixed = value.copy()
-            self._large = dump_portions(fixed, False, self.valkey)
+            self._large = dump_chunks(codecs, fixed, False, self.valkey)
             self._large_value = value
             return 0
-        payload = dump(value, False, self.valkey)
+        payload = dump(codecs, value, False, self.valkey)
         request = self._head(key, ttl, len(payload)) + payload + self._tail
         pieces.append(request)
         self._note(key, value, payload[0], len(request))

@@ -6,8 +6,7 @@ is a key, its deadline (None if it does not expire), and its access clock.
 
 from random import Random
 
-from sentrio.node.keyspace.key_table import Value
-from sentrio.node.structures.collection import Packable
+from sentrio.node.structures.collection import Packable, Value
 from sentrio.node.structures.packer import Packer
 
 Note = tuple[bytes, int | None, int]

@@ -38,7 +38,7 @@ def write_commands(
     ``timestamp``, in Unix seconds, is written first unless it is None. ``step`` is called with the
     number of keys written, every STEP keys and at the end. Raises what ``write`` raises.
     """
-    writer = KeyWriter(write)
+    writer = KeyWriter(keyspace.types, write)
     written = reported = 0
     if timestamp is not None:
         writer.request(encode_timestamp(timestamp))
@@ -89,7 +89,10 @@ def write_base(
     try:
         if snapshot:
             writer = RdbWriter(
-                sink.write, config.boolean("rdbcompression"), config.boolean("rdbchecksum")
+                keyspace.types.codecs,
+                sink.write,
+                config.boolean("rdbcompression"),
+                config.boolean("rdbchecksum"),
             )
             writer.begin(describe_origin(keyspace, now, base=True), find_version(keyspace))
             for library in keyspace.libraries:

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from sentrio.node.keyspace.database import KEYS_PER_BATCH
+from sentrio.node.keyspace.database import EVENT_NEW, KEYS_PER_BATCH
 from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.rdb.format import (
-    NEWEST_VERSION,
     VALKEY_VERSION,
-    VERSION_WITH_DEADLINES,
     VERSION_WRITTEN,
 )
 from sentrio.node.rdb.reader import Record
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.system.version import REDIS_VERSION
+
+if TYPE_CHECKING:
+    from sentrio.node.native.key_table import Entry
 
 SYNC_PORTION: Final = 4 << 20
 """Bytes between two incremental syncs of a file (REDIS_AUTOSYNC_BYTES)."""
@@ -56,14 +57,16 @@ def find_version(keyspace: Keyspace, valkey: bool = False) -> int:
     """
     if valkey and has_deadlines(keyspace):
         return VALKEY_VERSION
-    if any(db.produced for db in keyspace.databases):
-        return NEWEST_VERSION
-    return VERSION_WITH_DEADLINES if has_deadlines(keyspace) else VERSION_WRITTEN
+    version = VERSION_WRITTEN
+    for db in keyspace.databases:
+        for index in db.value_indexes.values():
+            version = max(version, index.rdb_version)
+    return version
 
 
 def has_deadlines(keyspace: Keyspace) -> bool:
     """Return whether fields of hashes expire, so that Redis and Valkey need different files."""
-    return any(db.perishing is not None for db in keyspace.databases)
+    return any(db.subexpiring > 0 for db in keyspace.databases)
 
 
 def write_dataset(
@@ -167,7 +170,17 @@ class Intake:
             return at
         self._reserve(db)
         earliest = 0 if self._keep_expired else self._now
-        at, count = databases[db].load(data, at, earliest, self._policy.endswith(("lru", "lrm")))
+        keyspace = self._keyspace
+        target = databases[db]
+        if keyspace.lfu or target.blocking_keys or keyspace.notify_flags & EVENT_NEW:
+            return at  # Each key needs more than the table can do by itself.
+        clock = keyspace.clock if self._policy.endswith(("lru", "lrm")) else -1
+        index = target.key_index
+        entries: list[Entry] | None = None if index is None else []
+        at, count = target.table.load(data, at, keyspace.now, earliest, clock, entries)
+        if index is not None and entries is not None:
+            for entry in entries:
+                target.value_memory += index.add(entry)
         self.loaded += count
         return at
 

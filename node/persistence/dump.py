@@ -9,15 +9,12 @@ from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
-from sentrio.node.keyspace.key_table import CLOCK_MASK, Value
+from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.payload import DumpError, dump, is_common, load
-from sentrio.node.rdb.writer import serialized_size
-from sentrio.node.structures.collection import Collection
-from sentrio.node.types.hash.value import Hash
-from sentrio.node.types.string.value import encoding
+from sentrio.node.rdb.payload import DumpError, dump, is_common, load, serialized_size
+from sentrio.node.structures.collection import Value
 
 GROUP: Final = Group("generic")
 
@@ -45,7 +42,7 @@ def dump_key(ctx: Session, argv: list[bytes]) -> Reply:
     value = ctx.db.find(argv[1])
     if value is None:
         return None
-    return dump(value, ctx.engine.config.boolean("rdbcompression"))
+    return dump(ctx.db.keyspace.types.codecs, value, ctx.engine.config.boolean("rdbcompression"))
 
 
 class _Options:
@@ -125,7 +122,12 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
     if deadline < 0:
         raise ReplyError(b"ERR Invalid TTL value, must be >= 0")
     try:
-        value = load(argv[3], db.keyspace.limits, checked=not ctx.engine.skips_checksums)
+        value = load(
+            db.keyspace.types.codecs,
+            argv[3],
+            db.keyspace.limits,
+            checked=not ctx.engine.skips_checksums,
+        )
     except DumpError:
         raise ReplyError(BAD_PAYLOAD) from None
     except RdbError as error:
@@ -159,23 +161,16 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
 def _log_for_all(ctx: Session, argv: list[bytes], deadline: int, value: Value) -> None:
     """Log a RESTORE with a payload that replicas of any kind read, though the given one is newer.
 
-    Fields of a hash get their expiry by further commands.
+    What such a payload cannot hold, such as deadlines of fields, follows in further requests.
     """
     if not ctx.engine.command_log.readers:
         return
     name = argv[1]
-    fields_by_time: dict[int, list[bytes]] = {}
-    if type(value) is Hash and value.deadlines is not None:
-        for time, field in value.timed():
-            fields_by_time.setdefault(time, []).append(field)
-        value = value.copy()
-        for fields in fields_by_time.values():
-            for field in fields:
-                value.drop_deadline(field)
-    ctx.propagate(argv[0], name, b"%d" % deadline, dump(value, False), *argv[4:])
-    for time, fields in fields_by_time.items():
-        count = b"%d" % len(fields)
-        ctx.propagate(b"HPEXPIREAT", name, b"%d" % time, b"FIELDS", count, *fields)
+    types = ctx.db.keyspace.types
+    portable, requests = types.of(value).make_portable(name, value)
+    ctx.propagate(argv[0], name, b"%d" % deadline, dump(types.codecs, portable, False), *argv[4:])
+    for request in requests:
+        ctx.propagate(*request)
 
 
 def describe_object(ctx: Session, argv: list[bytes]) -> Reply:
@@ -186,8 +181,10 @@ def describe_object(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         raise ReplyError(NO_SUCH_KEY)
     used = db.clock(name)
-    form = value.encoding() if isinstance(value, Collection) else encoding(value)
-    size = serialized_size(value, ctx.engine.config.boolean("rdbcompression"))
+    form = db.keyspace.types.of(value).encoding(value)
+    size = serialized_size(
+        db.keyspace.types.codecs, value, ctx.engine.config.boolean("rdbcompression")
+    )
     text = (
         f"Value at:0x{id(value):x} refcount:1 encoding:{form} serializedlength:{size} "
         f"lru:{used & CLOCK_MASK} lru_seconds_idle:{(db.keyspace.clock - used) & CLOCK_MASK}"

@@ -115,6 +115,7 @@ class Loading(Component):
         self._server.loading = False
         self._server.async_loading = False
         self._snapshots.forget_changes()
+        self.engine.keyspace.report_loaded()
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse commands that need the data, or would change them while they are loaded."""
@@ -236,7 +237,7 @@ class Loading(Component):
         if keyspace is None:
             keyspace = own
         checked = config.boolean("rdbchecksum") and not self.engine.skips_checksums
-        reader = RdbReader(keyspace.limits, checked)
+        reader = RdbReader(keyspace.types.codecs, keyspace.limits, checked)
         intake = Intake(
             keyspace,
             int(self._clock.wall() * 1000),
@@ -316,9 +317,7 @@ class Loading(Component):
         Raises what ``load`` raises.
         """
         keyspace = self.engine.keyspace
-        keyspace.invalidate()
-        for db in keyspace.databases:
-            db.clear()
+        keyspace.flush(keyspace.databases)
         keyspace.libraries = []
         keyspace.inhibit_expiry(LOADING_DATA, True)
         self.alone = True
@@ -329,6 +328,7 @@ class Loading(Component):
         finally:
             self.alone = False
             keyspace.inhibit_expiry(LOADING_DATA, False)
+            keyspace.report_loaded()
 
     def reload(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG RELOAD: save the data, delete them, and load them again.
@@ -351,12 +351,11 @@ class Loading(Component):
             self.complain(path, error)
             raise ReplyError(RELOAD_FAILED) from None
         if b"noflush" not in options:
-            keyspace.invalidate()
-            for db in keyspace.databases:
-                db.clear()
+            keyspace.flush(keyspace.databases)
         self.tell_origin(reader)
         intake.take(records)
         self.settle(reader, intake)
+        keyspace.report_loaded()
         self._log.warning("DB reloaded by DEBUG RELOAD")
         return OK
 

@@ -21,6 +21,7 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.persistence.child import KIND_SNAPSHOT, Child, Exit
 from sentrio.node.persistence.dataset import (
     SYNC_PORTION,
@@ -88,7 +89,7 @@ class Snapshots(Component):
         self._points: list[tuple[int, int]] = []  # save points: (seconds, changes)
         self._strict = True  # stop-writes-on-bgsave-error
         self._guarding = False  # whether `guard` is installed in the engine
-        self.engine.keyspace.on_flushall = self._replace_with_nothing
+        self.engine.keyspace.observe(_ErasureObserver(self))
         server.config.on_change(("save", "stop-writes-on-bgsave-error"), self.configure)
         self.configure()
 
@@ -307,7 +308,12 @@ class Snapshots(Component):
         """
         config = self._config
         keyspace = self.engine.keyspace
-        writer = RdbWriter(write, config.boolean("rdbcompression"), config.boolean("rdbchecksum"))
+        writer = RdbWriter(
+            self.engine.keyspace.types.codecs,
+            write,
+            config.boolean("rdbcompression"),
+            config.boolean("rdbchecksum"),
+        )
         progress = Progress(self._server, child)
         origin = describe_origin(keyspace, self._clock.wall(), base=False)
         # Without keys that are being imported, the data match no offset.
@@ -352,7 +358,7 @@ class Snapshots(Component):
     def idle_time(self) -> float:
         return LONGEST_IDLE_TIME
 
-    def _replace_with_nothing(self) -> None:
+    def replace_with_nothing(self) -> None:
         """After FLUSHALL: kill a background save, and replace the snapshot with an empty one.
 
         Otherwise the deleted data would return after a restart. Without save points, the snapshot
@@ -443,3 +449,14 @@ class Snapshots(Component):
 
 def _tell_nothing() -> dict[bytes, bytes]:
     return {}
+
+
+class _ErasureObserver(KeyspaceObserver):
+    """Keeps the data that FLUSHALL has deleted from returning with the next start."""
+
+    def __init__(self, snapshots: Snapshots) -> None:
+        super().__init__()
+        self._snapshots = snapshots
+
+    def erased(self) -> None:
+        self._snapshots.replace_with_nothing()

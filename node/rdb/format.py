@@ -103,6 +103,35 @@ class RdbError(Exception):
         self.offset = offset
 
 
+def translate_type(version: int, rdb_type: int) -> int:
+    """Return the type that a type byte stands for in a file or payload of this version."""
+    return HASH_DEADLINES if version == VALKEY_VERSION and rdb_type == VALKEY_HASH else rdb_type
+
+
+_MODULE_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+MODULE_VERSION_BITS: Final = 10
+
+
+def module_id(name: str, version: int) -> int:
+    """Return the 64 bits that identify a module type: 6 for each character, then the version.
+
+    Raises ValueError if the name or the version does not fit.
+    """
+    if len(name) != 9 or any(letter not in _MODULE_LETTERS for letter in name):
+        raise ValueError(f"The RDB name {name!r} is invalid: use 9 letters, digits, '-' or '_'")
+    if not 0 <= version < 1 << MODULE_VERSION_BITS:
+        raise ValueError(f"The encoding version of {name!r} is invalid: use 0 to 1023")
+    number = 0
+    for letter in name:
+        number = number << 6 | _MODULE_LETTERS.index(letter)
+    return number << MODULE_VERSION_BITS | version
+
+
+def module_name(number: int) -> str:
+    """Return the name of a module, or of its type, that is encoded as a number."""
+    return "".join([_MODULE_LETTERS[number >> shift & 63] for shift in range(58, 9, -6)])
+
+
 def write_length(out: BytesWriter, length: i64) -> None:
     """Write a length in 1, 2, 5 or 9 bytes."""
     if length < 64:

@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from librt.strings import BytesWriter
+from mypy_extensions import u8
+
+from sentrio.node.rdb.codec import Codecs, ValueReader
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.format import (
     FUNCTION,
@@ -18,15 +22,11 @@ from sentrio.node.rdb.format import (
     VERSION_WITH_DEADLINES,
     VERSION_WRITTEN,
     RdbError,
+    translate_type,
 )
-from sentrio.node.rdb.reader import RdbReader, Value
-from sentrio.node.rdb.writer import (
-    encode_portions,
-    encode_string,
-    encode_value,
-    value_type,
-)
-from sentrio.node.structures.collection import Limits
+from sentrio.node.rdb.input import IncompleteInput, RdbInput
+from sentrio.node.rdb.output import encode_string
+from sentrio.node.structures.collection import Collection, Limits, Value
 
 FOOTER: Final = 10
 _VERSION: Final = VERSION_WRITTEN.to_bytes(2, "little")
@@ -40,7 +40,7 @@ class DumpError(Exception):
     """A payload whose version is too new or whose checksum is wrong."""
 
 
-def dump(value: Value, compress: bool, valkey: bool = False) -> bytes:
+def dump(codecs: Codecs, value: Value, compress: bool, valkey: bool = False) -> bytes:
     """Return the payload of a value, as Redis 7.0 encodes it.
 
     A hash with fields that expire is encoded for Redis 7.4 and later, or for Valkey 9 and later if
@@ -50,22 +50,37 @@ def dump(value: Value, compress: bool, valkey: bool = False) -> bytes:
     if isinstance(value, bytes):
         signed = _STRING_TYPE + encode_string(value, compress) + _VERSION
     else:
-        kind, body = encode_value(value, compress, valkey)
-        signed = bytes((kind,)) + body + _find_version(kind)
+        codec = codecs.of(value)
+        kind = codec.choose_type(value, valkey)
+        out = BytesWriter()
+        out.append(u8(kind))
+        for _ in codec.save(out, value, kind, compress):
+            pass
+        out.write(_find_version(kind))
+        signed = out.getvalue()
     return signed + crc64(signed).to_bytes(8, "little")
 
 
-def dump_portions(value: Value, compress: bool, valkey: bool = False) -> Iterator[bytes]:
-    """Yield what :func:`dump` returns in portions; the value must not change meanwhile."""
-    kind = value_type(value, valkey)
-    portion = bytes((kind,))
-    crc = crc64(portion)
-    yield portion
-    for portion in encode_portions(value, compress, valkey):
-        crc = crc64(portion, crc)
-        yield portion
+def dump_chunks(
+    codecs: Codecs, value: Value, compress: bool, valkey: bool = False
+) -> Iterator[bytes]:
+    """Yield what :func:`dump` returns in chunks; the value must not change meanwhile."""
+    codec = codecs.of(value)
+    kind = codec.choose_type(value, valkey)
+    chunk = bytes((kind,))
+    crc = crc64(chunk)
+    yield chunk
+    for chunk in codec.encode(value, kind, compress):
+        crc = crc64(chunk, crc)
+        yield chunk
     version = _find_version(kind)
     yield version + crc64(version, crc).to_bytes(8, "little")
+
+
+def serialized_size(codecs: Codecs, value: Value, compress: bool) -> int:
+    """Return the size of an encoded value in bytes, without its type, version and checksum."""
+    codec = codecs.of(value)
+    return sum(map(len, codec.encode(value, codec.choose_type(value, False), compress)))
 
 
 def _find_version(kind: int) -> bytes:
@@ -89,8 +104,18 @@ def load_libraries(payload: bytes, *, checked: bool = True) -> list[bytes]:
 
     ``checked``: verify the checksum.
     """
-    reader = RdbReader(Limits())
-    return reader.read_libraries(payload[: _check(payload, checked)])
+    source = RdbInput(payload[: _check(payload, checked)])
+    texts: list[bytes] = []
+    try:
+        while source.at < len(source.data):
+            if source.read_byte() != FUNCTION:
+                raise ValueError("given type is not a function")
+            texts.append(source.read_string())
+    except IncompleteInput:
+        raise RdbError("Unexpected end", len(source.data)) from None
+    except ValueError as error:
+        raise RdbError(str(error), source.at) from None
+    return texts
 
 
 def is_common(payload: bytes) -> bool:
@@ -115,7 +140,7 @@ def _check(payload: bytes, checked: bool) -> int:
     return start
 
 
-def load(payload: bytes, limits: Limits, *, checked: bool = True) -> Value:
+def load(codecs: Codecs, payload: bytes, limits: Limits, *, checked: bool = True) -> Value:
     """Return the value of a payload.
 
     Raises DumpError if the version or the checksum is wrong, and RdbError if the payload contains
@@ -127,6 +152,14 @@ def load(payload: bytes, limits: Limits, *, checked: bool = True) -> Value:
         return payload[2:start]  # a short string, the most common case
     if not start or payload[0] > NEWEST_TYPE:
         raise RdbError("Unknown value type", 0)
-    reader = RdbReader(limits)
-    reader.version = _read_version(payload)
-    return reader.read_value(payload[0], payload[1:start])
+    source = RdbInput(payload[1:start])
+    try:
+        head = codecs.load(source, translate_type(_read_version(payload), payload[0]), limits)
+        value = head.read(source) if isinstance(head, ValueReader) else head
+    except IncompleteInput:
+        raise RdbError("Unexpected end", len(source.data)) from None
+    except ValueError as error:
+        raise RdbError(str(error), source.at) from None
+    if isinstance(value, Collection) and not len(value):
+        raise RdbError("Empty collection", source.at)
+    return value  # As in Redis, data after the value are ignored.

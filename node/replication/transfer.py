@@ -363,9 +363,7 @@ class Transfer:
         self._log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
 
     def _flush(self) -> None:
-        self._keyspace.invalidate()
-        for db in self._keyspace.databases:
-            db.clear()
+        self._keyspace.flush(self._keyspace.databases)
 
     def _finish(self, reader: RdbReader, intake: Intake) -> None:
         """Adopt the master's history, since all data has been loaded."""

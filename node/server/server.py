@@ -21,6 +21,7 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, has_peri
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_SHUTDOWN
 from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.data_type import DataType, TypeRegistry
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.server.handshakes import Handshakes
@@ -84,7 +85,7 @@ class Server:
 
     ``build`` returns the components, which are installed in that order. It gets the server, from
     which a component takes the engine, the hub, the clock and the network. With a ``seed``, all its
-    random choices are repeatable, including its IDs.
+    random choices are repeatable, including its IDs. ``types`` are the data types that it stores.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class Server:
         build: Callable[[Server], Sequence[Component]],
         files: Files = SYSTEM_FILES,
         seed: int | None = None,
+        types: Sequence[DataType] = (),
     ) -> None:
         self.config = config
         self.log = log
@@ -104,7 +106,7 @@ class Server:
         self.files = files
         self.limits = Limits()
         count = "cluster-databases" if config.boolean("cluster-enabled") else "databases"
-        keyspace = Keyspace(config.integer(count), self.limits, seed)
+        keyspace = Keyspace(config.integer(count), TypeRegistry(types), self.limits, seed)
         self.engine = Engine(config, clock, log, keyspace)
         self.hub = Hub(self.engine, network)
         self.tls = Tls(config, log, network)

@@ -29,7 +29,9 @@ from sentrio.node.keyspace.database import (
     EVENT_STREAM,
     EVENT_STRING,
     EVENT_ZSET,
+    Database,
 )
+from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.protocol import pattern as glob
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Status, encode
 
@@ -101,6 +103,23 @@ class Pattern:
         self.listeners: Listeners = {}
 
 
+class EventPublisher(KeyspaceObserver):
+    """Publishes the keyspace events that `notify-keyspace-events` asks for."""
+
+    def __init__(self, pubsub: PubSub, event_classes: int) -> None:
+        super().__init__(event_classes=event_classes)
+        self._pubsub = pubsub
+
+    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
+        pubsub = self._pubsub
+        if not pubsub.channels and not pubsub.patterns:
+            return
+        if self.event_classes & EVENT_KEYSPACE:
+            pubsub.publish(b"__keyspace@%d__:%b" % (db.index, key), event)
+        if self.event_classes & EVENT_KEYEVENT:
+            pubsub.publish(b"__keyevent@%d__:%b" % (db.index, event), key)
+
+
 class PubSub(Component):
     """All channels and patterns with their subscribers, and the commands for them."""
 
@@ -115,7 +134,7 @@ class PubSub(Component):
         self.propagate: Callable[[list[bytes]], None] = self.engine.propagation.log_message
         # Called with a shard channel, a message and how many clients get it.
         self.on_shard_message: Callable[[bytes, bytes, int], None] = ignore_message
-        self.engine.keyspace.on_event = self.notify
+        self._events: EventPublisher | None = None  # set while keyspace events are enabled
         self._config.on_change("notify-keyspace-events", self._configure)
         self._configure()
 
@@ -134,7 +153,13 @@ class PubSub(Component):
 
     def _configure(self) -> None:
         letters = self._config.text("notify-keyspace-events")
-        self.engine.keyspace.notify_flags = parse_event_classes(letters)
+        keyspace = self.engine.keyspace
+        if self._events is not None:
+            keyspace.unobserve(self._events)
+            self._events = None
+        if classes := parse_event_classes(letters):
+            self._events = EventPublisher(self, classes)
+            keyspace.observe(self._events)
 
     # Messages.
 
@@ -177,16 +202,6 @@ class PubSub(Component):
         send_all(listeners, b"3\r\n$8\r\nsmessage\r\n", [channel, message])
         self.on_shard_message(channel, message, len(listeners))
         return len(listeners)
-
-    def notify(self, event_class: int, event: bytes, key: bytes, db: int) -> None:
-        """Publish a keyspace event. The keyspace has already checked that its class is enabled."""
-        if not self.channels and not self.patterns:
-            return
-        flags = self.engine.keyspace.notify_flags
-        if flags & EVENT_KEYSPACE:
-            self.publish(b"__keyspace@%d__:%b" % (db, key), event)
-        if flags & EVENT_KEYEVENT:
-            self.publish(b"__keyevent@%d__:%b" % (db, event), key)
 
     # Subscriptions.
 

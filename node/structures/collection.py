@@ -59,6 +59,11 @@ DICT_STEP: Final = [DICT_BYTES[0]] + [
 """What the n-th entry adds to the memory of a dict."""
 
 
+MAX_IDMP_DURATION_SECONDS: Final = 86400
+MAX_IDMP_SIZE: Final = 10000
+"""The upper bounds of `Limits.stream_idmp_duration` and `Limits.stream_idmp_maxsize`."""
+
+
 class Limits:
     """The thresholds at which values change their encoding, and other limits of single values.
 
@@ -100,12 +105,15 @@ class Limits:
         self.zset_max_listpack_value = 64
 
 
-@mypyc_attr(acyclic=True)
+@mypyc_attr(acyclic=True, allow_interpreted_subclasses=True)
 class Collection:
-    """A value with elements.
+    """The base of every value that is not a string. Plain Python classes may derive from it.
 
-    `memory` is the size of the value in bytes. `accounted` belongs to the keyspace: it is the part
-    of `memory` that the keyspace has already added to its total.
+    A subclass implements `__len__` and `copy`, and keeps `memory` up to date as it changes. One
+    that can be large also implements `drain`.
+
+    `memory` is the size of the value in bytes, for MEMORY USAGE and `maxmemory`. `accounted`
+    belongs to the keyspace: it is the part of `memory` that the keyspace has added to its total.
     """
 
     __slots__ = ("accounted", "limits", "memory")
@@ -116,11 +124,15 @@ class Collection:
         self.limits = limits
 
     def __len__(self) -> int:
+        """Return the number of elements, which is taken as the cost of freeing the value.
+
+        A value without elements is not loaded. A type whose values may be empty adds 1.
+        """
         raise NotImplementedError
 
     def encoding(self) -> str:
         """Return the encoding that OBJECT ENCODING reports."""
-        raise NotImplementedError
+        return "raw"
 
     def copy(self) -> Collection:
         """Return an independent value with the same elements and encoding, in O(n)."""
@@ -129,9 +141,21 @@ class Collection:
     def drain(self, budget: int) -> bool:
         """Delete about `budget` elements (up to a few dozen more) and return whether none are left.
 
-        This frees a large value in steps; each step reduces `memory`.
+        This frees a large value in steps; each step reduces `memory`. By default the value is freed
+        at once.
         """
-        raise NotImplementedError
+        return True
+
+    def needs_index(self) -> bool:
+        """Return whether the value belongs in its type's index (`DataType.make_index`)."""
+        return False
+
+    def has_expiring_elements(self) -> bool:
+        """Return whether elements may disappear although no command changes the value."""
+        return False
+
+
+Value = bytes | Collection | bytearray  # in the order in which compiled code tests the type
 
 
 @mypyc_attr(acyclic=True)

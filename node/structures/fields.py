@@ -28,7 +28,7 @@ from sentrio.node.structures.table import Table, nth_key
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
-    from sentrio.node.native.containers import Fields
+    from sentrio.node.native.containers import Fields, Members, ScoreMap
 
 ALL: Final = -1
 """Stands for all buckets."""
@@ -199,3 +199,8 @@ def measure_empty(elements: object) -> int:
 
 EMPTY_BYTES: Final = measure_empty(make_fields())
 """The memory of an object without fields."""
+
+
+def bucket_sizes(elements: Fields | Members | ScoreMap) -> list[int]:
+    """Return the number of elements in each bucket."""
+    return [len(elements.names(bucket)) for bucket in range(elements.size)]

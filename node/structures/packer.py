@@ -5,7 +5,8 @@ this process.
 
 To pack the values of another type:
 
-1. Derive it from :class:`Packable`, and add it to `TYPES`.
+1. Derive it from :class:`Packable`, number its kind here, and give that number to its
+   `DataType` as `packed_kind`.
 2. Add its kind to those in ``blocks.h``, and the functions that save and load its elements to
    ``containers.c`` (``packing``).
 3. Let ``../keyspace/records.h`` write the packed bytes in the format of RDB files.
@@ -18,27 +19,28 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
-from sentrio.node.types.hash.value import Hash
-from sentrio.node.types.list.value import List
-from sentrio.node.types.set.value import Set
-from sentrio.node.types.zset.value import SortedSet
 
-TYPES: Final[tuple[type[Packable], ...]] = (Hash, Set, SortedSet, List)
-"""The types in the order of their kinds."""
+# The kinds of packed values, as the C code numbers them.
+PACKED_HASH: Final = 0
+PACKED_SET: Final = 1
+PACKED_ZSET: Final = 2
+PACKED_LIST: Final = 3
+PACKED_KINDS: Final = 4
 
 
 @mypyc_attr(acyclic=True)
 class Packer:
     """Makes values of packed bytes.
 
-    `types` is `TYPES`. `limits` has the sizes up to which values are packed, for the key table.
+    The key table reads `types`, the classes in the order of their kinds, and `limits`, which has
+    the sizes up to which values are packed.
     """
 
     __slots__ = ("limits", "types")
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: Limits, types: tuple[type[Packable], ...]) -> None:
         self.limits = limits
-        self.types = TYPES
+        self.types = types
 
     def unpack(self, kind: int, packed: bytes) -> Packable:
         """Return the value that was packed. Its memory counts as accounted for."""

@@ -21,6 +21,7 @@ from tests.differential.families import FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, steps
 from tests.differential.pair import Argv, Pair
 from tests.inprocess import LocalServer
+from tests.keyspaces import observe_events
 from tests.servers import Server
 from tests.wire import Client, Null
 
@@ -78,11 +79,10 @@ class OurEffects(Effects):
         self.keyspace = server.keyspace
         self.events: list[tuple[bytes, bytes]] = []
         self.reader = hiredis.Reader()
-        self.keyspace.notify_flags = ALL_EVENTS
-        self.keyspace.on_event = self._note_event
+        observe_events(self.keyspace, ALL_EVENTS, self._note_event)
         server.engine.command_log.attach(self.reader.feed)
 
-    def _note_event(self, _: int, event: bytes, key: bytes, db: int) -> None:
+    def _note_event(self, event: bytes, key: bytes) -> None:
         self.events.append((event, key))
 
     def take(self) -> tuple[object, ...]:

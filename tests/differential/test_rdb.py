@@ -9,11 +9,11 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.payload import dump, load
-from sentrio.node.rdb.reader import RdbReader, Record, Value
-from sentrio.node.rdb.writer import RdbWriter, serialized_size
-from sentrio.node.structures.collection import Collection, Limits
-from sentrio.node.structures.digest import dataset_digest, key_digest, value_digest
+from sentrio.node.rdb.payload import dump, load, serialized_size
+from sentrio.node.rdb.reader import RdbReader, Record
+from sentrio.node.rdb.writer import RdbWriter
+from sentrio.node.structures.collection import Collection, Limits, Value
+from sentrio.node.structures.digest import dataset_digest
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
@@ -21,6 +21,7 @@ from sentrio.node.types.zset.value import SortedSet
 from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle, require_program
 from tests.differential.families.dumps import REAL, signed
+from tests.keyspaces import CODECS, TYPES
 from tests.rdb_files import EDGES, SELECT_0, entry, file, old_values
 from tests.servers import Server
 from tests.wire import OK, Client, Simple
@@ -85,13 +86,13 @@ def make_data(seed: int) -> Data:
 
 
 def digest(data: Data, volatile: frozenset[bytes] = frozenset()) -> Simple:
-    digests = [key_digest(key, value, key in volatile) for key, value in data.items()]
+    digests = [TYPES.key_digest(key, value, key in volatile) for key, value in data.items()]
     return Simple(dataset_digest([(0, digests)]).hex().encode())
 
 
 def write(data: Data, compress: bool) -> bytes:
     parts: list[bytes] = []
-    writer = RdbWriter(parts.append, compress, True)
+    writer = RdbWriter(CODECS, parts.append, compress, True)
     writer.begin({b"redis-ver": b"7.2.4", b"redis-bits": b"64", b"ctime": b"1700000000"})
     writer.select(0, len(data), 1)
     for number, (key, value) in enumerate(data.items()):
@@ -102,7 +103,7 @@ def write(data: Data, compress: bool) -> bytes:
 
 
 def read(content: bytes, step: int) -> list[Record]:
-    reader = RdbReader(Limits())
+    reader = RdbReader(CODECS, Limits())
     records = [
         record
         for at in range(0, len(content), step)
@@ -169,10 +170,10 @@ def compare_payloads(client: Client, data: Data, compress: bool) -> None:
     for key, value in data.items():
         payload = client("DUMP", key)
         assert isinstance(payload, bytes)
-        ours = dump(value, compress)
+        ours = dump(CODECS, value, compress)
         told = client("DEBUG", "OBJECT", key)
         assert isinstance(told, Simple)
-        assert b" serializedlength:%d " % serialized_size(value, compress) in told.text
+        assert b" serializedlength:%d " % serialized_size(CODECS, value, compress) in told.text
         assert ours[0] == payload[0]
         assert len(ours) == len(payload)
         if not (isinstance(value, Collection) and value.encoding() == "hashtable"):
@@ -189,7 +190,7 @@ def test_what_belongs_to_keys(oracle: Server, policy: str) -> None:
         client("SELECT", 3)
         client("SET", "other", "1")
         assert client("SAVE") == OK
-    reader = RdbReader(Limits())
+    reader = RdbReader(CODECS, Limits())
     records = reader.feed((oracle.folder / "dump.rdb").read_bytes())
     assert reader.finished
     assert reader.version == 10
@@ -224,11 +225,11 @@ def test_functions_are_kept(oracle: Server) -> None:
     with oracle.connect() as client:
         assert client("FUNCTION", "LOAD", code) == b"lib"
         assert client("SAVE") == OK
-    reader = RdbReader(Limits())
+    reader = RdbReader(CODECS, Limits())
     assert reader.feed((oracle.folder / "dump.rdb").read_bytes()) == []
     assert reader.functions == [code]
     parts: list[bytes] = []
-    writer = RdbWriter(parts.append, True, True)
+    writer = RdbWriter(CODECS, parts.append, True, True)
     writer.begin({})
     writer.function(code)
     writer.end()
@@ -287,7 +288,7 @@ def test_damaged_payloads(oracle: Server) -> None:
                     continue
                 damaged = signed(bytes(body))
                 try:
-                    value: Value | None = load(damaged, limits)
+                    value: Value | None = load(CODECS, damaged, limits)
                 except RdbError:
                     value = None
                 reply = client("RESTORE", "k", 0, damaged, "REPLACE")
@@ -297,7 +298,7 @@ def test_damaged_payloads(oracle: Server) -> None:
                 assert reply == OK, damaged
                 taken += 1
                 assert client("DEBUG", "DIGEST-VALUE", "k") == [
-                    Simple(value_digest(value).hex().encode())
+                    Simple(TYPES.value_digest(value).hex().encode())
                 ], damaged
     assert taken > 100
     assert refused > 1000

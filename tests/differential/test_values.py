@@ -13,11 +13,12 @@ from sentrio.node.protocol import pattern
 from sentrio.node.protocol.long_double import add_long_double
 from sentrio.node.protocol.number import parse_bound, parse_float, parse_integer
 from sentrio.node.structures.collection import Collection, Limits
-from sentrio.node.structures.digest import dataset_digest, key_digest, value_digest
+from sentrio.node.structures.digest import dataset_digest
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
+from tests.keyspaces import TYPES
 from tests.servers import Server
 from tests.wire import Client, Error, Simple
 
@@ -179,9 +180,9 @@ def test_digests_and_encodings(oracle: Server, seed: int) -> None:
                 client("PEXPIRE", key, 10**7 + i)
             reply = client("DEBUG", "DIGEST-VALUE", key)
             assert isinstance(reply, list)
-            assert text_of(reply[0]) == value_digest(value, expires).hex().encode()
+            assert text_of(reply[0]) == TYPES.value_digest(value, expires).hex().encode()
             if isinstance(value, (Hash, SortedSet)):
                 assert text_of(client("OBJECT", "ENCODING", key)) == value.encoding().encode()
-            data.setdefault(number, []).append(key_digest(key, value, expires))
+            data.setdefault(number, []).append(TYPES.key_digest(key, value, expires))
         everything = dataset_digest((number, data[number]) for number in sorted(data))
         assert text_of(client("DEBUG", "DIGEST")) == everything.hex().encode()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sentrio.node.rdb.writer import encode_string
+from sentrio.node.rdb.output import encode_string
 from sentrio.node.structures.collection import Limits
 from tests import rdb_files
 from tests.fuzz import MAX_INPUT_BYTES

@@ -22,6 +22,7 @@ from sentrio.node.structures.collection import Limits
 from sentrio.testing import scale_timeout
 from tests.clusters import Books, Node, Outcome, nodes_running, run_tool, wait_for_state
 from tests.conftest import StartServer, require_oracle
+from tests.keyspaces import CODECS
 from tests.replicas import wait_until
 from tests.servers import SENTRIO, environment, node_command
 from tests.suites import long
@@ -213,7 +214,7 @@ def test_backup(shared: list[Node], masters: list[Node], tmp_path: Path) -> None
 
 def keys_of_file(path: Path) -> set[bytes]:
     """Return the keys of an RDB file, as our own reader finds them."""
-    reader = RdbReader(Limits())
+    reader = RdbReader(CODECS, Limits())
     records = reader.feed(path.read_bytes())
     assert reader.finished
     return {record.key for record in records}

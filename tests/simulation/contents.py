@@ -5,8 +5,8 @@ DEBUG DIGEST leaves out deadlines, consumer groups and function libraries.
 
 from __future__ import annotations
 
-from sentrio.node.keyspace.key_table import Value
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.structures.collection import Value
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set

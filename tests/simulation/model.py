@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from sentrio.node.keyspace.key_table import Value
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.structures.collection import Value
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set

@@ -9,6 +9,7 @@ import pytest
 
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_LIST
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.keyspaces import observe_events
 from tests.wire import NULL, NULL_ARRAY, OK, QUEUED, Error
 
 WRONG_TYPE = Error(b"WRONGTYPE Operation against a key holding the wrong kind of value")
@@ -28,8 +29,11 @@ def client(server: LocalServer) -> LocalClient:
 def follow_events(server: LocalServer) -> list[str]:
     """Return a list to which each event is added, with its key."""
     events: list[str] = []
-    server.keyspace.notify_flags = EVENT_LIST | EVENT_GENERIC
-    server.keyspace.on_event = lambda _, event, key, db: events.append(f"{event!r} {key!r}")
+    observe_events(
+        server.keyspace,
+        EVENT_LIST | EVENT_GENERIC,
+        lambda event, key: events.append(f"{event!r} {key!r}"),
+    )
     return events
 
 

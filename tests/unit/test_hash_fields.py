@@ -14,13 +14,12 @@ from sentrio.node.keyspace.database import (
     REPLICA_ROLE,
     Database,
 )
-from sentrio.node.persistence.key_writer import encode_key
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.services.keys.expiration import Expiration
-from sentrio.node.structures.digest import value_digest
 from sentrio.node.types.hash.field_deadlines import NO_DEADLINE
 from sentrio.node.types.hash.value import LATEST, Hash
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.keyspaces import TYPES, encode_key, expiring_hashes, observe_events
 from tests.wire import NULL_BULK, Error
 
 FAR = 4_000_000_000_000
@@ -52,15 +51,14 @@ def check(db: Database) -> None:
         for key, value in db.items()
         if isinstance(value, Hash) and value.soonest != NO_DEADLINE
     }
-    assert soonest == (dict(db.perishing.items()) if db.perishing is not None else {})
+    assert soonest == expiring_hashes(db)
 
 
 def test_log_and_events(server: LocalServer, client: LocalClient) -> None:
     """They are those of a redis-server 8.8, apart from HDEL with several fields."""
     log = follow_log(server)
     events: list[bytes] = []
-    server.keyspace.notify_flags = EVENT_HASH
-    server.keyspace.on_event = lambda _class, event, _key, _db: events.append(event)
+    observe_events(server.keyspace, EVENT_HASH, lambda event, _key: events.append(event))
     client("HSET", "h", "a", 1, "b", 2, "c", 3, "d", 4)
     now = server.keyspace.now
     for request, reply, lines, told in (
@@ -142,7 +140,7 @@ def test_a_replica_hides_them_until_its_master_deletes_them(
     assert client("HRANDFIELD", "h") == b"c"
     assert client("SORT", "s", "BY", "nosort", "GET", "*->a", "GET", "*->c") == [NULL_BULK, b"3"]
     assert client("HLEN", "h") == 3
-    assert len(server.keyspace.databases[0].perishing or ()) == 1
+    assert len(expiring_hashes(server.keyspace.databases[0])) == 1
 
 
 def test_a_replica_keeps_a_field_that_expired_in_1970(
@@ -181,16 +179,16 @@ def test_background_expiry_is_bounded(server: LocalServer, client: LocalClient) 
     expiration = expiration_of(server)
     db = server.keyspace.databases[0]
     server.engine.refresh()
-    assert expiration.expire_fields(db, 0)
+    assert expiration.expire_elements(db, 0)
     assert client("HLEN", "small") == 1
     assert client("HLEN", "large") == 1000
-    assert expiration.expire_fields(db, 0)
+    assert expiration.expire_elements(db, 0)
     assert 900 < client("HLEN", "large") < 1000  # type: ignore[operator]
     check(db)
-    while expiration.expire_fields(db, 0):
+    while expiration.expire_elements(db, 0):
         pass
     assert client("KEYS", "*") == [b"small"]
-    assert db.perishing is None
+    assert not db.value_indexes
     assert "subexpiry" not in server.info("keyspace")["db0"]
 
 
@@ -241,14 +239,14 @@ def test_rewritten_as_commands(server: LocalServer, client: LocalClient) -> None
     db = server.keyspace.databases[0]
     value = db.stored(b"h")
     assert value is not None
-    digest = value_digest(value)
+    digest = TYPES.value_digest(value)
     requests = RequestParser(1000).feed(b"".join(encode_key(b"h", value)))
     client("DEL", "h")
     for request in requests:
         client(*request)
     restored = db.stored(b"h")
     assert restored is not None
-    assert value_digest(restored) == digest
+    assert TYPES.value_digest(restored) == digest
     assert client("HPEXPIRETIME", "h", "FIELDS", 3, "a", "b", "c") == [FAR, FAR, -1]
 
 
@@ -308,7 +306,7 @@ def test_a_late_replay_has_the_same_result(
             {
                 key: (sorted(value.timed()), sorted(value.items()))
                 if isinstance(value, Hash)
-                else value_digest(value)
+                else TYPES.value_digest(value)
                 for key, value in each.keyspace.databases[0].items()
             }
             for each in (server, other)

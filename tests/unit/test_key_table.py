@@ -9,14 +9,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from sentrio.node.keyspace.key_table import (
-    TIMED_MEMORY,
-    PlainTable,
-    Value,
-    make_table,
-    share_tables,
-)
-from sentrio.node.structures.collection import Limits
+from sentrio.node.keyspace.key_table import TIMED_MEMORY, PlainTable, make_table, share_tables
+from sentrio.node.structures.collection import Limits, Value
 from sentrio.node.types.set.value import Set
 
 if TYPE_CHECKING:

@@ -15,17 +15,20 @@ from sentrio.node.keyspace.key_table import (
     PlainTable,
 )
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.listing import random_key
+from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.table import find_position
 from sentrio.node.types.set.value import Set
 from tests.implementations import Implementation
+from tests.keyspaces import TYPES, observe_events
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import KeyTable
 
 
 def make_keyspace(seed: int = 0, implementation: Implementation | None = None) -> Keyspace:
-    keyspace = Keyspace(2, Limits(), seed)
+    keyspace = Keyspace(2, TYPES, Limits(), seed)
     keyspace.now = 1_000_000
     if implementation is not None and not implementation.is_c:
         for db in keyspace.databases:
@@ -163,7 +166,7 @@ def test_random_key_is_uniform(implementation: Implementation) -> None:
     db = make_keyspace(7, implementation=implementation).databases[0]
     for i in range(1000):
         db.put(b"%d" % i, b"")
-    counts = Counter(db.random_key() for _ in range(100_000))
+    counts = Counter(random_key(db) for _ in range(100_000))
     assert len(counts) == 1000
     chi = sum((count - 100) ** 2 / 100 for count in counts.values())
     assert 800 < chi < 1200  # 999 degrees of freedom
@@ -174,9 +177,17 @@ def test_lazy_expiry_tells_everyone(implementation: Implementation) -> None:
     db = keyspace.databases[0]
     events: list[tuple[bytes, bytes]] = []
     gone: list[bytes] = []
-    keyspace.notify_flags = EVENT_EXPIRED | EVENT_STRING | EVENT_GENERIC
-    keyspace.on_event = lambda _class, event, key, _db: events.append((event, key))
-    keyspace.on_automatic_deletion = lambda _db, request: gone.append(request[1])
+    observe_events(
+        keyspace,
+        EVENT_EXPIRED | EVENT_STRING | EVENT_GENERIC,
+        lambda event, key: events.append((event, key)),
+    )
+
+    class Deletions(KeyspaceObserver):
+        def deleted_automatically(self, db: Database, request: list[bytes]) -> None:
+            gone.append(request[1])
+
+    keyspace.observe(Deletions())
     db.put(b"k", b"v")
     db.set_deadline(b"k", keyspace.now + 10)
     assert db.find(b"k") == b"v"
@@ -240,7 +251,7 @@ def test_a_flushed_database_is_freed_bit_by_bit(implementation: Implementation) 
     for i in range(10_000):
         big.add(b"member:%d" % i)
     db.put(b"big", big)
-    assert db.clear() == 20_001
+    assert db.keyspace.flush([db]) == 20_001
     check(db)
     assert keyspace.used_memory > 0
     rounds = 0
@@ -305,7 +316,7 @@ def test_a_random_key_where_there_was_room_made_for_many(implementation: Impleme
     db.table.reserve(1 << 40)
     db.put(b"a", b"")
     db.put(b"b", b"")
-    assert {db.random_key() for _ in range(100)} == {b"a", b"b"}
+    assert {random_key(db) for _ in range(100)} == {b"a", b"b"}
     check(db)
 
 

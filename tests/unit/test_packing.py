@@ -26,6 +26,7 @@ from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.short_scores import make_scores
 from sentrio.node.types.zset.value import SortedSet
 from tests.inprocess import LocalServer, measure_database
+from tests.keyspaces import TYPES
 from tests.suites import long
 from tests.wire import Argument, Error, Simple
 
@@ -263,7 +264,7 @@ def fill(keyspace: Keyspace, count: int) -> Database:
 
 
 def test_the_last_hashes_in_use_are_objects() -> None:
-    db = fill(Keyspace(1, Limits()), 3 * IN_USE)
+    db = fill(Keyspace(1, TYPES, Limits()), 3 * IN_USE)
     assert count_objects(db) == IN_USE
     memory = db.memory
     for number in range(100):
@@ -277,7 +278,7 @@ def test_the_last_hashes_in_use_are_objects() -> None:
 
 
 def test_a_hash_that_a_command_holds_remains_the_same() -> None:
-    db = fill(Keyspace(1, Limits()), 3 * IN_USE)
+    db = fill(Keyspace(1, TYPES, Limits()), 3 * IN_USE)
     held = db.find_for_write(b"0")
     assert isinstance(held, Hash)
     for number in range(1, 3 * IN_USE):
@@ -296,7 +297,7 @@ def test_a_hash_that_a_command_holds_remains_the_same() -> None:
 
 def test_entries_of_an_index_are_packed_in_place() -> None:
     """The index of a cluster's slots holds entries, so they cannot be replaced."""
-    db = fill(Keyspace(1, Limits()), IN_USE)
+    db = fill(Keyspace(1, TYPES, Limits()), IN_USE)
     entries = list(map(db.table.seek, db.keys()))
     fill(db.keyspace, 3 * IN_USE)
     assert count_objects(db) == IN_USE
@@ -323,7 +324,7 @@ def test_a_list_that_does_not_change_keeps_its_account() -> None:
 
 
 def test_a_hash_that_cannot_be_packed_remains() -> None:
-    keyspace = Keyspace(1, Limits())
+    keyspace = Keyspace(1, TYPES, Limits())
     db = keyspace.databases[0]
     large = Hash(keyspace.limits)
     for number in range(100):
@@ -341,7 +342,7 @@ def test_a_hash_that_cannot_be_packed_remains() -> None:
 
 def pack(value: Collection) -> bytes:
     """Return what a table makes of a small value."""
-    db = Keyspace(1, Limits()).databases[0]
+    db = Keyspace(1, TYPES, Limits()).databases[0]
     copies = [value.copy() for _ in range(IN_USE)]
     db.put(b"packed", value)
     del value

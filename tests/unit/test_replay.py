@@ -13,18 +13,18 @@ from hypothesis import strategies as st
 
 from sentrio.node.engine.component import find_component
 from sentrio.node.keyspace.database import LOADING_DATA
-from sentrio.node.keyspace.key_table import Value
 from sentrio.node.persistence.aof_replay import Replay
 from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.protocol.resp import RequestParser, encode_request
 from sentrio.node.replication.execution import Execution
 from sentrio.node.replication.replication import Replication
-from sentrio.node.structures.digest import value_digest
+from sentrio.node.structures.collection import Value
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.stream.value import Stream
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
 from tests.inprocess import LocalServer
+from tests.keyspaces import TYPES
 from tests.unit.test_suspension import SPIN, complete
 from tests.wire import Error
 
@@ -57,8 +57,8 @@ def describe_stream(value: Stream, now: int) -> list[object]:
 
 def describe_value(value: Value, now: int) -> object:
     if isinstance(value, Stream):
-        return value_digest(value), describe_stream(value, now)
-    return value_digest(value), sorted(value.timed()) if isinstance(value, Hash) else None
+        return TYPES.value_digest(value), describe_stream(value, now)
+    return TYPES.value_digest(value), sorted(value.timed()) if isinstance(value, Hash) else None
 
 
 def describe(server: LocalServer, now: int) -> dict[tuple[int, bytes], object]:
@@ -119,7 +119,7 @@ class Writer:
         """Replay the log as a replica and from a file, and the commands of a rewrite or a move."""
         self.server.engine.propagation.settle_background()
         rewritten: list[bytes] = []
-        writer = KeyWriter(rewritten.append)
+        writer = KeyWriter(TYPES, rewritten.append)
         for db in self.server.keyspace.databases:
             writer.request(b"SELECT %d\r\n" % db.index)
             for key, value, deadline, _ in db.rows():

@@ -9,6 +9,7 @@ import pytest
 
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_SET
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.keyspaces import observe_events
 from tests.wire import Error, Reply, Set
 
 
@@ -26,8 +27,9 @@ def client(server: LocalServer) -> LocalClient:
 def follow_events(server: LocalServer) -> list[tuple[bytes, bytes]]:
     """Return a list to which each event is added, with its key."""
     events: list[tuple[bytes, bytes]] = []
-    server.keyspace.notify_flags = EVENT_SET | EVENT_GENERIC
-    server.keyspace.on_event = lambda _, event, key, db: events.append((event, key))
+    observe_events(
+        server.keyspace, EVENT_SET | EVENT_GENERIC, lambda event, key: events.append((event, key))
+    )
     return events
 
 

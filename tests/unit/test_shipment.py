@@ -11,9 +11,10 @@ from sentrio.node.client.errors import InvalidReply
 from sentrio.node.keyspace.database import Database
 from sentrio.node.migration.shipment import LARGE_SIZE, PORTION, Shipment
 from sentrio.node.rdb.payload import dump, load
-from sentrio.node.structures.digest import value_digest
+from sentrio.node.types.hash.expiry import delete_expired
 from sentrio.node.types.hash.value import Hash
 from tests.inprocess import LocalClient, LocalServer
+from tests.keyspaces import CODECS, TYPES
 
 
 @pytest.fixture
@@ -59,7 +60,7 @@ def test_what_is_sent(server: LocalServer, client: LocalClient, db: Database) ->
     shipment = ship(db, *keys, credentials=(b"me", b"secret"))
     server.advance(0.5)
     db.set_deadline(b"c", server.keyspace.now)
-    payloads = {key: dump(db.stored(key) or b"", False) for key in keys}
+    payloads = {key: dump(CODECS, db.stored(key) or b"", False) for key in keys}
     assert requests(shipment) == [
         [b"AUTH", b"me", b"secret"],
         [b"SELECT", b"0"],
@@ -93,9 +94,9 @@ def test_a_large_value_is_serialized_bit_by_bit(
         for piece in shipment.load():
             reader.feed(piece)
     first, second, third = (reader.gets() for _ in range(3))
-    assert first == third == [b"RESTORE", b"small", b"0", dump(b"1", False)]
-    arrived = load(second[3], db.keyspace.limits)
-    assert value_digest(arrived) == value_digest(value)
+    assert first == third == [b"RESTORE", b"small", b"0", dump(CODECS, b"1", False)]
+    arrived = load(CODECS, second[3], db.keyspace.limits)
+    assert TYPES.value_digest(arrived) == TYPES.value_digest(value)
     assert loads >= (4 if kind != "SET" else 2)
 
 
@@ -126,9 +127,9 @@ def test_a_large_hash_whose_fields_expire_meanwhile(
     server.advance(1)
     value = db.stored(b"large")
     assert isinstance(value, Hash)
-    db.expire_fields(b"large", value, value.due(db.keyspace.now, 99))
+    delete_expired(db, b"large", value, value.due(db.keyspace.now, 99))
     ((*_, payload),) = requests(shipment)
-    arrived = load(payload, db.keyspace.limits)
+    arrived = load(CODECS, payload, db.keyspace.limits)
     assert isinstance(arrived, Hash)
     # The target lets them expire, too.
     assert len(arrived) - 3 == len(value) == LARGE_SIZE * 20 - 3
@@ -160,8 +161,8 @@ def test_a_target_that_reads_the_other_form(
     for before, after in zip(first[1:], second, strict=True):
         forms = [22, 24]
         assert [before[3][0], after[3][0]] == (forms if valkey else forms[::-1])
-        values = [load(argv[3], db.keyspace.limits) for argv in (before, after)]
-        assert value_digest(values[0]) == value_digest(values[1])
+        values = [load(CODECS, argv[3], db.keyspace.limits) for argv in (before, after)]
+        assert TYPES.value_digest(values[0]) == TYPES.value_digest(values[1])
     shipment.receive(b"+OK\r\n+OK\r\n")
     assert shipment.complete
     assert shipment.error is None

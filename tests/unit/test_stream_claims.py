@@ -7,10 +7,10 @@ from collections.abc import Iterator
 import hiredis
 import pytest
 
-from sentrio.node.persistence.key_writer import encode_key
 from sentrio.node.types.stream.consumer_group import ClaimQueue, ConsumerGroup
 from sentrio.node.types.stream.value import Stream
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.keyspaces import encode_key
 from tests.unit.test_blocking import is_waiting, run_transaction, wait
 from tests.unit.test_suspension import SPIN, complete, suspend
 from tests.wire import NULL_ARRAY, Error, Reply

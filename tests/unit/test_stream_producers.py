@@ -8,11 +8,12 @@ import pytest
 
 from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
 from sentrio.node.persistence.dataset import find_version
-from sentrio.node.persistence.key_writer import encode_key
 from sentrio.node.protocol.resp import RequestParser
+from sentrio.node.types.stream.producer_index import ProducerIndex
 from sentrio.node.types.stream.producers import derive_mark
 from sentrio.node.types.stream.value import Stream
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.keyspaces import encode_key
 from tests.wire import OK, Error
 
 FIELDS = ("pids-tracked", "iids-tracked", "iids-added", "iids-duplicates")
@@ -133,11 +134,13 @@ def test_memory_is_freed(server: LocalServer, client: LocalClient, still: int) -
         server.advance(0.1)
     assert not get_stream(server).get_producers().marks
     assert db.memory < before
-    assert list(db.produced) == [b"s"]
+    index = db.value_indexes[Stream]
+    assert isinstance(index, ProducerIndex)
+    assert list(index.keys) == [b"s"]
     client("DEL", "s")
     server.advance(1)
     assert db.memory == 0
-    assert not db.produced
+    assert not db.value_indexes
 
 
 def test_replica_that_has_forgotten(client: LocalClient) -> None:

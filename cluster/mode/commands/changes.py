@@ -559,10 +559,8 @@ class ClusterCommands(ClusterFamily):
     def _delete_data(self, ctx: Session) -> None:
         """Delete all data of a replica that leaves its master, in its append-only file, too."""
         keyspace = self.engine.keyspace
-        keyspace.invalidate()
-        for db in keyspace.databases:
-            db.clear()
-        keyspace.on_flushall()
+        keyspace.flush(keyspace.databases)
+        keyspace.report_erased()
         ctx.propagate(b"FLUSHALL")
 
     # Epochs, the file.

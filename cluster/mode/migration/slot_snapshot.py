@@ -33,7 +33,7 @@ class SlotSnapshot(ChildStream):
     def work(self) -> None:
         """Write all keys. Runs in the child, and raises OSError."""
         self.begin_writing()
-        writer = KeyWriter(self.write)
+        writer = KeyWriter(self._server.engine.keyspace.types, self.write)
         progress = Progress(self._server, self._child)
         written = 0
         for db in self._server.engine.keyspace.databases:

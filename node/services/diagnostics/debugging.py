@@ -50,13 +50,7 @@ from sentrio.node.protocol.resp import (
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.services.clients.connection import is_local
 from sentrio.node.structures.collection import Collection
-from sentrio.node.structures.digest import SIZE, dataset_digest, key_digest, value_digest
-from sentrio.node.types.hash.value import Hash
-from sentrio.node.types.list.value import List
-from sentrio.node.types.set.value import Set
-from sentrio.node.types.string.value import encoding
-from sentrio.node.types.zset.long_scores import LongScores
-from sentrio.node.types.zset.value import SortedSet
+from sentrio.node.structures.digest import SIZE, dataset_digest
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -393,23 +387,14 @@ class Debugging(Component):
         return OK
 
     def _print_listpack(self, ctx: Session, argv: list[bytes]) -> Reply:
-        value = ctx.db.stored(argv[2])
-        if value is None:
-            raise ReplyError(NO_SUCH_KEY)
-        if not isinstance(value, (Hash, List, Set, SortedSet)) or value.encoding() != "listpack":
-            raise ReplyError(b"ERR Not a listpack encoded object.")
-        elements = list(value.items()) if isinstance(value, Hash) else list(value)
-        _print(f"listpack of {len(value)} elements", elements)
+        elements = _list_elements(ctx.db, argv[2], "listpack")
+        _print(f"listpack of {len(elements)} elements", elements)
         return Status(b"Listpack structure printed on stdout")
 
     def _print_quicklist(self, ctx: Session, argv: list[bytes]) -> Reply:
-        value = ctx.db.stored(argv[2])
-        if value is None:
-            raise ReplyError(NO_SUCH_KEY)
-        if not isinstance(value, List) or value.encoding() != "quicklist":
-            raise ReplyError(b"ERR Not a quicklist encoded object.")
+        elements = _list_elements(ctx.db, argv[2], "quicklist")
         full = len(argv) == 4 and leading_integer(argv[3]) != 0
-        _print(f"quicklist of {len(value)} elements", list(value) if full else [])
+        _print(f"quicklist of {len(elements)} elements", elements if full else [])
         return Status(b"Quicklist structure printed on stdout")
 
     def _digest(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -423,7 +408,9 @@ class Debugging(Component):
             value = ctx.db.stored(name)
             digest = bytes(SIZE)
             if value is not None:
-                digest = value_digest(value, ctx.db.deadline(name) is not None)
+                digest = ctx.db.keyspace.types.value_digest(
+                    value, ctx.db.deadline(name) is not None
+                )
             digests.append(Status(digest.hex().encode()))
         return digests
 
@@ -445,7 +432,10 @@ class Debugging(Component):
         value = ctx.db.stored(name)
         if value is None:
             raise ReplyError(NO_SUCH_KEY)
-        if isinstance(value, Collection) or encoding(value) == "int":
+        if (
+            isinstance(value, Collection)
+            or ctx.db.keyspace.types.of(value).encoding(value) == "int"
+        ):
             raise ReplyError(b"ERR Not an sds encoded string.")
         spare = max(0, sys.getsizeof(value) - sys.getsizeof(type(value)()) - len(value))
         return Status(
@@ -473,21 +463,11 @@ class Debugging(Component):
         value = ctx.db.stored(argv[2])
         if value is None:
             raise ReplyError(NO_SUCH_KEY)
-        if isinstance(value, (Hash, Set, SortedSet)) and value.encoding() in (
-            "hashtable",
-            "skiplist",
-        ):
-            if not isinstance(value, SortedSet):
-                packed = value.fields if isinstance(value, Hash) else value.elements
-                sizes = [len(packed.names(bucket)) for bucket in range(packed.size)]
-                return Verbatim(describe_table(sizes).encode())
-            scores = value.scores
-            if isinstance(scores, LongScores):
-                sizes = [len(scores.map.names(bucket)) for bucket in range(scores.map.size)]
-            else:
-                sizes = [len(value)]
-            return Verbatim(describe_table(sizes).encode())
-        raise ReplyError(NO_TABLE)
+        data_type = ctx.db.keyspace.types.of(value)
+        has_table = data_type.encoding(value) in ("hashtable", "skiplist")
+        if not has_table or data_type.list_buckets is None:
+            raise ReplyError(NO_TABLE)
+        return Verbatim(describe_table(data_type.list_buckets(value)).encode())
 
     # The server.
 
@@ -506,13 +486,15 @@ class Debugging(Component):
 
     def _sizes(self, ctx: Session, argv: list[bytes]) -> Reply:
         limits = self._server.limits
+        types = self.engine.keyspace.types.all
         objects: list[tuple[str, object]] = [
             ("bytes", b""),
             ("bytearray", bytearray()),
-            ("list", List(limits)),
-            ("hash", Hash(limits)),
-            ("set", Set(limits)),
-            ("zset", SortedSet(limits)),
+            *[
+                (each.name, each.value_classes[0](limits))
+                for each in types
+                if each.packed_kind >= 0
+            ],
             ("table", make_table()),
             ("session", ctx),
         ]
@@ -524,6 +506,17 @@ class Debugging(Component):
 def _parse_delay(argv: list[bytes]) -> float:
     """Return the delay of a restart in seconds, which is given in milliseconds."""
     return max(0, integer(argv[2])) / 1000 if len(argv) > 2 else 0.0
+
+
+def _list_elements(db: Database, key: bytes, encoding: str) -> list[object]:
+    """Return the elements of the value at ``key``. Raises ReplyError for another encoding."""
+    value = db.stored(key)
+    if value is None:
+        raise ReplyError(NO_SUCH_KEY)
+    data_type = db.keyspace.types.of(value)
+    if data_type.list_elements is None or data_type.encoding(value) != encoding:
+        raise ReplyError(b"ERR Not a %b encoded object." % encoding.encode())
+    return list(data_type.list_elements(value))
 
 
 def _print(title: str, elements: Sequence[object]) -> None:
@@ -541,7 +534,7 @@ def leading_integer(text: bytes) -> int:
 
 def _key_digests(db: Database) -> Iterator[bytes]:
     for key, value, deadline, _ in db.rows():
-        yield key_digest(key, value, deadline is not None)
+        yield db.keyspace.types.key_digest(key, value, deadline is not None)
 
 
 def describe_table(sizes: Sequence[int]) -> str:

@@ -391,8 +391,8 @@ class CoreFigures:
             if count := len(db):
                 expiring = min(count, db.volatile)
                 text = f"keys={count},expires={expiring},avg_ttl={db.average_ttl}"
-                if db.perishing is not None:
-                    text += f",subexpiry={len(db.perishing)}"
+                if subexpiring := db.subexpiring:
+                    text += f",subexpiry={subexpiring}"
                 fields.append((f"db{db.index}", text))
         return fields
 

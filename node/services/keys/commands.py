@@ -23,17 +23,11 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.options import ScanOptions, scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, KEYS_PER_BATCH, Database
-from sentrio.node.keyspace.key_table import Value
+from sentrio.node.keyspace.listing import count_listed, random_listed_key, select_listed
 from sentrio.node.protocol import pattern
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
-from sentrio.node.structures.collection import Collection
-from sentrio.node.types.hash.value import Hash
-from sentrio.node.types.list.value import List
-from sentrio.node.types.set.value import Set
-from sentrio.node.types.stream.value import Stream
-from sentrio.node.types.string.value import encoding
-from sentrio.node.types.zset.value import SortedSet
+from sentrio.node.structures.collection import Value
 
 GROUP: Final = Group("generic")
 
@@ -45,25 +39,6 @@ SHARED_INTEGERS: Final = 10000
 SHARED_REFCOUNT: Final = (1 << 31) - 1
 
 _NONE: Final = Status(b"none")
-_TYPES: Final = {
-    name: Status(name) for name in (b"string", b"list", b"hash", b"set", b"zset", b"stream")
-}
-
-
-_TYPE_NAMES: Final[dict[type, bytes]] = {
-    List: b"list",
-    Hash: b"hash",
-    Set: b"set",
-    SortedSet: b"zset",
-    Stream: b"stream",
-}
-
-
-def type_name(value: Value) -> bytes:
-    """Return the name of a value's type, as TYPE replies it."""
-    if type(value) is bytes or type(value) is bytearray:
-        return b"string"
-    return _TYPE_NAMES[type(value)]
 
 
 def _database(ctx: Session, argument: bytes, error: bytes | None = None) -> Database:
@@ -131,7 +106,7 @@ def touch(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def tell_type(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_untouched(ctx.db, argv[1])
-    return _NONE if value is None else _TYPES[type_name(value)]
+    return _NONE if value is None else ctx.db.keyspace.types.of(value).type_reply
 
 
 # Deletion.
@@ -304,18 +279,11 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
             return 0
         target.delete(new)
     deadline = db.deadline(name)
-    target.put(new, _duplicate(value))
+    target.put(new, db.keyspace.types.of(value).copy(value))
     if deadline is not None:
         target.set_deadline(new, deadline)
     target.changed(new, None, EVENT_GENERIC, b"copy_to")
     return 1
-
-
-def _duplicate(value: Value) -> Value:
-    """Return an independent copy of a value."""
-    if isinstance(value, Collection):
-        return value.copy()
-    return value if type(value) is bytes else bytearray(value)
 
 
 # Iteration.
@@ -342,7 +310,7 @@ def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
         slot, names = db.table.keys(slot, KEYS_PER_BATCH)
         found += [
             name
-            for name in db.select_listed(names)
+            for name in select_listed(db, names)
             if (match is None or match(name)) and not (db.volatile and db.is_expired(name))
         ]
     return found
@@ -368,16 +336,18 @@ def scan(ctx: Session, argv: list[bytes]) -> Reply:
 
 def choose_keys(db: Database, found: list[bytes], options: ScanOptions) -> list[bytes]:
     """Return the keys that have not expired and match the options of a scan."""
-    found = db.select_listed(found)
+    found = select_listed(db, found)
     if options.match is not None:
         found = list(filter(options.match, found))
     kind = options.kind
     if kind is None:
         return [name for name in found if db.peek(name) is not None] if db.volatile else found
+    types = db.keyspace.types
+    type_name = kind.decode("latin-1")
     chosen: list[bytes] = []
     for name in found:
         value = db.peek(name)
-        if value is not None and type_name(value) == kind:
+        if value is not None and types.of(value).name == type_name:
             chosen.append(name)
     return chosen
 
@@ -391,11 +361,11 @@ def choose_keys(db: Database, found: list[bytes], options: ScanOptions) -> list[
     summary="Returns a random key of the database.",
     tips=["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
 )
-def random_key(ctx: Session, argv: list[bytes]) -> Reply:
+def draw_key(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     tries = 100
     while True:
-        name = db.random_listed_key()
+        name = random_listed_key(db)
         if name is None or db.peek(name) is not None:
             return name
         # A look-up deletes an expired key, except on a replica. There may be no other keys there,
@@ -459,7 +429,7 @@ def swap(ctx: Session, argv: list[bytes]) -> Reply:
     tips=["request_policy:all_shards", "response_policy:agg_sum"],
 )
 def count_keys(ctx: Session, argv: list[bytes]) -> Reply:
-    return ctx.db.count_listed()
+    return count_listed(ctx.db)
 
 
 def _flush(ctx: Session, argv: list[bytes], databases: list[Database]) -> Reply:
@@ -468,9 +438,7 @@ def _flush(ctx: Session, argv: list[bytes], databases: list[Database]) -> Reply:
     if len(argv) > 2 or mode not in (b"SYNC", b"ASYNC"):
         raise ReplyError(SYNTAX_ERROR)
     keyspace = ctx.engine.keyspace
-    keyspace.invalidate()
-    for db in databases:
-        keyspace.dirty += db.clear()
+    keyspace.dirty += keyspace.flush(databases)
     if mode == b"SYNC":
         while not keyspace.trash.drain(4096):
             pass
@@ -519,7 +487,7 @@ def flush(ctx: Session, argv: list[bytes]) -> Reply:
 def flush_all(ctx: Session, argv: list[bytes]) -> Reply:
     keyspace = ctx.engine.keyspace
     reply = _flush(ctx, argv, keyspace.databases)
-    keyspace.on_flushall()
+    keyspace.report_erased()
     return reply
 
 
@@ -556,7 +524,7 @@ def tell_encoding(ctx: Session, argv: list[bytes]) -> Reply:
     value = _inspect(ctx, argv[2])
     if value is None:
         return None
-    return (value.encoding() if isinstance(value, Collection) else encoding(value)).encode()
+    return ctx.db.keyspace.types.of(value).encoding(value).encode()
 
 
 @GROUP.command(

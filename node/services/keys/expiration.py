@@ -19,7 +19,6 @@ from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.database import Database
 from sentrio.node.server.waiting import wait_for_script
-from sentrio.node.types.hash.value import Hash
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -33,8 +32,6 @@ FADED: Final = 0.00005
 PORTION: Final = 8
 # The number of sampled keys whose average TTL fully replaces the old average (Redis: 50 times 20).
 AVERAGED: Final = 1000
-# Fields of a hash that are deleted at once.
-FIELDS: Final = 64
 # Keys to examine before the share of expired keys is considered known.
 SAMPLE: Final = 400
 
@@ -120,7 +117,7 @@ class Expiration(Component):
         for _ in databases:
             db = databases[self._next_db]
             self._next_db = (self._next_db + 1) % len(databases)
-            more = db.volatile > 0 or db.perishing is not None
+            more = db.volatile > 0 or db.subexpiring > 0
             if not db.volatile:
                 db.average_ttl = 0
             while more and spent < self._budget_ns:
@@ -155,34 +152,23 @@ class Expiration(Component):
         engine.refresh()
         start = engine.ended_ns
         more = self.expire_slice(db, start + SLICE_NS, self.acceptable)
-        if db.perishing is not None:
-            more = self.expire_fields(db, start + SLICE_NS) or more
+        if db.value_indexes:
+            more = self.expire_elements(db, start + SLICE_NS) or more
         if engine.keyspace.pending:
             engine.propagation.settle_background()
         engine.observers.report_stall(b"expire-cycle", engine.clock.monotonic_ns() - start)
         return more
 
-    def expire_fields(self, db: Database, until: int) -> bool:
-        """Delete expired fields of hashes, in the order of their times. Return whether any is left.
+    def expire_elements(self, db: Database, until: int) -> bool:
+        """Delete expired elements of values, such as fields of hashes. Return whether any is left.
 
-        ``until`` is in monotonic nanoseconds. At least one hash is examined.
+        ``until`` is in monotonic nanoseconds. At least one value of each type is examined.
         """
         clock = self.engine.clock
-        now = db.keyspace.now
-        passed = 0  # hashes that clients must not see yet
-        while (perishing := db.perishing) is not None and passed < len(perishing):
-            ((soonest, name),) = perishing.range(passed, passed + 1)
-            if soonest > now:
-                return False
-            if db.conceals(name):
-                passed += 1
-                continue
-            value = db.stored(name)
-            assert isinstance(value, Hash)
-            db.expire_fields(name, value, value.due(now, FIELDS))
-            if clock.monotonic_ns() > until:
-                return True
-        return False
+        more = False
+        for index in list(db.value_indexes.values()):
+            more = index.expire(db, lambda: clock.monotonic_ns() > until) or more
+        return more
 
     def expire_slice(self, db: Database, until: int, acceptable: float) -> bool:
         """Delete some expired keys of ``db``. Return whether it is worth continuing at once.
@@ -242,4 +228,4 @@ class Expiration(Component):
 
 def _may_expire(db: Database) -> bool:
     """Return whether anything in a database can expire, or its average TTL has yet to become 0."""
-    return db.volatile > 0 or db.average_ttl > 0 or db.perishing is not None
+    return db.volatile > 0 or db.average_ttl > 0 or db.subexpiring > 0

@@ -25,6 +25,7 @@ from sentrio.node.engine.guards import STAGE_MEMORY
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import REPLICA_ROLE, Database
+from sentrio.node.keyspace.listing import random_key
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.server.waiting import wait_for_script
 
@@ -286,7 +287,7 @@ class Eviction(Component):
                     notes = self._sample(db, 1)
                     key = notes[0][0] if notes else None
                 else:
-                    key = db.random_key()
+                    key = random_key(db)
                 if key is not None:
                     return db, key
             return None

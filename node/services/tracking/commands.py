@@ -121,7 +121,6 @@ class Tracking(Component):
         self.invalidations = Invalidations(self.engine)
         self._trackers = 0  # connected clients with a tracker
         self.engine.observers.reads.append(self.invalidations.note_read)
-        self.engine.keyspace.on_stale = self.invalidations.note_change
         self._config.on_change("tracking-table-max-keys", self._configure)
         self._configure()
 
@@ -159,7 +158,7 @@ class Tracking(Component):
         if not self._trackers:
             # No client is left that could want to know of a change.
             self.invalidations.keys.clear()
-            self.engine.keyspace.track(False)
+            self.engine.keyspace.unobserve(self.invalidations)
 
     def session_reset(self, session: Session) -> None:
         if session.tracker is not None:
@@ -170,8 +169,9 @@ class Tracking(Component):
         tracker = session.tracker
         if tracker is None:
             tracker = session.tracker = self.invalidations.keys.enter(session)
+            if not self._trackers:
+                self.engine.keyspace.observe(self.invalidations)
             self._trackers += 1
-            self.engine.keyspace.track(True)
         mode = options.mode
         if mode != tracker.mode:
             session.set_gate(GATE_CACHING, False)

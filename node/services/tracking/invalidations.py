@@ -1,7 +1,7 @@
 """Client-side caching: notes what clients read, and tells them when it changes.
 
 The engine reports what clients read (``observers.reads``), and the keyspace reports each change
-(``Keyspace.on_stale``), as long as any client tracks keys. A client is told once about a key, and
+(`KeyspaceObserver`), as long as any client tracks keys. A client is told once about a key, and
 again only after it has read the key again. Clients that follow prefixes are told about each change,
 but in one message for all commands of a batch.
 
@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.command import Command, plain_range
 from sentrio.node.engine.session import GATE_SUBSCRIBED, Session
 from sentrio.node.engine.tracker import TRACK_NOTHING, TRACK_PREFIXES, Tracker
+from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.services.tracking.tracked_keys import TrackedKeys
 from sentrio.node.services.tracking.tracked_prefixes import Prefix, TrackedPrefixes
 
@@ -37,7 +39,7 @@ MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n"
 BROKEN: Final = b">2\r\n$21\r\ntracking-redir-broken\r\n:%d\r\n"
 
 
-class Invalidations:
+class Invalidations(KeyspaceObserver):
     """The keys and prefixes that clients track, and the messages about them.
 
     active       the clients that track keys now
@@ -52,6 +54,7 @@ class Invalidations:
     )
 
     def __init__(self, engine: Engine) -> None:
+        super().__init__(observes_keys=True)
         self.keys = TrackedKeys()
         self.prefixes = TrackedPrefixes()
         self.active: dict[Tracker, None] = {}
@@ -94,13 +97,20 @@ class Invalidations:
 
     # What changes.
 
-    def note_change(self, key: bytes | None) -> None:
-        """Tell the clients concerned that a key has changed, or that all have (None)."""
-        if key is None:
-            self.keys.clear()
-            for tracker in list(self.active):
-                self._tell(tracker, None)
-            return
+    def flushed(self, databases: list[Database]) -> None:
+        self.invalidate_all()
+
+    def swapped(self, first: Database, second: Database) -> None:
+        self.invalidate_all()  # Redis does not do this, so its clients keep stale values
+
+    def invalidate_all(self) -> None:
+        """Tell all clients that any key may have changed."""
+        self.keys.clear()
+        for tracker in list(self.active):
+            self._tell(tracker, None)
+
+    def key_changed(self, db: Database, key: bytes) -> None:
+        """Tell the clients concerned that a key has changed."""
         if len(self.prefixes):
             writer = self._engine.gated
             first = self.prefixes.note(key, None if writer is None else writer.tracker)

@@ -21,6 +21,7 @@ from sentrio.node.protocol.long_double import INFINITE, add, format_long_double,
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.structures.fields import ALL
+from sentrio.node.types.hash.expiry import delete_expired
 from sentrio.node.types.hash.value import Hash
 
 GROUP: Final = Group("hash")
@@ -48,7 +49,7 @@ def settle_fields(
     if not due:
         return value
     if keyspace.expiring or writing:
-        db.expire_fields(name, value, due)
+        delete_expired(db, name, value, due)
         return value
     visible = Hash(keyspace.limits)
     for field in fields:
@@ -65,7 +66,7 @@ def _hide_due(db: Database, name: bytes, value: Hash) -> Hash:
     if value.soonest > now or keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
         return value
     if keyspace.expiring:
-        db.expire_fields(name, value, value.due(now, MOST_DUE))
+        delete_expired(db, name, value, value.due(now, MOST_DUE))
     return value if value.soonest > now else value.without_due(now)
 
 
@@ -98,7 +99,7 @@ def hset(ctx: Session, argv: list[bytes]) -> Reply:
             created = _set_several(value, argv)
             db.changed(name, value, EVENT_HASH, b"hset", (count - 2) // 2)
         if value.deadlines is not None:
-            db.reschedule(name, value)
+            db.reindex(name, value)
         return created
     if value is not None:
         raise ReplyError(WRONG_TYPE)
@@ -283,7 +284,7 @@ def hdel(ctx: Session, argv: list[bytes]) -> Reply:
     if deleted:
         db.changed(name, value, EVENT_HASH, b"hdel", deleted)
         if value.deadlines is not None:
-            db.reschedule(name, value)
+            db.reindex(name, value)
         db.delete_if_empty(name, value)
     return deleted
 

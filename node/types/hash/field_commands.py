@@ -185,7 +185,7 @@ def _read_time(ctx: Session, text: bytes, unit: int) -> int:
 def _note(db: Database, name: bytes, value: Hash, event: bytes, count: int) -> None:
     """Record that ``count`` fields of the hash were changed."""
     db.changed(name, value, EVENT_HASH, event, count)
-    db.reschedule(name, value)
+    db.reindex(name, value)
 
 
 def _delete(ctx: Session, name: bytes, value: Hash, fields: list[bytes], count: int) -> None:
@@ -530,7 +530,7 @@ def set_fields_and_expire(ctx: Session, argv: list[bytes]) -> Reply:
     db.changed(name, value, EVENT_HASH, b"hset", len(fields))
     count = b"%d" % len(fields)
     if deadline is None:
-        db.reschedule(name, value)
+        db.reindex(name, value)
         # Valkey refuses options after the fields, which Redis permits.
         keeping = [b"KEEPTTL"] if options.lasts else []
         ctx.propagate(b"HSETEX", name, *keeping, b"FIELDS", count, *words)

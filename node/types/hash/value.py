@@ -29,8 +29,8 @@ LATEST: Final = (1 << 46) - 1
 class Hash(Packable):
     """Fields and their values, both bytes.
 
-    `fields` may be read directly (see :mod:`sentrio.node.structures.fields`). `compact` is true while the encoding is
-    "listpack".
+    `fields` may be read directly (see :mod:`sentrio.node.structures.fields`). `compact` is true
+    while the encoding is "listpack".
 
     `deadlines` is None until a field expires. Fields that have expired remain until they are
     deleted like others.
@@ -86,6 +86,12 @@ class Hash(Packable):
         if not self.compact:
             return "hashtable"
         return "listpack" if self.deadlines is None else "listpackex"
+
+    def has_expiring_elements(self) -> bool:
+        return self.soonest != NO_DEADLINE
+
+    def needs_index(self) -> bool:
+        return self.soonest != NO_DEADLINE
 
     def get(self, field: bytes) -> bytes | None:
         return self.fields.get(field)

@@ -364,7 +364,7 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
         if trimming.producer:
             now = 0 if ctx.obeys else ctx.now
             stream.remember(trimming.producer, trimming.mark, identifier, now)
-            db.note_produced(name)
+            db.reindex(name, stream)
     if value is None:
         db.put(name, stream)
         db.changed(name, None, EVENT_STREAM, b"xadd")
@@ -427,7 +427,7 @@ def _refuse_addition(ctx: Session, argv: list[bytes], stream: Stream, at: int, k
     """Reply to a producer that adds an entry again. The ID is the argument ``at``."""
     text = format_id(known)
     stream.open_producers().duplicates += 1
-    ctx.db.note_produced(argv[1])
+    ctx.db.reindex(argv[1], stream)
     ctx.db.adjusted(argv[1], stream)
     logged = argv.copy()
     logged[at] = text

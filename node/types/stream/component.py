@@ -6,25 +6,21 @@ Redis does this once a second for all streams (``handleExpiredIdmpEntries`` in t
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.keyspace.database import CLIENTS_PAUSED, LOADING_DATA
+from sentrio.node.types.stream.producer_index import ProducerIndex
+from sentrio.node.types.stream.value import Stream
 
-if TYPE_CHECKING:
-    from sentrio.node.server.server import Server
-
-PORTION: Final = 64
-"""The most streams of each database that are examined at a time."""
+MAX_STREAMS_PER_TICK: Final = 64
+"""The number of streams of each database that are examined at a time."""
 
 SLICE_NS: Final = 500_000
 
 
-class ProducerMemory(Component):
+class ProducerCleanup(Component):
     """Frees the memory. Replicas do so by themselves, since the master says nothing about it."""
-
-    def __init__(self, server: Server) -> None:
-        super().__init__(server.engine)
 
     def tick(self, now_ns: int) -> None:
         engine = self.engine
@@ -32,8 +28,11 @@ class ProducerMemory(Component):
         if keyspace.expiry_inhibitors & (CLIENTS_PAUSED | LOADING_DATA):
             return
         for db in keyspace.databases:
-            for key in list(islice(db.produced, PORTION)):
-                db.forget_produced(key)
+            index = db.value_indexes.get(Stream)
+            if not isinstance(index, ProducerIndex):
+                continue
+            for key in list(islice(index.keys, MAX_STREAMS_PER_TICK)):
+                index.clean_up(db, key)
                 if engine.clock.monotonic_ns() - now_ns > SLICE_NS:
                     return
 

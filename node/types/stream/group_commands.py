@@ -20,9 +20,9 @@ from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
-from sentrio.node.keyspace.key_table import Value
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import NULL_ARRAY, OK, Reply, ReplyError
+from sentrio.node.structures.collection import Value
 from sentrio.node.types.stream.commands import encode_entries, range_end, range_start, stream_id
 from sentrio.node.types.stream.consumer_group import UNKNOWN, ConsumerGroup
 from sentrio.node.types.stream.entry_block import Entry

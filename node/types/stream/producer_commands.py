@@ -12,8 +12,8 @@ from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
+from sentrio.node.structures.collection import MAX_IDMP_DURATION_SECONDS, MAX_IDMP_SIZE
 from sentrio.node.types.stream.commands import log_producer_limits, stream_id
-from sentrio.node.types.stream.producers import LONGEST_DURATION, MOST_REMEMBERED
 from sentrio.node.types.stream.value import Stream
 
 GROUP: Final = Group("stream")
@@ -48,17 +48,18 @@ def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
             if duration:
                 raise ReplyError(b"ERR IDMP-DURATION specified multiple times")
             duration = integer(argument)
-            if not 0 < duration <= LONGEST_DURATION:
+            if not 0 < duration <= MAX_IDMP_DURATION_SECONDS:
                 raise ReplyError(
-                    b"ERR IDMP-DURATION must be between 1 and %d seconds" % LONGEST_DURATION
+                    b"ERR IDMP-DURATION must be between 1 and %d seconds"
+                    % MAX_IDMP_DURATION_SECONDS
                 )
         elif option == b"idmp-maxsize":
             if most:
                 raise ReplyError(b"ERR IDMP-MAXSIZE specified multiple times")
             most = integer(argument)
-            if not 0 < most <= MOST_REMEMBERED:
+            if not 0 < most <= MAX_IDMP_SIZE:
                 raise ReplyError(
-                    b"ERR IDMP-MAXSIZE must be between 1 and %d entries" % MOST_REMEMBERED
+                    b"ERR IDMP-MAXSIZE must be between 1 and %d entries" % MAX_IDMP_SIZE
                 )
         else:
             raise ReplyError(SYNTAX_ERROR)
@@ -66,7 +67,7 @@ def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(b"ERR At least one parameter must be specified")
     limits = value.get_producers()
     if value.limit_producers(duration or limits.duration, most or limits.most):
-        ctx.db.note_produced(argv[1])
+        ctx.db.reindex(argv[1], value)
         ctx.db.adjusted(argv[1], value)
         log_producer_limits(ctx, argv[1], value)
     return OK
@@ -98,7 +99,7 @@ def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
             log_producer_limits(ctx, name, value)
             ctx.propagate(*argv)
         value.remember(producer, mark, identifier, 0)
-        ctx.db.note_produced(name)
+        ctx.db.reindex(name, value)
         ctx.db.adjusted(name, value)
     elif known != identifier:
         raise ReplyError(b"ERR IID already exists for this producer with a different stream ID")

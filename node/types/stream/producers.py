@@ -12,10 +12,6 @@ from typing import Final
 from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
 from sentrio.node.types.stream.entry_id import HALF
 
-LONGEST_DURATION: Final = 86400
-MOST_REMEMBERED: Final = 10000
-"""The greatest limits that can be set."""
-
 PORTION: Final = 512
 """About how many entries are forgotten at once."""
 

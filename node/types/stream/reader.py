@@ -7,19 +7,18 @@ entries; since 4, what idempotent producers have added; since 5, the entries tha
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.protocol.number import MAX_INTEGER
+from sentrio.node.rdb.codec import ValueReader
 from sentrio.node.rdb.format import STREAM, STREAM_2, STREAM_4, STREAM_5
+from sentrio.node.rdb.input import RdbInput
 from sentrio.node.rdb.packed import decode_listpack
 from sentrio.node.structures.collection import Limits
 from sentrio.node.types.stream.consumer_group import Consumer, ConsumerGroup, Pending
 from sentrio.node.types.stream.entry_block import read_block
 from sentrio.node.types.stream.entry_id import GREATEST, HALF
 from sentrio.node.types.stream.value import Stream
-
-if TYPE_CHECKING:
-    from sentrio.node.rdb.reader import RdbReader
 
 # What is read next, unless none of it is left.
 NODES: Final = 0
@@ -31,8 +30,8 @@ FREE: Final = 5
 PRODUCERS: Final = 6
 
 
-class StreamReader:
-    """Reads one stream in steps. `read` may be called again after a Shortage."""
+class StreamReader(ValueReader):
+    """Reads one stream in steps."""
 
     __slots__ = (
         "_consumer",
@@ -55,7 +54,7 @@ class StreamReader:
         self._group = ConsumerGroup(0, 0)
         self._consumer = Consumer(b"", 0)
 
-    def read(self, source: RdbReader) -> Stream:
+    def read(self, source: RdbInput) -> Stream:
         """Read the rest of the stream. Raises ValueError for invalid data."""
         while True:
             source.begin_step()
@@ -99,7 +98,7 @@ class StreamReader:
             else:
                 self._phase = CONSUMERS
 
-    def _read_node(self, source: RdbReader) -> None:
+    def _read_node(self, source: RdbInput) -> None:
         key = source.read_string()
         if len(key) != 16:
             raise ValueError("Stream node key entry is not the size of a stream ID")
@@ -108,15 +107,15 @@ class StreamReader:
         self._stream.attach(read_block(int.from_bytes(key, "big"), packed, items))
         self._left -= 1
 
-    def _read_id(self, source: RdbReader) -> int:
+    def _read_id(self, source: RdbInput) -> int:
         upper = source.read_length()
         return upper << 64 | source.read_length()
 
-    def _read_count(self, source: RdbReader) -> int:
+    def _read_count(self, source: RdbInput) -> int:
         """Read a counter. It is limited, so that it can be written again after it has grown."""
         return min(source.read_length(), MAX_INTEGER)
 
-    def _read_counters(self, source: RdbReader) -> None:
+    def _read_counters(self, source: RdbInput) -> None:
         stream = self._stream
         length = source.read_length()
         last = self._read_id(source)
@@ -138,7 +137,7 @@ class StreamReader:
         self._groups = groups
         self._phase = GROUPS
 
-    def _read_group(self, source: RdbReader) -> None:
+    def _read_group(self, source: RdbInput) -> None:
         stream = self._stream
         name = source.read_string()
         last = self._read_id(source)
@@ -155,9 +154,9 @@ class StreamReader:
         self._left = left
         self._phase = PENDING
 
-    def _read_pending(self, source: RdbReader) -> None:
-        identifier = int.from_bytes(source.take(16), "big")
-        time = int.from_bytes(source.take(8), "little", signed=True)
+    def _read_pending(self, source: RdbInput) -> None:
+        identifier = int.from_bytes(source.read_bytes(16), "big")
+        time = source.read_time()
         count = self._read_count(source)
         pending = self._group.pending
         if pending.get(identifier) is not None:
@@ -167,13 +166,13 @@ class StreamReader:
         self._stream.settle_pending(1)
         self._left -= 1
 
-    def _read_consumer(self, source: RdbReader) -> None:
+    def _read_consumer(self, source: RdbInput) -> None:
         name = source.read_string()
-        seen = int.from_bytes(source.take(8), "little", signed=True)
+        seen = source.read_time()
         # Older versions know only one time.
         active = seen
         if self._kind not in (STREAM, STREAM_2):
-            active = int.from_bytes(source.take(8), "little", signed=True)
+            active = source.read_time()
         left = source.read_length()
         if name in self._group.consumers:
             raise ValueError("Duplicate stream consumer detected")
@@ -183,8 +182,8 @@ class StreamReader:
         self._consumers -= 1
         self._phase = OWNED
 
-    def _read_owned(self, source: RdbReader) -> None:
-        identifier = int.from_bytes(source.take(16), "big")
+    def _read_owned(self, source: RdbInput) -> None:
+        identifier = int.from_bytes(source.read_bytes(16), "big")
         note = self._group.pending.get(identifier)
         if note is None:
             raise ValueError("Consumer entry not found in group global PEL")
@@ -195,21 +194,21 @@ class StreamReader:
         self._group.free -= 1
         self._left -= 1
 
-    def _begin_free(self, source: RdbReader) -> None:
+    def _begin_free(self, source: RdbInput) -> None:
         """Begin the entries that XNACK has taken from their consumers, which are in their order."""
         self._left = source.read_length()
         if self._left != self._group.free:
             raise ValueError("Pending entry without a consumer")
         self._phase = FREE
 
-    def _read_free(self, source: RdbReader) -> None:
-        note = self._group.pending.get(int.from_bytes(source.take(16), "big"))
+    def _read_free(self, source: RdbInput) -> None:
+        note = self._group.pending.get(int.from_bytes(source.read_bytes(16), "big"))
         if note is None or note.owner is not None or note.turn:
             raise ValueError("Entry without a consumer not found in group global PEL")
         self._group.redeliver(note, note.time)
         self._left -= 1
 
-    def _begin_producers(self, source: RdbReader) -> None:
+    def _begin_producers(self, source: RdbInput) -> None:
         duration = source.read_length()
         most = source.read_length()
         self._left = source.read_length()
@@ -217,7 +216,7 @@ class StreamReader:
         self._stream.limit_producers(duration, most)
         self._phase = PRODUCERS
 
-    def _read_producer(self, source: RdbReader) -> None:
+    def _read_producer(self, source: RdbInput) -> None:
         producer = source.read_string()
         marks = [(source.read_string(), self._read_id(source)) for _ in range(source.read_length())]
         known = self._stream.producers
@@ -229,7 +228,7 @@ class StreamReader:
             self._stream.remember(producer, mark, identifier, 0)
         self._left -= 1
 
-    def _end_producers(self, source: RdbReader) -> None:
+    def _end_producers(self, source: RdbInput) -> None:
         added = self._read_count(source)
         duplicates = self._read_count(source)
         if added or duplicates or self._stream.producers is not None:

@@ -458,6 +458,9 @@ class Stream(Collection):
                 other.memory -= group.queue.accounted
         return other
 
+    def needs_index(self) -> bool:
+        return self.producers is not None
+
     def drain(self, budget: int) -> bool:
         while self.blocks and budget > 0:
             budget -= self.blocks[-1].live

@@ -22,6 +22,11 @@ def encoding(value: bytes | bytearray) -> str:
     return "embstr" if len(value) <= EMBEDDED else "raw"
 
 
+def copy(value: bytes | bytearray) -> bytes | bytearray:
+    """Return a string that does not change when ``value`` does."""
+    return value if type(value) is bytes else bytearray(value)
+
+
 def find_string(db: Database, key: bytes) -> bytes | bytearray | None:
     """Return the string at ``key`` for reading, or None. Raises WRONG_TYPE for another type."""
     value = db.find(key)

@@ -7,7 +7,6 @@ from typing import Final
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.payload import load
 from sentrio.node.structures.collection import Limits
-from sentrio.node.structures.digest import value_digest
 from tests.differential.grammar import (
     Command,
     among,
@@ -21,6 +20,7 @@ from tests.differential.grammar import (
     values,
 )
 from tests.differential.pair import comparing, kind, near
+from tests.keyspaces import CODECS, TYPES
 from tests.wire import Reply
 
 # Replies of redis-server 7.0.15 to DUMP.
@@ -128,7 +128,7 @@ def as_payload(reply: Reply) -> object:
         return reply
     if reply[0] in ORDERED:
         return reply
-    return reply[0], reply[-10:-8], value_digest(load(reply, Limits()))
+    return reply[0], reply[-10:-8], TYPES.value_digest(load(CODECS, reply, Limits()))
 
 
 payloads = mostly(among(*REAL.values()), among(*WRONG))

@@ -22,6 +22,7 @@ from sentrio.node.structures.collection import Limits
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
 from tests.inprocess import LocalServer
+from tests.keyspaces import TYPES
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
@@ -199,14 +200,14 @@ def test_a_full_synchronization_brings_an_index() -> None:
 
 
 def test_memory_of_a_flushed_database_is_counted_until_it_is_free() -> None:
-    keyspace = Keyspace(1, Limits())
+    keyspace = Keyspace(1, TYPES, Limits())
     db = keyspace.databases[0]
     db.index_keys(SlotIndex())
     tracemalloc.start()
     try:
         for n in range(5000):
             db.put(b"key:%d" % n, bytes(300))
-        db.clear()
+        db.keyspace.flush([db])
         excess = tracemalloc.get_traced_memory()[0] - keyspace.used_memory
         while not keyspace.trash.drain(100):
             taken = tracemalloc.get_traced_memory()[0] - keyspace.used_memory

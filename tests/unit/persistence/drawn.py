@@ -5,8 +5,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
-from sentrio.node.rdb.reader import Value
-from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.collection import Limits, Value
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set

@@ -9,18 +9,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sentrio.node.keyspace.database import LOADING_DATA, Database
-from sentrio.node.keyspace.key_table import Value
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import Replay
 from sentrio.node.persistence.aof_rewriter import write_commands
-from sentrio.node.persistence.key_writer import KeyWriter, encode_key
-from sentrio.node.structures.collection import Limits
+from sentrio.node.persistence.key_writer import KeyWriter
+from sentrio.node.structures.collection import Limits, Value
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
 from tests.inprocess import LocalServer
+from tests.keyspaces import TYPES, encode_key
 from tests.wire import Argument, Simple
 
 LIMITS = Limits()
@@ -124,7 +124,7 @@ def order(argv: list[bytes]) -> list[bytes]:
 def encode_all(db: Database, key: bytes, value: Value) -> list[list[bytes]]:
     """Return the requests that recreate a key."""
     parts: list[bytes] = []
-    writer = KeyWriter(parts.append)
+    writer = KeyWriter(TYPES, parts.append)
     writer.entry(key, value, db.deadline(key))
     writer.flush()
     return parse(b"".join(parts))

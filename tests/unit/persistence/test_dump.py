@@ -10,12 +10,11 @@ from hypothesis import given
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_KEYEVENT
 from sentrio.node.rdb.format import STREAM_4, RdbError
 from sentrio.node.rdb.payload import DumpError, dump, load
-from sentrio.node.rdb.reader import Value
-from sentrio.node.structures.collection import Collection
-from sentrio.node.structures.digest import value_digest
+from sentrio.node.structures.collection import Collection, Value
 from sentrio.node.types.hash.value import Hash
 from tests.differential.families.dumps import REAL, WRONG, signed
 from tests.inprocess import LocalServer, follow_log, read_log
+from tests.keyspaces import CODECS, TYPES, observe_events
 from tests.rdb_files import length
 from tests.unit.persistence.drawn import LIMITS, values
 from tests.wire import NULL, OK, Error
@@ -30,22 +29,22 @@ def node() -> LocalServer:
 @given(value=values)
 def test_round_trip(value: Value) -> None:
     for compress in (True, False):
-        other = load(dump(value, compress), LIMITS)
-        assert value_digest(other) == value_digest(value)
+        other = load(CODECS, dump(CODECS, value, compress), LIMITS)
+        assert TYPES.value_digest(other) == TYPES.value_digest(value)
 
 
 @pytest.mark.parametrize("name", REAL)
 def test_real_payloads(name: str) -> None:
     payload = REAL[name]
-    value = load(payload, LIMITS)
-    again = load(dump(value, True), LIMITS)
-    assert value_digest(value) == value_digest(again)
+    value = load(CODECS, payload, LIMITS)
+    again = load(CODECS, dump(CODECS, value, True), LIMITS)
+    assert TYPES.value_digest(value) == TYPES.value_digest(again)
 
 
 @pytest.mark.parametrize("payload", WRONG)
 def test_wrong_payloads(payload: bytes) -> None:
     with pytest.raises((DumpError, RdbError)):
-        load(payload, LIMITS)
+        load(CODECS, payload, LIMITS)
 
 
 @pytest.mark.parametrize("name", REAL)
@@ -53,27 +52,29 @@ def test_damaged_payloads(name: str) -> None:
     payload = REAL[name]
     for size in range(len(payload)):
         with pytest.raises(DumpError):
-            load(payload[:size], LIMITS)
+            load(CODECS, payload[:size], LIMITS)
         if size < len(payload) - 10:
             with pytest.raises(RdbError):
-                load(signed(payload[:size]), LIMITS)
+                load(CODECS, signed(payload[:size]), LIMITS)
     for at in range(len(payload)):
         for bit in range(8):
             damaged = bytearray(payload)
             damaged[at] ^= 1 << bit
             with pytest.raises(DumpError):
-                load(bytes(damaged), LIMITS)
+                load(CODECS, bytes(damaged), LIMITS)
     rng = random.Random(name)
     for _ in range(2000):
         body = bytearray(payload[:-10])
         for _ in range(rng.randint(1, 3)):
             body[rng.randrange(len(body))] = rng.randrange(256)
         try:
-            value = load(signed(bytes(body)), LIMITS)
+            value = load(CODECS, signed(bytes(body)), LIMITS)
         except RdbError:
             continue
         assert not isinstance(value, Collection) or len(value)
-        assert value_digest(load(dump(value, True), LIMITS)) == value_digest(value)
+        assert TYPES.value_digest(
+            load(CODECS, dump(CODECS, value, True), LIMITS)
+        ) == TYPES.value_digest(value)
 
 
 @pytest.mark.parametrize("count", [1 << 63, (1 << 64) - 1])
@@ -97,9 +98,9 @@ def test_streams_with_huge_counters_can_be_saved(node: LocalServer, count: int) 
 
 def test_versions() -> None:
     for version in (1, 10, 12, 14, 80):
-        assert load(signed(b"\x00\x01v", version), LIMITS) == b"v"
+        assert load(CODECS, signed(b"\x00\x01v", version), LIMITS) == b"v"
     with pytest.raises(DumpError):
-        load(signed(b"\x00\x01v", 15), LIMITS)
+        load(CODECS, signed(b"\x00\x01v", 15), LIMITS)
 
 
 def test_restored_data_are_logged_with_the_time_when_they_expire(node: LocalServer) -> None:
@@ -135,7 +136,7 @@ def test_newer_payloads_are_logged_in_a_form_for_all_replicas(node: LocalServer)
     assert isinstance(value, Hash)
     log = follow_log(node)
     for valkey in (False, True):
-        client("RESTORE", "k", 0, dump(value, True, valkey), "REPLACE")
+        client("RESTORE", "k", 0, dump(CODECS, value, True, valkey), "REPLACE")
         assert [argv for argv in read_log(log) if argv[0] != b"SELECT"] == [
             [b"MULTI"],
             [b"RESTORE", b"k", b"0", plain, b"REPLACE"],
@@ -144,7 +145,7 @@ def test_newer_payloads_are_logged_in_a_form_for_all_replicas(node: LocalServer)
         ]
         restored = node.keyspace.databases[0].stored(b"k")
         assert restored is not None
-        assert value_digest(restored) == value_digest(value)
+        assert TYPES.value_digest(restored) == TYPES.value_digest(value)
     client("RESTORE", "k", 5, signed(b"\x00\x01v", 11), "REPLACE", "IDLETIME", 9)
     deadline = b"%d" % (node.keyspace.now + 5)
     payload = signed(b"\x00\x01v", 10)
@@ -155,8 +156,11 @@ def test_newer_payloads_are_logged_in_a_form_for_all_replicas(node: LocalServer)
 def test_events(node: LocalServer) -> None:
     client = node.connect()
     events: list[tuple[bytes, bytes]] = []
-    node.keyspace.notify_flags = EVENT_GENERIC | EVENT_KEYEVENT
-    node.keyspace.on_event = lambda _, event, key, db: events.append((event, key))
+    observe_events(
+        node.keyspace,
+        EVENT_GENERIC | EVENT_KEYEVENT,
+        lambda event, key: events.append((event, key)),
+    )
     payload = REAL["hash"]
     client("RESTORE", "k", 0, payload)
     client("RESTORE", "k", 0, payload)

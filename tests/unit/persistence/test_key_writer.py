@@ -6,12 +6,14 @@ import random
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.slot_keys import SlotIndex
+from sentrio.node.keyspace.data_type import ELEMENTS_PER_REQUEST
 from sentrio.node.keyspace.database import Database
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import Replay
-from sentrio.node.persistence.key_writer import BUFFER, ELEMENTS, SMALL, KeyWriter
+from sentrio.node.persistence.key_writer import BUFFER, SMALL, KeyWriter
 from sentrio.node.protocol.slots import iterate_slots
 from tests.inprocess import LocalServer
+from tests.keyspaces import TYPES
 from tests.wire import Reply
 
 if TYPE_CHECKING:
@@ -21,10 +23,10 @@ if TYPE_CHECKING:
 def encode(db: Database, entries: list[Entry]) -> list[list[bytes]]:
     """Return the requests."""
     parts: list[bytes] = []
-    writer = KeyWriter(parts.append)
+    writer = KeyWriter(TYPES, parts.append)
     writer.slot(db, entries)
     writer.flush()
-    assert all(len(part) < 2 * BUFFER + SMALL * ELEMENTS for part in parts)
+    assert all(len(part) < 2 * BUFFER + SMALL * ELEMENTS_PER_REQUEST for part in parts)
     octets = b"".join(parts)
     return AofParser(len(octets)).feed(octets)
 
@@ -77,6 +79,6 @@ def test_commands_restore_the_data() -> None:
         requests = encode(database, index.entries(slot))
         expected = client("DEBUG", "DIGEST")
     together = [argv for argv in requests if argv[0] == b"MSET"]
-    assert max(map(len, together)) == 1 + 2 * ELEMENTS
+    assert max(map(len, together)) == 1 + 2 * ELEMENTS_PER_REQUEST
     assert max(len(word) for argv in together for word in argv) == SMALL
     assert replay_requests(requests) == expected

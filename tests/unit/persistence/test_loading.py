@@ -13,6 +13,7 @@ from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.files import SYSTEM_FILES
 from tests.faulty import FaultyFiles
 from tests.inprocess import LocalServer
+from tests.keyspaces import CODECS
 from tests.wire import OK, Error, Null
 
 NULL = Null(b"$-1")
@@ -49,7 +50,7 @@ def start(folder: Path, files: FaultyFiles) -> Iterator[Start]:
 def write(path: Path, *entries: tuple[int, bytes, bytes, int | None]) -> None:
     """Write a snapshot of strings. An entry has a database, key, value and deadline."""
     content: list[bytes] = []
-    writer = RdbWriter(content.append, True, True)
+    writer = RdbWriter(CODECS, content.append, True, True)
     writer.begin({b"redis-ver": b"7.0.15", b"ctime": b"1699999000", b"used-mem": b"1048576"})
     for db, key, value, deadline in entries:
         writer.select(db, 1, 0)

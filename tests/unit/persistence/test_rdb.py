@@ -11,25 +11,31 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sentrio.node.rdb.crc64 import POLYNOMIAL, crc64
-from sentrio.node.rdb.format import VALKEY_VERSION, VERSION_WRITTEN, RdbError, encode_length
+from sentrio.node.rdb.format import (
+    VALKEY_VERSION,
+    VERSION_WRITTEN,
+    RdbError,
+    encode_length,
+    module_name,
+)
+from sentrio.node.rdb.output import encode_string
 from sentrio.node.rdb.packed import encode_listpack
-from sentrio.node.rdb.reader import RdbReader, Record, Value
-from sentrio.node.rdb.values import module_name
-from sentrio.node.rdb.writer import BUFFER, RdbWriter, encode_string, encode_value
-from sentrio.node.structures.collection import Collection, Limits
-from sentrio.node.structures.digest import value_digest
+from sentrio.node.rdb.reader import RdbReader, Record
+from sentrio.node.rdb.writer import BUFFER, RdbWriter
+from sentrio.node.structures.collection import Collection, Limits, Value
 from sentrio.node.types.hash.value import LATEST, Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.stream.value import Stream
 from sentrio.node.types.zset.value import SortedSet
+from tests.keyspaces import CODECS, TYPES, encode_value
 from tests.rdb_files import EDGES, SELECT_0, entry, file, length, old_values, string, ziplist
 from tests.unit.persistence.drawn import LIMITS, texts, values
 
 
 def read(data: bytes, step: int = 1 << 30, limits: Limits = LIMITS) -> list[Record]:
     """Return all keys of a complete file that is read in pieces of ``step`` bytes."""
-    reader = RdbReader(limits)
+    reader = RdbReader(CODECS, limits)
     records = [
         record for at in range(0, len(data), step) for record in reader.feed(data[at : at + step])
     ]
@@ -46,7 +52,7 @@ def write(
 ) -> bytes:
     """Return a file with these keys."""
     parts: list[bytes] = []
-    writer = RdbWriter(parts.append, compress, checksum)
+    writer = RdbWriter(CODECS, parts.append, compress, checksum)
     writer.begin({b"redis-ver": b"7.2.4"}, version)
     writer.select(0, len(entries), 0)
     for key, value in entries:
@@ -74,7 +80,7 @@ def test_round_trip(drawn: dict[bytes, Value], compress: bool, step: int) -> Non
     assert [record.key for record in records] == list(drawn)
     for record in records:
         value = drawn[record.key]
-        assert value_digest(record.value) == value_digest(value)
+        assert TYPES.value_digest(record.value) == TYPES.value_digest(value)
         if form(value) != "quicklist":
             assert form(record.value) == form(value)
         if isinstance(value, Stream) and isinstance(record.value, Stream):
@@ -84,7 +90,7 @@ def test_round_trip(drawn: dict[bytes, Value], compress: bool, step: int) -> Non
 
 def test_what_belongs_to_keys() -> None:
     parts: list[bytes] = []
-    writer = RdbWriter(parts.append, True, True)
+    writer = RdbWriter(CODECS, parts.append, True, True)
     writer.begin({b"redis-ver": b"7.2.4", b"redis-bits": b"64"})
     writer.function(b"#!lua name=lib\n")
     writer.select(0, 3, 1)
@@ -94,7 +100,7 @@ def test_what_belongs_to_keys() -> None:
     writer.select(300, 1, 0)
     writer.entry(b"d", b"4", None, None, None)
     writer.end()
-    reader = RdbReader(LIMITS)
+    reader = RdbReader(CODECS, LIMITS)
     found = [
         (record.db, record.key, record.value, record.deadline, record.idle, record.freq)
         for record in reader.feed(b"".join(parts))
@@ -127,12 +133,12 @@ def test_large_values_come_in_pieces() -> None:
         for record, (key, value) in zip(read(data, step, limits), large, strict=True):
             assert record.key == key
             assert form(record.value) == form(value)
-            assert value_digest(record.value) == value_digest(value)
+            assert TYPES.value_digest(record.value) == TYPES.value_digest(value)
 
 
 def test_no_more_is_buffered_than_must_be() -> None:
     data = write([(b"%d" % number, b"value") for number in range(20_000)])
-    reader = RdbReader(LIMITS)
+    reader = RdbReader(CODECS, LIMITS)
     most = 0
     for at in range(0, len(data), 1000):
         reader.feed(data[at : at + 1000])
@@ -142,7 +148,7 @@ def test_no_more_is_buffered_than_must_be() -> None:
 
 def test_writes_are_of_moderate_size() -> None:
     sizes: list[int] = []
-    writer = RdbWriter(lambda part: sizes.append(len(part)), True, True)
+    writer = RdbWriter(CODECS, lambda part: sizes.append(len(part)), True, True)
     writer.begin({})
     writer.select(0, 1, 0)
     large = Set.from_members(Limits(), [b"member:%d" % number for number in range(50_000)])
@@ -267,11 +273,11 @@ def test_valkeys_form() -> None:
     data = write([(b"k", value), (b"text", b"1")], version=VALKEY_VERSION)
     assert data.startswith(b"VALKEY080")
     first, second = read(data, 3)
-    assert value_digest(first.value) == value_digest(value)
+    assert TYPES.value_digest(first.value) == TYPES.value_digest(value)
     assert second.value == b"1"
     # Valkey permits later times.
     data = data.replace(LATEST.to_bytes(8, "little"), (1 << 62).to_bytes(8, "little"))
-    assert value_digest(read(data[:-8] + bytes(8))[0].value) == value_digest(value)
+    assert TYPES.value_digest(read(data[:-8] + bytes(8))[0].value) == TYPES.value_digest(value)
 
 
 LETTERS = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
@@ -299,7 +305,7 @@ def test_empty_collections_are_left_out_and_counted() -> None:
     empty += [entry(kind, b"e", string(listpack())) for kind in (16, 17, 20)]
     with_time = b"\xfc" + struct.pack("<q", 5)
     data = file(11, *[with_time + record for record in empty], entry(0, b"k", b"\x01v"))
-    reader = RdbReader(LIMITS)
+    reader = RdbReader(CODECS, LIMITS)
     records = reader.feed(data)
     assert [(record.key, record.deadline) for record in records] == [(b"k", None)]
     assert reader.empty_keys == len(empty)
@@ -360,7 +366,7 @@ def read_twice(record: bytes) -> Stream:
     """Return the stream in a record, after it was read, written and read again."""
     (first,) = read(file(14, SELECT_0, record))
     (second,) = read(write([(first.key, first.value)]))
-    assert value_digest(second.value) == value_digest(first.value)
+    assert TYPES.value_digest(second.value) == TYPES.value_digest(first.value)
     assert isinstance(second.value, Stream)
     return second.value
 
@@ -441,7 +447,7 @@ def test_refused(record: bytes, version: int, message: str) -> None:
 )
 def test_foreign_files(data: bytes, message: str) -> None:
     with pytest.raises(RdbError, match=message) as caught:
-        RdbReader(LIMITS).feed(data)
+        RdbReader(CODECS, LIMITS).feed(data)
     assert caught.value.offset == 0
 
 
@@ -450,7 +456,7 @@ def test_checksum() -> None:
     wrong = data[:-1] + bytes([data[-1] ^ 1])
     with pytest.raises(RdbError, match="Wrong RDB checksum"):
         read(wrong)
-    assert RdbReader(LIMITS, checksum=False).feed(wrong)
+    assert RdbReader(CODECS, LIMITS, checksum=False).feed(wrong)
     assert read(file(10, SELECT_0, entry(0, b"k", b"\x01v"), checksum=False), 3)
     without = write([(b"k", b"v")], checksum=False)
     assert without.endswith(bytes(8))
@@ -469,7 +475,7 @@ def test_checksums_of_parts(parts: list[bytes]) -> None:
 
 def test_what_follows_the_end() -> None:
     data = file(10, SELECT_0, entry(0, b"k", b"\x01v"))
-    reader = RdbReader(LIMITS)
+    reader = RdbReader(CODECS, LIMITS)
     assert len(reader.feed(data + b"*1\r\n")) == 1
     assert reader.finished
     assert reader.offset == len(data)
@@ -499,7 +505,7 @@ def small_file() -> bytes:
 
 def try_to_read(data: bytes) -> int:
     """Return the number of keys, or -1 if the file is refused or incomplete."""
-    reader = RdbReader(LIMITS)
+    reader = RdbReader(CODECS, LIMITS)
     try:
         found = len(reader.feed(data))
     except RdbError:
@@ -510,7 +516,7 @@ def try_to_read(data: bytes) -> int:
 def test_cut_off_at_every_offset() -> None:
     data = small_file()
     for size in range(len(data)):
-        reader = RdbReader(LIMITS)
+        reader = RdbReader(CODECS, LIMITS)
         reader.feed(data[:size])
         assert not reader.finished
         assert reader.offset + reader.buffered == size
@@ -554,7 +560,7 @@ def test_noise(noise: bytes, version: int) -> None:
 def test_no_memory_on_the_strength_of_a_length(record: bytes) -> None:
     tracemalloc.start()
     try:
-        reader = RdbReader(LIMITS)
+        reader = RdbReader(CODECS, LIMITS)
         reader.feed(b"REDIS0011" + record)
         assert not reader.finished
         reader.feed(b"\x01a" * 100)

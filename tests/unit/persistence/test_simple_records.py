@@ -22,10 +22,11 @@ from sentrio.node.rdb.format import (
     ZSET_LISTPACK,
     encode_length,
 )
+from sentrio.node.rdb.output import encode_string
 from sentrio.node.rdb.packed import encode_intset, encode_listpack
-from sentrio.node.rdb.writer import encode_string, encode_value
 from sentrio.node.structures.collection import Limits
 from tests.inprocess import LocalServer
+from tests.keyspaces import TYPES, encode_value
 from tests.rdb_files import EDGES, SELECT_0
 from tests.rdb_files import file as make_file
 from tests.rdb_loading import NOW, describe, load, load_both_ways, save
@@ -63,7 +64,7 @@ def test_strings(
             if isinstance(row[1], int) and row[1] < NOW:
                 del before[key]  # it has expired
         for alone in (True, False):
-            db.clear()
+            db.keyspace.flush([db])
             load(file, server.keyspace, policy, alone=alone, step=step)
             found = describe(server.keyspace)
             if policy == "noeviction":  # the file has no clocks
@@ -233,7 +234,7 @@ def test_collections_are_packed_at_once() -> None:
             (SET, b"\x02" + encode_string(b"one", True) + encode_string(b"2", True)),
         ]
     )
-    keyspace = Keyspace(1, Limits())
+    keyspace = Keyspace(1, TYPES, Limits())
     table = keyspace.databases[0].table
     assert table.load(written, 0, NOW, 0, -1, None) == (len(written), 6)
     assert all(entry.value is None for entry in map(table.seek, table.keys(0, 9)[1]) if entry)

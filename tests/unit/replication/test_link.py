@@ -29,6 +29,7 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout
 from tests.inprocess import FakeClock, LocalClient
+from tests.keyspaces import CODECS
 from tests.suites import long
 from tests.wire import Error
 
@@ -44,7 +45,7 @@ UNIT = (
 def snapshot(value: int, **others: bytes) -> bytes:
     """Return an RDB file with the counter and other strings."""
     parts: list[bytes] = []
-    writer = RdbWriter(parts.append, compress=True, checksum=True)
+    writer = RdbWriter(CODECS, parts.append, compress=True, checksum=True)
     writer.begin({b"redis-ver": b"7.2.4", b"repl-stream-db": b"0"})
     writer.select(0, 1 + len(others), 0)
     writer.entry(b"counter", b"%d" % value, None, None, None)

@@ -11,6 +11,7 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.replication.replica_restrictions import ReplicaRestrictions
 from sentrio.node.replication.replication import Replication
 from tests.inprocess import LocalServer
+from tests.keyspaces import TYPES
 from tests.wire import NULL_ARRAY, NULL_BULK, OK, PONG, QUEUED, Error
 
 READ_ONLY = Error(b"READONLY You can't write against a read only replica.")
@@ -110,7 +111,7 @@ def test_watchers_and_waiters_of_data_that_are_replaced(server: LocalServer) -> 
     one("WATCH", "old")
     two("WATCH", "neither")
     waiting.send("BLPOP", "list", "0")
-    fresh = Keyspace(len(keyspace.databases), keyspace.limits)
+    fresh = Keyspace(len(keyspace.databases), TYPES, keyspace.limits)
     other = LocalServer()
     other.connect()("RPUSH", "list", "a")
     value = other.keyspace.databases[0].take(b"list")

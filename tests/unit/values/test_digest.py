@@ -7,11 +7,12 @@ from math import inf
 import pytest
 
 from sentrio.node.structures.collection import Collection, Limits
-from sentrio.node.structures.digest import dataset_digest, key_digest, value_digest
+from sentrio.node.structures.digest import dataset_digest
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
+from tests.keyspaces import TYPES
 
 
 def make_list(*elements: bytes) -> List:
@@ -58,14 +59,14 @@ EXAMPLES: list[tuple[bytes, bytes | bytearray | Collection, str]] = [
 
 @pytest.mark.parametrize(("key", "value", "digest"), EXAMPLES)
 def test_values(key: bytes, value: bytes | Collection, digest: str) -> None:
-    assert value_digest(value).hex() == digest
-    assert value_digest(value, expires=True).hex() != digest
-    assert key_digest(key, value) != value_digest(value)
+    assert TYPES.value_digest(value).hex() == digest
+    assert TYPES.value_digest(value, expires=True).hex() != digest
+    assert TYPES.key_digest(key, value) != TYPES.value_digest(value)
 
 
 def test_everything() -> None:
-    digests = [key_digest(key, value) for key, value, _ in EXAMPLES]
-    volatile = key_digest(b"volatile", b"v", expires=True)
+    digests = [TYPES.key_digest(key, value) for key, value, _ in EXAMPLES]
+    volatile = TYPES.key_digest(b"volatile", b"v", expires=True)
     everything = dataset_digest([(0, digests), (1, []), (9, [volatile])])
     assert everything.hex() == "eeab952becae9c34c1391a56ca47c0d2ed328042"
     assert dataset_digest([(0, digests[::-1]), (9, iter([volatile]))]) == everything
@@ -74,11 +75,11 @@ def test_everything() -> None:
 
 
 def test_order_matters_where_there_is_one() -> None:
-    assert value_digest(make_list(b"a", b"b")) != value_digest(make_list(b"b", b"a"))
-    assert value_digest(make_set(b"a", b"b")) == value_digest(make_set(b"b", b"a"))
-    assert value_digest(bytearray(b"abc")) == value_digest(b"abc")
+    assert TYPES.value_digest(make_list(b"a", b"b")) != TYPES.value_digest(make_list(b"b", b"a"))
+    assert TYPES.value_digest(make_set(b"a", b"b")) == TYPES.value_digest(make_set(b"b", b"a"))
+    assert TYPES.value_digest(bytearray(b"abc")) == TYPES.value_digest(b"abc")
 
 
 def test_unknown_values_have_no_digest() -> None:
     with pytest.raises(TypeError):
-        value_digest(Collection(Limits()))
+        TYPES.value_digest(Collection(Limits()))

@@ -1,0 +1,192 @@
+"""What a server knows about its data types.
+
+Code outside ``node/types`` names no type: it finds a value's :class:`DataType` in the server's
+:class:`TypeRegistry` (``Keyspace.types``). CONTRIBUTING.md shows how to add one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from sentrio.node.keyspace.value_index import ValueIndex
+from sentrio.node.protocol.resp import Status
+from sentrio.node.rdb.codec import Codec, Codecs
+from sentrio.node.structures.collection import Collection, Limits, Packable, Value
+from sentrio.node.structures.digest import EXPIRES, SIZE, hash_bytes, mix
+from sentrio.node.structures.packer import PACKED_KINDS, Packer
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.command import Group
+    from sentrio.node.engine.component import Component
+    from sentrio.node.engine.engine import Engine
+
+ELEMENTS_PER_REQUEST: Final = 64
+"""How many elements a request of a rewritten file adds at most (AOF_REWRITE_ITEMS_PER_CMD)."""
+
+
+_MakePortable = Callable[[bytes, Any], tuple[Value, list[list[bytes]]]]
+
+
+def batch_requests(
+    command: bytes, key: bytes, elements: Iterable[list[bytes]]
+) -> Iterator[list[bytes]]:
+    """Yield requests that add ``elements`` to ``key``. Each element is a list of arguments.
+
+    Example::
+
+        batch_requests(b"HSET", key, ([field, text] for field, text in value.items()))
+    """
+    left = iter(elements)
+    while batch := list(islice(left, ELEMENTS_PER_REQUEST)):
+        argv = [command, key]
+        for words in batch:
+            argv += words
+        yield argv
+
+
+def _copy_collection(value: Collection) -> Value:
+    return value.copy()
+
+
+def _get_encoding(value: Collection) -> str:
+    return value.encoding()
+
+
+def _keep_whole(key: bytes, value: Value) -> tuple[Value, list[list[bytes]]]:
+    return value, []
+
+
+class DataType:
+    """Everything that generic commands, persistence, replication and migration need of a type.
+
+    The memory of a value and the cost of freeing it are needed with each change, so the value
+    itself has them (:class:`Collection`).
+
+    Required:
+
+    name            the reply of TYPE, and the argument of SCAN's option TYPE; in lower case
+    value_classes   the exact classes of its values
+    groups          its commands. A group also brings their ACL category (`Group`)
+    codec           its form in RDB files, for replicas, and for DUMP, RESTORE and MIGRATE
+    rewrite         ``(key, value)``: yields the requests that recreate a key, for a rewritten
+                    append-only file and for atomic slot migration
+    digest          ``(digest, value)``: returns the digest extended by the value, for DEBUG DIGEST
+                    (:mod:`sentrio.node.structures.digest`)
+
+    Optional:
+
+    titles          the headings of its groups in docs/commands.md, by their names
+    components      make the components that it needs, for periodic work for example
+    make_index      makes a database's index of the values that need one (:class:`ValueIndex`)
+    copy            for COPY; by default `Collection.copy`
+    encoding        for OBJECT ENCODING; by default `Collection.encoding`
+    make_portable   ``(key, value)``: returns a value that replicas of any kind can RESTORE, and
+                    requests for what that value lacks; by default the value itself
+    packed_kind     its number if the key table packs small values
+                    (:mod:`sentrio.node.structures.packer`), otherwise -1
+    list_elements   what DEBUG LISTPACK and DEBUG QUICKLIST print of a value with that encoding
+    list_buckets    the number of elements in each bucket of a value with the encoding hashtable or
+                    skiplist, for DEBUG HTSTATS-KEY
+    """
+
+    __slots__ = (
+        *("name", "type_reply", "value_classes", "groups", "codec", "rewrite", "digest", "titles"),
+        *("components", "make_index", "copy", "encoding", "make_portable", "packed_kind"),
+        *("list_elements", "list_buckets"),
+    )
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        value_classes: Sequence[type],
+        groups: Sequence[Group],
+        codec: Codec,
+        rewrite: Callable[[bytes, Any], Iterable[list[bytes]]],
+        digest: Callable[[int, Any], int],
+        titles: Mapping[str, str] | None = None,
+        components: Sequence[Callable[[Engine], Component]] = (),
+        make_index: Callable[[Limits], ValueIndex] | None = None,
+        copy: Callable[[Any], Value] | None = None,
+        encoding: Callable[[Any], str] | None = None,
+        make_portable: _MakePortable | None = None,
+        packed_kind: int = -1,
+        list_elements: Callable[[Any], Iterable[object]] | None = None,
+        list_buckets: Callable[[Any], list[int]] | None = None,
+    ) -> None:
+        self.name = name
+        self.type_reply = Status(name.encode())
+        self.value_classes = value_classes
+        self.groups = groups
+        self.codec = codec
+        self.rewrite = rewrite
+        self.digest = digest
+        self.titles = titles or {group.name: group.name.capitalize() for group in groups}
+        self.components = components
+        self.make_index = make_index
+        self.copy: Callable[[Any], Value] = copy or _copy_collection
+        self.encoding: Callable[[Any], str] = encoding or _get_encoding
+        self.make_portable: _MakePortable = make_portable or _keep_whole
+        self.packed_kind = packed_kind
+        self.list_elements = list_elements
+        self.list_buckets = list_buckets
+
+
+class TypeRegistry:
+    """The data types of one server. Raises ValueError if two of them claim the same thing."""
+
+    __slots__ = ("all", "codecs", "_by_class")
+
+    def __init__(self, types: Sequence[DataType]) -> None:
+        _check_distinct(types)
+        self.all = types
+        self._by_class = {cls: each for each in types for cls in each.value_classes}
+        self.codecs = Codecs({cls: each.codec for cls, each in self._by_class.items()})
+
+    def of(self, value: Value) -> DataType:
+        """Return the type of a value. Raises TypeError if its class is not registered."""
+        found = self._by_class.get(type(value))
+        if found is None:
+            raise TypeError(f"{type(value).__name__} is not in the value_classes of any DataType")
+        return found
+
+    def make_packer(self, limits: Limits) -> Packer | None:
+        """Return the packer for key tables, or None unless all types that they pack are here."""
+        classes = {each.packed_kind: each.value_classes[0] for each in self.all}
+        packed = [classes[kind] for kind in range(PACKED_KINDS) if kind in classes]
+        if len(packed) < PACKED_KINDS:
+            return None
+        return Packer(limits, tuple(cast("list[type[Packable]]", packed)))
+
+    def value_digest(self, value: Value, expires: bool = False) -> bytes:
+        """Return the digest of one value, as 20 bytes (DEBUG DIGEST-VALUE)."""
+        return self._finish_digest(0, value, expires)
+
+    def key_digest(self, key: bytes, value: Value, expires: bool = False) -> bytes:
+        """Return a key's part of its database's digest: name, value and whether it expires."""
+        return self._finish_digest(mix(0, key), value, expires)
+
+    def _finish_digest(self, digest: int, value: Value, expires: bool) -> bytes:
+        digest = self.of(value).digest(digest, value)
+        if expires:
+            digest ^= hash_bytes(EXPIRES)
+        return digest.to_bytes(SIZE, "big")
+
+
+def _check_distinct(types: Sequence[DataType]) -> None:
+    owners: dict[str, str] = {}
+    for each in types:
+        claims = [f"the name {each.name!r}"]
+        claims += [f"the class {cls!r}" for cls in each.value_classes]
+        claims += [f"the RDB type {number}" for number in each.codec.rdb_types]
+        if each.codec.module:
+            claims.append(f"the RDB name {each.codec.module!r}")
+        for claim in claims:
+            if claim in owners:
+                raise ValueError(
+                    f"The data types {owners[claim]} and {each.name} both have {claim}: "
+                    "change it in one of them"
+                )
+            owners[claim] = each.name

@@ -1,0 +1,45 @@
+"""Counts, selects and draws the keys of a database that its key index does not hide."""
+
+from __future__ import annotations
+
+from itertools import filterfalse
+from typing import Final
+
+from sentrio.node.keyspace.database import Database
+
+MAX_DRAWS: Final = 100
+"""How often a random key is drawn before the keys are searched for one that is not hidden."""
+
+
+def count_listed(db: Database) -> int:
+    """Return the number of keys that clients can list, including expired ones."""
+    return db.count - (0 if db.key_index is None else db.key_index.count_unlisted())
+
+
+def select_listed(db: Database, keys: list[bytes]) -> list[bytes]:
+    """Return the keys that clients can list, see :class:`.key_index.KeyIndex`."""
+    return keys if db.key_index is None else db.key_index.select_listed(keys)
+
+
+def random_listed_key(db: Database) -> bytes | None:
+    """Do the same as :func:`random_key`, for the keys that clients can list."""
+    if count_listed(db) == 0:
+        return None
+    for _ in range(MAX_DRAWS):
+        if found := select_listed(db, [db.table.pick(db.keyspace.random)]):
+            return found[0]
+    return select_listed(db, list(db.keys()))[0]
+
+
+def random_key(db: Database) -> bytes | None:
+    """Return a random key that is not concealed, or None if there is none.
+
+    The key may have expired. Each has the same probability, unless most keys are concealed.
+    """
+    if len(db) == 0:
+        return None
+    for _ in range(MAX_DRAWS):
+        key = db.table.pick(db.keyspace.random)
+        if not db.conceals(key):
+            return key
+    return next(filterfalse(db.conceals, db.keys()))

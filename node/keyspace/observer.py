@@ -1,0 +1,62 @@
+"""How other parts of a server learn about changes of the data."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from mypy_extensions import mypyc_attr
+
+if TYPE_CHECKING:
+    from sentrio.node.keyspace.database import Database
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class KeyspaceObserver:
+    """Is told about changes from `Keyspace.observe` on. A subclass overrides what it needs.
+
+    Each method is called after the change, within the command that made it, and must not change the
+    data. The two frequent ones cost nothing unless an observer asks for them:
+
+    observes_keys   call :meth:`key_changed`
+    event_classes   call :meth:`event_emitted` for these classes (the bits EVENT_...)
+
+    Example::
+
+        class ChangeCounter(KeyspaceObserver):
+            count = 0
+
+            def key_changed(self, db: Database, key: bytes) -> None:
+                self.count += 1
+
+        keyspace.observe(ChangeCounter(observes_keys=True))
+    """
+
+    __slots__ = ("observes_keys", "event_classes")
+
+    def __init__(self, observes_keys: bool = False, event_classes: int = 0) -> None:
+        self.observes_keys = observes_keys
+        self.event_classes = event_classes
+
+    def key_changed(self, db: Database, key: bytes) -> None:
+        """Called when a key was created, changed or deleted, except by the operations below."""
+
+    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
+        """Called for a keyspace event, such as ``hset`` or ``expired``."""
+
+    def deleted_automatically(self, db: Database, request: list[bytes]) -> None:
+        """Called when keys or elements expired, were evicted, or left with their slot.
+
+        ``request`` has the same effect.
+        """
+
+    def flushed(self, databases: list[Database]) -> None:
+        """Called when the data of these databases were dropped, perhaps to load others."""
+
+    def erased(self) -> None:
+        """Called after :meth:`flushed` if all data must stay gone, as after FLUSHALL."""
+
+    def swapped(self, first: Database, second: Database) -> None:
+        """Called when two databases have exchanged their data."""
+
+    def loaded(self) -> None:
+        """Called when loading from a file or a master has ended, even if it failed midway."""

@@ -1,0 +1,55 @@
+"""The state that a data type keeps in each database."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.rdb.format import VERSION_WRITTEN
+from sentrio.node.structures.collection import Collection
+
+if TYPE_CHECKING:
+    from sentrio.node.keyspace.database import Database
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class ValueIndex:
+    """The keys of one type whose values need work in the background (`Collection.needs_index`).
+
+    The database adds a key when it stores such a value, and discards it when the value goes. A
+    command that changes a value in place calls `Database.reindex`. An index exists only while it
+    has keys, so it costs nothing otherwise. It belongs to the data: SWAPDB moves it.
+
+    memory        its size in bytes; part of ``Database.value_memory``
+    rdb_version   the oldest version of RDB files that can hold its values
+    expires       elements of its values expire: active expiry calls :meth:`expire`, and INFO counts
+                  its keys as `subexpiry`
+    """
+
+    __slots__ = ("memory", "rdb_version", "expires")
+
+    def __init__(self, rdb_version: int = VERSION_WRITTEN, expires: bool = False) -> None:
+        self.memory = 0
+        self.rdb_version = rdb_version
+        self.expires = expires
+
+    def __len__(self) -> int:
+        raise NotImplementedError
+
+    def add(self, key: bytes, value: Collection) -> None:
+        """Add a key, or update it because its value has changed."""
+        raise NotImplementedError
+
+    def discard(self, key: bytes) -> None:
+        """Remove a key if it is here."""
+        raise NotImplementedError
+
+    def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:
+        """Delete expired elements, at least some, until time is up. Return whether any are left."""
+        return False
+
+    def drain(self, budget: int) -> bool:
+        """Free about ``budget`` keys of a discarded index. Return True when it is empty."""
+        return True

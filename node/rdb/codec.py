@@ -1,0 +1,105 @@
+"""How the values of a data type are saved and loaded, in RDB files and payloads of DUMP."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from librt.strings import BytesWriter
+
+from sentrio.node.rdb.format import MODULE, module_name
+from sentrio.node.rdb.input import RdbInput
+from sentrio.node.rdb.output import take
+from sentrio.node.structures.collection import Collection, Limits, Value
+
+CHUNK_ELEMENTS: Final = 512
+"""The number of elements of a large value that a codec writes before it yields."""
+
+CHUNK_BYTES: Final = 16384
+"""The same in bytes, for values whose elements differ much in size."""
+
+
+class ValueReader:
+    """Reads the elements of one value as they arrive, a step for each (see `RdbInput`)."""
+
+    __slots__ = ()
+
+    def read(self, source: RdbInput) -> Collection:
+        """Read the remaining elements and return the value. Called again after IncompleteInput."""
+        raise NotImplementedError
+
+
+class Codec:
+    """The RDB encodings of one data type.
+
+    A type that Redis does not have gets its codec from :func:`.module.module_codec`.
+
+    rdb_types     the type bytes that `load` reads
+    load          ``(source, type byte, limits)``: reads one step, and returns the value or a reader
+                  for its elements. Raises ValueError for invalid data
+    choose_type   ``(value, for Valkey)``: returns the type byte with which a value is saved
+    save          ``(out, value, type byte, compress)``: a generator that appends the value to
+                  ``out``. It yields after each chunk, so that the caller can empty the buffer
+    module        the name in the header of a module type's values, otherwise ""
+    """
+
+    __slots__ = ("rdb_types", "load", "choose_type", "save", "module")
+
+    def __init__(
+        self,
+        rdb_types: Sequence[int],
+        load: Callable[[RdbInput, int, Limits], Value | ValueReader],
+        choose_type: Callable[[Any, bool], int],
+        save: Callable[[BytesWriter, Any, int, bool], Iterator[None]],
+        module: str = "",
+    ) -> None:
+        self.rdb_types = rdb_types
+        self.load = load
+        self.choose_type = choose_type
+        self.save = save
+        self.module = module
+
+    def encode(self, value: Value, rdb_type: int, compress: bool) -> Iterator[bytes]:
+        """Yield an encoded value in chunks. The value must not change meanwhile."""
+        out = BytesWriter()
+        for _ in self.save(out, value, rdb_type, compress):
+            if len(out):
+                yield take(out)
+        if len(out):
+            yield out.getvalue()
+
+
+class Codecs:
+    """The codecs of a server, by the classes of their values."""
+
+    __slots__ = ("_by_class", "_by_rdb_type", "_by_module")
+
+    def __init__(self, by_class: Mapping[type, Codec]) -> None:
+        self._by_class = dict(by_class)
+        codecs = list(by_class.values())
+        self._by_rdb_type = {number: codec for codec in codecs for number in codec.rdb_types}
+        self._by_module = {codec.module: codec for codec in codecs if codec.module}
+
+    def of(self, value: Value) -> Codec:
+        """Return the codec of a value. Raises TypeError if it has none."""
+        codec = self._by_class.get(type(value))
+        if codec is None:
+            raise TypeError(f"no RDB type for {type(value).__name__}")
+        return codec
+
+    def load(self, source: RdbInput, rdb_type: int, limits: Limits) -> Value | ValueReader:
+        """Begin to read a value, see `Codec.load`. Raises ValueError for an unknown type, too."""
+        codec = self._find_module(source) if rdb_type == MODULE else self._by_rdb_type.get(rdb_type)
+        if codec is None:
+            raise ValueError(f"Unknown RDB encoding type {rdb_type}")
+        return codec.load(source, rdb_type, limits)
+
+    def _find_module(self, source: RdbInput) -> Codec:
+        start = source.at
+        name = module_name(source.read_length())
+        if name not in self._by_module:
+            raise ValueError(
+                f"The RDB file contains module data I can't load: no matching module type '{name}'"
+            )
+        source.at = start  # The codec needs the version in the same number.
+        return self._by_module[name]

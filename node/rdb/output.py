@@ -1,0 +1,65 @@
+"""The strings of an RDB file, in their shortest encoding."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from librt.strings import BytesWriter, write_i16_le, write_i32_le
+from mypy_extensions import i16, i32, i64, u8
+
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.rdb.format import write_length
+from sentrio.node.rdb.lzf import compress as compress_lzf
+
+COMPRESSIBLE: Final = 21
+"""Shorter strings are never compressed."""
+
+_LARGEST_INTEGER: Final = (1 << 31) - 1
+_LONG_INTEGER: Final = 11  # characters
+
+
+def write_string(out: BytesWriter, text: bytes, compress: bool) -> None:
+    """Write a string: a 32-bit integer in its short form, any other string with its length."""
+    length: i64 = len(text)
+    if length < COMPRESSIBLE:
+        if 0 < length <= _LONG_INTEGER and text[0] < 58:
+            number = parse_integer(text)
+            if number is not None and -_LARGEST_INTEGER - 1 <= number <= _LARGEST_INTEGER:
+                _write_integer(out, number)
+                return
+    elif compress:
+        shorter = compress_lzf(text)
+        if shorter is not None:
+            out.append(0xC3)
+            write_length(out, len(shorter))
+            write_length(out, length)
+            out.write(shorter)
+            return
+    write_length(out, length)
+    out.write(text)
+
+
+def _write_integer(out: BytesWriter, number: i64) -> None:
+    if -128 <= number <= 127:
+        out.append(0xC0)
+        out.append(u8(number & 255))
+    elif -32768 <= number <= 32767:
+        out.append(0xC1)
+        write_i16_le(out, i16(number))
+    else:
+        out.append(0xC2)
+        write_i32_le(out, i32(number))
+
+
+def encode_string(text: bytes, compress: bool) -> bytes:
+    """Return an encoded string."""
+    out = BytesWriter()
+    write_string(out, text, compress)
+    return out.getvalue()
+
+
+def take(out: BytesWriter) -> bytes:
+    """Return the contents of a buffer and empty it."""
+    data = out.getvalue()
+    out.truncate(0)
+    return data

@@ -1,0 +1,203 @@
+"""Hashes in RDB files, in rewritten append-only files, and in digests.
+
+They are saved as Redis 7.0 saves them, and loaded with the encodings of Redis 7.2.
+For fields that expire, Redis 7.4 and Valkey 9 each have a form that the other does not read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, islice
+from typing import Final
+
+from librt.strings import BytesWriter, write_i64_le
+
+from sentrio.node.keyspace.data_type import batch_requests
+from sentrio.node.rdb.codec import CHUNK_ELEMENTS, Codec, ValueReader
+from sentrio.node.rdb.format import (
+    HASH,
+    HASH_DEADLINES,
+    HASH_LISTPACK,
+    HASH_LISTPACK_EX,
+    HASH_LISTPACK_EX_EARLY,
+    HASH_METADATA,
+    HASH_METADATA_EARLY,
+    HASH_ZIPLIST,
+    HASH_ZIPMAP,
+    VALKEY_HASH,
+    write_length,
+)
+from sentrio.node.rdb.input import RdbInput
+from sentrio.node.rdb.output import write_string
+from sentrio.node.rdb.packed import (
+    decode_listpack,
+    decode_ziplist,
+    decode_zipmap,
+    encode_listpack,
+)
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.digest import hash_bytes, hash_digest, mix, mix_number
+from sentrio.node.types.hash.value import LATEST, Hash
+
+OBJECT_TYPE: Final = 4
+"""Redis's number for the type, which is part of a digest."""
+
+FIELD_EXPIRES: Final = b"!!hexpire!!"
+"""Part of the digest of a field with an expiry, whatever its time."""
+
+
+def load(source: RdbInput, rdb_type: int, limits: Limits) -> Hash | ValueReader:
+    """Read a value that is stored as one string, or return a reader for its elements."""
+    if rdb_type == HASH_LISTPACK:
+        return _from_pairs(limits, decode_listpack(source.read_string()))
+    if rdb_type == HASH_ZIPLIST:
+        return _from_pairs(limits, decode_ziplist(source.read_string()))
+    if rdb_type == HASH_ZIPMAP:
+        return _from_pairs(limits, decode_zipmap(source.read_string()))
+    if rdb_type in (HASH_LISTPACK_EX, HASH_LISTPACK_EX_EARLY):
+        if rdb_type == HASH_LISTPACK_EX:
+            source.read_time()  # the earliest deadline
+        return _from_triples(limits, decode_listpack(source.read_string()))
+    # Deadlines count from the earliest one. 0 means none, so they begin with 1.
+    base_time = source.read_time() - 1 if rdb_type == HASH_METADATA else 0
+    return _PairReader(limits, rdb_type, source.read_length(), base_time)
+
+
+def _from_pairs(limits: Limits, entries: list[bytes]) -> Hash:
+    """Return a hash of alternating fields and values."""
+    count = len(entries)
+    if count & 1:
+        raise ValueError("Hash with a field without a value")
+    value = Hash.from_entries(limits, entries)
+    if len(value) * 2 != count:
+        raise ValueError("Duplicate hash fields detected")
+    return value
+
+
+def _from_triples(limits: Limits, entries: list[bytes]) -> Hash:
+    """Return a hash of fields, values and deadlines. A deadline of 0 means none."""
+    if len(entries) % 3:
+        raise ValueError("Hash with a field without a value or an expiry")
+    pairs: list[bytes] = []
+    for at in range(0, len(entries), 3):
+        pairs.append(entries[at])
+        pairs.append(entries[at + 1])
+    value = _from_pairs(limits, pairs)
+    for at in range(0, len(entries), 3):
+        _set_deadline(value, entries[at], int(entries[at + 2]))
+    return value
+
+
+def _set_deadline(value: Hash, field: bytes, deadline: int) -> None:
+    """Let a field expire at this time, in Unix milliseconds, unless it is 0."""
+    if not 0 <= deadline <= LATEST:
+        raise ValueError("Hash with an invalid expiry of a field")
+    if deadline:
+        value.set_deadline(field, deadline)
+
+
+class _PairReader(ValueReader):
+    """Reads fields and their values, each with its deadline if the RDB type has them."""
+
+    __slots__ = ("_hash", "_rdb_type", "_left", "_base_time")
+
+    def __init__(self, limits: Limits, rdb_type: int, count: int, base_time: int) -> None:
+        value = Hash(limits)
+        value.expect(count)
+        self._hash = value
+        self._rdb_type = rdb_type
+        self._left = count
+        self._base_time = base_time
+
+    def read(self, source: RdbInput) -> Collection:
+        value = self._hash
+        time_precedes = self._rdb_type in (HASH_METADATA, HASH_METADATA_EARLY)
+        while self._left:
+            source.begin_step()
+            time = source.read_length() if time_precedes else 0
+            field = source.read_string()
+            text = source.read_string()
+            if self._rdb_type == HASH_DEADLINES:
+                # -1 means none. Valkey permits any time, even beyond the latest that we do.
+                time = min(max(0, source.read_time()), LATEST)
+            if not value.set(field, text):
+                raise ValueError("Duplicate hash fields detected")
+            if time:
+                _set_deadline(value, field, self._base_time + time)
+            self._left -= 1
+        return value
+
+
+def choose_type(value: Hash, valkey: bool) -> int:
+    if value.has_expiring_elements():
+        return VALKEY_HASH if valkey else HASH_METADATA
+    return HASH_LISTPACK if value.compact else HASH
+
+
+def save(out: BytesWriter, value: Hash, rdb_type: int, compress: bool) -> Iterator[None]:
+    if rdb_type == HASH_LISTPACK:
+        write_string(out, encode_listpack(list(chain.from_iterable(value.items()))), compress)
+        return
+    if rdb_type == HASH_METADATA:
+        write_i64_le(out, value.soonest)
+    write_length(out, len(value))
+    pairs = iter(value.items())
+    for _ in range(0, len(value), CHUNK_ELEMENTS):
+        for field, text in islice(pairs, CHUNK_ELEMENTS):
+            deadline = None if rdb_type == HASH else value.deadline(field)
+            if rdb_type == HASH_METADATA:
+                # 0 if the field does not expire, otherwise the time since `soonest`, plus 1.
+                write_length(out, 0 if deadline is None else deadline - value.soonest + 1)
+            write_string(out, field, compress)
+            write_string(out, text, compress)
+            if rdb_type == VALKEY_HASH:
+                write_i64_le(out, -1 if deadline is None else deadline)
+        yield None
+
+
+def rewrite(key: bytes, value: Hash) -> Iterator[list[bytes]]:
+    yield from batch_requests(b"HMSET", key, ([field, text] for field, text in value.items()))
+    for time, field in value.timed():
+        yield [b"HPEXPIREAT", key, b"%d" % time, b"FIELDS", b"1", field]
+
+
+def make_portable(key: bytes, value: Hash) -> tuple[Hash, list[list[bytes]]]:
+    """Return the hash without deadlines, and the requests that set them again."""
+    fields_by_time: dict[int, list[bytes]] = {}
+    for time, field in value.timed():
+        fields_by_time.setdefault(time, []).append(field)
+    plain = value.copy() if fields_by_time else value
+    requests: list[list[bytes]] = []
+    for time, fields in fields_by_time.items():
+        for field in fields:
+            plain.drop_deadline(field)
+        requests.append([b"HPEXPIREAT", key, b"%d" % time, b"FIELDS", b"%d" % len(fields), *fields])
+    return plain, requests
+
+
+def mix_value(digest: int, value: Hash) -> int:
+    digest = mix_number(digest, OBJECT_TYPE)
+    for field, text in value.items():
+        pair = mix(mix(0, field), text)
+        if value.deadline(field) is not None:
+            pair ^= hash_bytes(FIELD_EXPIRES)
+        digest ^= hash_digest(pair)
+    return digest
+
+
+CODEC: Final = Codec(
+    (
+        HASH,
+        HASH_ZIPMAP,
+        HASH_ZIPLIST,
+        HASH_LISTPACK,
+        HASH_METADATA,
+        HASH_METADATA_EARLY,
+        HASH_LISTPACK_EX,
+        HASH_LISTPACK_EX_EARLY,
+        HASH_DEADLINES,
+    ),
+    load,
+    choose_type,
+    save,
+)

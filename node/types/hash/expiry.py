@@ -1,0 +1,72 @@
+"""Deletes the fields of hashes that have expired."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.node.keyspace.database import EVENT_HASH, Database
+from sentrio.node.keyspace.value_index import ValueIndex
+from sentrio.node.rdb.format import VERSION_WITH_DEADLINES
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.types.hash.value import Hash
+from sentrio.node.types.zset.value import SortedSet
+
+FIELDS_PER_STEP: Final = 64
+"""The number of fields that active expiry deletes between two readings of the clock."""
+
+
+def delete_expired(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> None:
+    """Delete expired fields of the hash at ``key``, and the key if no field is left."""
+    db.keyspace.statistics.expired_fields += len(fields)
+    for field in fields:
+        value.delete(field)
+    db.expired_elements(key, value, [b"HDEL", key, *fields], EVENT_HASH, b"hexpired")
+
+
+class ExpiringHashes(ValueIndex):
+    """The hashes of a database that have fields with deadlines.
+
+    `keys` ranks their keys by `Hash.soonest`.
+    """
+
+    __slots__ = ("keys",)
+
+    def __init__(self, limits: Limits) -> None:
+        super().__init__(VERSION_WITH_DEADLINES, expires=True)
+        self.keys = SortedSet(limits)
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def add(self, key: bytes, value: Collection) -> None:
+        assert isinstance(value, Hash)
+        self.keys.add(key, float(value.soonest))
+        self.memory = self.keys.memory
+
+    def discard(self, key: bytes) -> None:
+        self.keys.remove(key)
+        self.memory = self.keys.memory
+
+    def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:
+        """Delete fields in the order of their deadlines."""
+        now = db.keyspace.now
+        skipped = 0  # hashes that clients must not see yet
+        while skipped < len(self.keys):
+            ((soonest, key),) = self.keys.range(skipped, skipped + 1)
+            if soonest > now:
+                return False
+            if db.conceals(key):
+                skipped += 1
+                continue
+            value = db.stored(key)
+            assert isinstance(value, Hash)
+            delete_expired(db, key, value, value.due(now, FIELDS_PER_STEP))
+            if is_time_up():
+                return True
+        return False
+
+    def drain(self, budget: int) -> bool:
+        is_empty = self.keys.drain(budget)
+        self.memory = self.keys.memory
+        return is_empty

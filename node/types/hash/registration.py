@@ -1,0 +1,27 @@
+"""The registration of hashes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.structures.fields import bucket_sizes
+from sentrio.node.structures.packer import PACKED_HASH
+from sentrio.node.types.hash import codec, commands, field_commands
+from sentrio.node.types.hash.expiry import ExpiringHashes
+from sentrio.node.types.hash.value import Hash
+
+HASH_TYPE: Final = DataType(
+    "hash",
+    value_classes=[Hash],
+    groups=[commands.GROUP, field_commands.GROUP],
+    titles={"hash": "Hashes"},
+    codec=codec.CODEC,
+    rewrite=codec.rewrite,
+    digest=codec.mix_value,
+    make_index=ExpiringHashes,
+    make_portable=codec.make_portable,
+    packed_kind=PACKED_HASH,
+    list_elements=Hash.items,
+    list_buckets=lambda value: bucket_sizes(value.fields),
+)

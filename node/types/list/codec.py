@@ -1,0 +1,166 @@
+"""Lists in RDB files, in rewritten append-only files, and in digests.
+
+They are saved as Redis 7.0 saves them, and loaded with the encodings of Redis 7.2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from librt.strings import BytesWriter
+
+from sentrio.node.keyspace.data_type import batch_requests
+from sentrio.node.rdb.codec import Codec, ValueReader
+from sentrio.node.rdb.format import (
+    LIST,
+    LIST_QUICKLIST,
+    LIST_QUICKLIST_2,
+    LIST_ZIPLIST,
+    NODE_PACKED,
+    NODE_PLAIN,
+    write_length,
+)
+from sentrio.node.rdb.input import RdbInput
+from sentrio.node.rdb.output import write_string
+from sentrio.node.rdb.packed import (
+    decode_listpack,
+    decode_ziplist,
+    encode_listpack,
+)
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.digest import mix, mix_number
+from sentrio.node.structures.listpack import HEADER, SAFE_SIZE, SIZE_LIMITS, measure_entry
+from sentrio.node.types.list.value import List
+
+OBJECT_TYPE: Final = 1
+"""Redis's number for the type, which is part of a digest."""
+
+DISPUTED: Final = (16378, 2097146, 268435450)
+"""Sizes of texts whose listpacks newer servers do not read (see structures/listpack.py)."""
+
+
+def load(source: RdbInput, rdb_type: int, limits: Limits) -> List | ValueReader:
+    """Read a value that is stored as one string, or return a reader for its elements."""
+    if rdb_type == LIST_ZIPLIST:
+        return _choose_encoding(List.from_elements(limits, decode_ziplist(source.read_string())), 1)
+    return _NodeReader(limits, rdb_type, source.read_length())
+
+
+class _NodeReader(ValueReader):
+    """Reads the nodes of a quicklist, or the single elements of the oldest encoding."""
+
+    __slots__ = ("_list", "_rdb_type", "_left", "_nodes")
+
+    def __init__(self, limits: Limits, rdb_type: int, count: int) -> None:
+        self._list = List(limits)
+        self._rdb_type = rdb_type
+        self._left = count
+        self._nodes = 1 if rdb_type == LIST else 0
+
+    def read(self, source: RdbInput) -> Collection:
+        while self._left:
+            source.begin_step()
+            if self._rdb_type == LIST:
+                self._list.push_right(source.read_string())
+            elif self._rdb_type == LIST_QUICKLIST:
+                self._add_node(decode_ziplist(source.read_string()))
+            else:
+                self._read_node(source)
+            self._left -= 1
+        return _choose_encoding(self._list, self._nodes)
+
+    def _read_node(self, source: RdbInput) -> None:
+        form = source.read_length()
+        if form == NODE_PACKED:
+            self._add_node(decode_listpack(source.read_string()))
+        elif form == NODE_PLAIN:
+            element = source.read_string()
+            if not element:
+                raise ValueError("Empty quicklist node")
+            self._list.push_right(element)
+            self._nodes += 2  # more than one node prevents the listpack encoding
+        else:
+            raise ValueError(f"Unknown quicklist node type {form}")
+
+    def _add_node(self, entries: list[bytes]) -> None:
+        self._list.extend_right(entries)
+        self._nodes += 1
+
+
+def _choose_encoding(value: List, nodes: int) -> List:
+    """Set the encoding of a list that was read from this number of nodes, and return the list."""
+    fill = value.limits.list_max_listpack_size
+    if nodes != 1:
+        value.compact = False
+    elif fill < 0:
+        limit = SIZE_LIMITS[-fill - 1] if fill >= -5 else SIZE_LIMITS[-1]
+        value.compact = value.elements.weight <= limit
+    else:
+        value.compact = value.count <= max(fill, 1)
+    return value
+
+
+def choose_type(value: List, valkey: bool) -> int:
+    return LIST_QUICKLIST_2
+
+
+def save(out: BytesWriter, value: List, rdb_type: int, compress: bool) -> Iterator[None]:
+    if value.compact:
+        write_length(out, 1)
+        out.append(NODE_PACKED)
+        write_string(out, encode_listpack(value.range(0, value.count)), compress)
+        return
+    counts = _count_by_node(value)
+    write_length(out, len(counts))
+    elements = iter(value)
+    for count in counts:
+        node = list(islice(elements, count))
+        if count == 1 and len(node[0]) in DISPUTED:
+            out.append(NODE_PLAIN)
+            write_string(out, node[0], compress)
+        else:
+            out.append(NODE_PACKED)
+            write_string(out, encode_listpack(node), compress)
+        yield None
+
+
+def _count_by_node(value: List) -> list[int]:
+    """Return the number of elements in each node, as Redis's quicklist would divide the list."""
+    fill = value.limits.list_max_listpack_size
+    max_size = SAFE_SIZE
+    max_count = max(fill, 1)
+    if fill < 0:
+        max_size = SIZE_LIMITS[-fill - 1] if fill >= -5 else SIZE_LIMITS[-1]
+        max_count = len(value)
+    counts: list[int] = []
+    count = 0
+    size = HEADER
+    for element in value:
+        step = measure_entry(element)
+        if count and (size + step > max_size or count >= max_count):
+            counts.append(count)
+            count = 0
+            size = HEADER
+        count += 1
+        size += step
+    if count:
+        counts.append(count)
+    return counts
+
+
+def rewrite(key: bytes, value: List) -> Iterator[list[bytes]]:
+    return batch_requests(b"RPUSH", key, ([element] for element in value))
+
+
+def mix_value(digest: int, value: List) -> int:
+    digest = mix_number(digest, OBJECT_TYPE)
+    for element in value:
+        digest = mix(digest, element)
+    return digest
+
+
+CODEC: Final = Codec(
+    (LIST, LIST_ZIPLIST, LIST_QUICKLIST, LIST_QUICKLIST_2), load, choose_type, save
+)

@@ -1,0 +1,22 @@
+"""The registration of lists."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.structures.packer import PACKED_LIST
+from sentrio.node.types.list import blocking, codec, commands
+from sentrio.node.types.list.value import List
+
+LIST_TYPE: Final = DataType(
+    "list",
+    value_classes=[List],
+    groups=[commands.GROUP, blocking.GROUP],
+    titles={"list": "Lists"},
+    codec=codec.CODEC,
+    rewrite=codec.rewrite,
+    digest=codec.mix_value,
+    packed_kind=PACKED_LIST,
+    list_elements=iter,
+)

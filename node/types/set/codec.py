@@ -1,0 +1,119 @@
+"""Sets in RDB files, in rewritten append-only files, and in digests.
+
+They are saved as Redis 7.0 saves them, and loaded with the encodings of Redis 7.2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from librt.strings import BytesWriter
+
+from sentrio.node.keyspace.data_type import batch_requests
+from sentrio.node.protocol.number import (
+    format_integer,
+    parse_integer,
+)
+from sentrio.node.rdb.codec import CHUNK_ELEMENTS, Codec, ValueReader
+from sentrio.node.rdb.format import (
+    SET,
+    SET_INTSET,
+    SET_LISTPACK,
+    write_length,
+)
+from sentrio.node.rdb.input import RdbInput
+from sentrio.node.rdb.output import write_string
+from sentrio.node.rdb.packed import (
+    decode_intset,
+    decode_listpack,
+    encode_intset,
+)
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.digest import hash_bytes, mix_number
+from sentrio.node.types.set.members import HASHTABLE, INTSET, LISTPACK
+from sentrio.node.types.set.value import Set
+
+OBJECT_TYPE: Final = 2
+"""Redis's number for the type, which is part of a digest."""
+
+READ_BATCH: Final = 1024
+"""The number of loaded members that are added to a set at once."""
+
+
+def load(source: RdbInput, rdb_type: int, limits: Limits) -> Set | ValueReader:
+    """Read a value that is stored as one string, or return a reader for its elements."""
+    if rdb_type == SET:
+        return _MemberReader(limits, source.read_length())
+    if rdb_type == SET_INTSET:
+        return Set.from_members(limits, map(format_integer, decode_intset(source.read_string())))
+    members = decode_listpack(source.read_string())
+    value = Set.from_members(limits, members, LISTPACK)
+    if len(value) != len(members):
+        raise ValueError("Duplicate set members detected")
+    return value
+
+
+class _MemberReader(ValueReader):
+    __slots__ = ("_set", "_left", "_batch")
+
+    def __init__(self, limits: Limits, count: int) -> None:
+        value = Set(limits)
+        if count > limits.set_max_intset_entries:
+            value.form = HASHTABLE
+        self._set = value
+        self._left = count
+        self._batch: list[bytes] = []
+
+    def read(self, source: RdbInput) -> Collection:
+        batch = self._batch
+        while self._left:
+            source.begin_step()
+            batch.append(source.read_string())
+            self._left -= 1
+            if len(batch) == READ_BATCH or not self._left:
+                if self._set.update(batch) != len(batch):
+                    raise ValueError("Duplicate set members detected")
+                batch.clear()
+        return self._set
+
+
+def choose_type(value: Set, valkey: bool) -> int:
+    return SET_INTSET if value.form == INTSET else SET
+
+
+def save(out: BytesWriter, value: Set, rdb_type: int, compress: bool) -> Iterator[None]:
+    if rdb_type == SET_INTSET:
+        write_string(out, encode_intset(_list_integers(value)), compress)
+        return
+    write_length(out, len(value))
+    members = iter(value)
+    for _ in range(0, len(value), CHUNK_ELEMENTS):
+        for member in islice(members, CHUNK_ELEMENTS):
+            write_string(out, member, compress)
+        yield None
+
+
+def _list_integers(value: Set) -> list[int]:
+    """Return the members of a set of integers as numbers, in ascending order."""
+    numbers: list[int] = []
+    for member in value.members():
+        number = parse_integer(member)
+        assert number is not None
+        numbers.append(number)
+    return numbers
+
+
+def rewrite(key: bytes, value: Set) -> Iterator[list[bytes]]:
+    return batch_requests(b"SADD", key, ([member] for member in value.members()))
+
+
+def mix_value(digest: int, value: Set) -> int:
+    digest = mix_number(digest, OBJECT_TYPE)
+    for member in value:
+        digest ^= hash_bytes(member)
+    return digest
+
+
+CODEC: Final = Codec((SET, SET_INTSET, SET_LISTPACK), load, choose_type, save)

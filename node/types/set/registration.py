@@ -1,0 +1,24 @@
+"""The registration of sets."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.structures.fields import bucket_sizes
+from sentrio.node.structures.packer import PACKED_SET
+from sentrio.node.types.set import codec, commands
+from sentrio.node.types.set.value import Set
+
+SET_TYPE: Final = DataType(
+    "set",
+    value_classes=[Set],
+    groups=[commands.GROUP],
+    titles={"set": "Sets"},
+    codec=codec.CODEC,
+    rewrite=codec.rewrite,
+    digest=codec.mix_value,
+    packed_kind=PACKED_SET,
+    list_elements=iter,
+    list_buckets=lambda value: bucket_sizes(value.elements),
+)

@@ -1,0 +1,121 @@
+"""Streams in RDB files and in digests. :mod:`.reader` describes the RDB types."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from librt.strings import BytesWriter, write_i64_le
+
+from sentrio.node.rdb.codec import CHUNK_BYTES, Codec, ValueReader
+from sentrio.node.rdb.format import (
+    STREAM_2,
+    STREAM_5,
+    STREAMS,
+    encode_length,
+    write_length,
+)
+from sentrio.node.rdb.input import RdbInput
+from sentrio.node.rdb.output import write_string
+from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.digest import mix, mix_number
+from sentrio.node.types.stream.entry_id import HALF
+from sentrio.node.types.stream.producers import Producers
+from sentrio.node.types.stream.reader import StreamReader
+from sentrio.node.types.stream.value import Stream
+
+OBJECT_TYPE: Final = 6
+"""Redis's number for the type, which is part of a digest."""
+
+
+def load(source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:
+    return StreamReader(limits, rdb_type, source.read_length())
+
+
+def choose_type(value: Stream, valkey: bool) -> int:
+    """Return the oldest type that contains all of a stream, so that older servers can read it."""
+    if value.producers is not None:
+        return STREAM_5
+    for group in value.groups.values():
+        if group.free:
+            return STREAM_5
+    return STREAM_2
+
+
+def save(out: BytesWriter, value: Stream, rdb_type: int, compress: bool) -> Iterator[None]:
+    write_length(out, len(value.blocks))
+    for block in value.blocks:
+        write_string(out, block.first.to_bytes(16, "big"), compress)
+        write_string(out, block.pack(), compress)
+        if len(out) >= CHUNK_BYTES:
+            yield None
+    write_length(out, value.length)
+    for identifier in (value.last, value.first, value.deleted):
+        _write_id(out, identifier)
+    out.write(encode_length(value.added))
+    write_length(out, len(value.groups))
+    # Like the nodes of Redis's radix trees, groups and consumers are in the order of their names.
+    for name, group in sorted(value.groups.items()):
+        write_string(out, name, compress)
+        _write_id(out, group.last)
+        out.write(encode_length(group.read & HALF))
+        write_length(out, len(group.pending))
+        for note in group.pending:
+            out.write(note.id.to_bytes(16, "big"))
+            write_i64_le(out, note.time)
+            write_length(out, note.count)
+            if len(out) >= CHUNK_BYTES:
+                yield None
+        write_length(out, len(group.consumers))
+        for consumer_name, consumer in sorted(group.consumers.items()):
+            write_string(out, consumer_name, compress)
+            write_i64_le(out, consumer.seen)
+            if rdb_type != STREAM_2:
+                write_i64_le(out, consumer.active)
+            write_length(out, len(consumer.pending))
+            for note in consumer.pending:
+                out.write(note.id.to_bytes(16, "big"))
+                if len(out) >= CHUNK_BYTES:
+                    yield None
+        if rdb_type == STREAM_5:
+            write_length(out, group.free)
+            for note in group.list_free():
+                out.write(note.id.to_bytes(16, "big"))
+                if len(out) >= CHUNK_BYTES:
+                    yield None
+    if rdb_type != STREAM_2:
+        yield from _save_producers(out, value.get_producers(), compress)
+
+
+def _save_producers(out: BytesWriter, producers: Producers, compress: bool) -> Iterator[None]:
+    out.write(encode_length(producers.duration))
+    out.write(encode_length(producers.most))
+    write_length(out, len(producers.marks))
+    for producer, marks in producers.marks.items():
+        write_string(out, producer, compress)
+        write_length(out, len(marks))
+        for mark, identifier in marks.items():
+            write_string(out, mark, compress)
+            _write_id(out, identifier)
+            if len(out) >= CHUNK_BYTES:
+                yield None
+    out.write(encode_length(producers.added))
+    out.write(encode_length(producers.duplicates))
+
+
+def _write_id(out: BytesWriter, identifier: int) -> None:
+    out.write(encode_length(identifier >> 64))
+    out.write(encode_length(identifier & HALF))
+
+
+def mix_value(digest: int, value: Stream) -> int:
+    digest = mix_number(digest, OBJECT_TYPE)
+    for block in value.blocks:  # The consumer groups do not count.
+        for entry in block.entries():
+            digest = mix(digest, b"%d.%d" % (entry.time, entry.sequence))
+            for word in entry.words:
+                digest = mix(digest, word)
+    return digest
+
+
+CODEC: Final = Codec(STREAMS, load, choose_type, save)

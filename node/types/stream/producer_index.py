@@ -1,0 +1,40 @@
+"""The streams of a database that have idempotent producers."""
+
+from __future__ import annotations
+
+from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.value_index import ValueIndex
+from sentrio.node.rdb.format import NEWEST_VERSION
+from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.types.stream.value import Stream
+
+
+class ProducerIndex(ValueIndex):
+    """The streams that remember what producers have added, or have limits of their own for that.
+
+    `keys` has their keys, beginning with the one whose cleanup is longest ago.
+    """
+
+    __slots__ = ("keys",)
+
+    def __init__(self, limits: Limits) -> None:
+        super().__init__(NEWEST_VERSION)
+        self.keys: dict[bytes, None] = {}
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def add(self, key: bytes, value: Collection) -> None:
+        self.keys[key] = None
+
+    def discard(self, key: bytes) -> None:
+        self.keys.pop(key, None)
+
+    def clean_up(self, db: Database, key: bytes) -> None:
+        """Let one of the streams forget what was added too long ago. Clients see no change."""
+        value = db.stored(key)
+        assert isinstance(value, Stream)
+        value.forget_old(db.keyspace.now)
+        db.account(value)
+        del self.keys[key]
+        db.reindex(key, value)

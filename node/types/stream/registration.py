@@ -1,0 +1,39 @@
+"""The registration of streams."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.types.stream import (
+    codec,
+    commands,
+    deletion_commands,
+    group_commands,
+    info_commands,
+    producer_commands,
+    read_commands,
+)
+from sentrio.node.types.stream.component import ProducerCleanup
+from sentrio.node.types.stream.producer_index import ProducerIndex
+from sentrio.node.types.stream.rewrite import rewrite
+from sentrio.node.types.stream.value import Stream
+
+STREAM_TYPE: Final = DataType(
+    "stream",
+    value_classes=[Stream],
+    groups=[
+        commands.GROUP,
+        read_commands.GROUP,
+        group_commands.GROUP,
+        deletion_commands.GROUP,
+        producer_commands.GROUP,
+        info_commands.GROUP,
+    ],
+    titles={"stream": "Streams"},
+    codec=codec.CODEC,
+    rewrite=rewrite,
+    digest=codec.mix_value,
+    components=[ProducerCleanup],
+    make_index=ProducerIndex,
+)

@@ -1,0 +1,110 @@
+"""The requests that recreate a stream (``rewriteStreamObject`` in Redis's aof.c)."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from heapq import merge
+from itertools import groupby, islice
+from typing import Final
+
+from sentrio.node.keyspace.data_type import ELEMENTS_PER_REQUEST, batch_requests
+from sentrio.node.types.stream.consumer_group import Pending
+from sentrio.node.types.stream.entry_id import format_id
+from sentrio.node.types.stream.producers import Producers
+from sentrio.node.types.stream.value import Stream
+
+PLACEHOLDER: Final = [b"x", b"y"]
+"""The field and value of a stream's entry that is deleted again."""
+
+
+def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
+    """Yield requests for the entries, the counters, the producers and the consumer groups.
+
+    XCLAIM and XIDMPRECORD accept only entries that exist. So a deleted entry that is still pending,
+    or whose idempotent ID is remembered, has a placeholder until the end.
+    """
+    deleted = _list_deleted(value)
+    entries = ((entry.id, entry.words) for block in value.blocks for entry in block.entries())
+    for identifier, words in merge(entries, ((each, PLACEHOLDER) for each in deleted)):
+        yield ([b"XADD", key, format_id(identifier), *words])
+    if not value.length and not deleted:
+        # This leaves an empty stream.
+        yield ([b"XADD", key, b"MAXLEN", b"0", b"0-1", *PLACEHOLDER])
+    yield _rewrite_counters(key, value, max(value.added, value.length + len(deleted)))
+    if value.producers is not None:
+        yield from _rewrite_producers(key, value, value.producers)
+    yield from _rewrite_groups(key, value)
+    if deleted:
+        # Unlike XDEL, trimming does not raise the greatest deleted ID.
+        trimmed = bisect_left(deleted, value.first) if value.length else len(deleted)
+        kept = value.length + len(deleted) - trimmed
+        yield ([b"XTRIM", key, b"MAXLEN", b"%d" % kept])
+        yield from batch_requests(b"XDEL", key, ([format_id(each)] for each in deleted[trimmed:]))
+        yield _rewrite_counters(key, value, value.added)
+
+
+def _list_deleted(value: Stream) -> list[int]:
+    """Return the sorted IDs of deleted entries that groups or producers still refer to."""
+    found = {note.id for group in value.groups.values() for note in group.pending}
+    if value.producers is not None:
+        for marks in value.producers.marks.values():
+            found.update(marks.values())
+    return sorted([each for each in found if each <= value.last and each not in value])
+
+
+def _rewrite_counters(key: bytes, value: Stream, added: int) -> list[bytes]:
+    return [
+        *(b"XSETID", key, format_id(value.last), b"ENTRIESADDED", b"%d" % added),
+        *(b"MAXDELETEDID", format_id(value.deleted)),
+    ]
+
+
+def _rewrite_groups(key: bytes, value: Stream) -> Iterator[list[bytes]]:
+    for name, group in value.groups.items():
+        yield (
+            [
+                *(b"XGROUP", b"CREATE", key, name, format_id(group.last)),
+                *(b"ENTRIESREAD", b"%d" % group.read),
+            ]
+        )
+        for owner in group.consumers:
+            yield ([b"XGROUP", b"CREATECONSUMER", key, name, owner])
+        for note in group.pending:
+            if note.owner is None:
+                continue
+            yield (
+                [
+                    *(b"XCLAIM", key, name, note.owner, b"0", format_id(note.id)),
+                    *(b"TIME", b"%d" % note.time, b"RETRYCOUNT", b"%d" % note.count),
+                    *(b"JUSTID", b"FORCE"),
+                ]
+            )
+        # They are claimed in the order in which they were given back.
+        for count, notes in groupby(group.list_free(), _get_count):
+            free = iter(notes)
+            while batch := [format_id(note.id) for note in islice(free, ELEMENTS_PER_REQUEST)]:
+                yield (
+                    [
+                        *(b"XNACK", key, name, b"FAIL", b"IDS", b"%d" % len(batch), *batch),
+                        *(b"RETRYCOUNT", b"%d" % count, b"FORCE"),
+                    ]
+                )
+
+
+def _get_count(note: Pending) -> int:
+    return note.count
+
+
+def _rewrite_producers(key: bytes, value: Stream, producers: Producers) -> Iterator[list[bytes]]:
+    """Yield requests for what is remembered of the producers, and for the limits of that."""
+    yield (
+        [
+            *(b"XCFGSET", key, b"IDMP-DURATION", b"%d" % producers.duration),
+            *(b"IDMP-MAXSIZE", b"%d" % producers.most),
+        ]
+    )
+    for producer, marks in producers.marks.items():
+        for mark, identifier in marks.items():
+            if identifier <= value.last:  # XSETID may have gone back
+                yield [b"XIDMPRECORD", key, producer, mark, format_id(identifier)]

@@ -1,0 +1,47 @@
+"""Strings in RDB files, in rewritten append-only files, and in digests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from librt.strings import BytesWriter
+
+from sentrio.node.rdb.codec import Codec
+from sentrio.node.rdb.format import (
+    STRING,
+)
+from sentrio.node.rdb.input import RdbInput
+from sentrio.node.rdb.output import write_string
+from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.digest import mix, mix_number
+
+OBJECT_TYPE: Final = 0
+"""Redis's number for the type, which is part of a digest."""
+
+
+def load(source: RdbInput, rdb_type: int, limits: Limits) -> bytes:
+    return source.read_string()
+
+
+def choose_type(value: bytes | bytearray, valkey: bool) -> int:
+    return STRING
+
+
+def save(
+    out: BytesWriter, value: bytes | bytearray, rdb_type: int, compress: bool
+) -> Iterator[None]:
+    write_string(out, bytes(value), compress)
+    yield None
+
+
+def rewrite(key: bytes, value: bytes | bytearray) -> Iterator[list[bytes]]:
+    yield [b"SET", key, bytes(value)]
+
+
+def mix_value(digest: int, value: bytes | bytearray) -> int:
+    digest = mix_number(digest, OBJECT_TYPE)
+    return mix(digest, value)
+
+
+CODEC: Final = Codec((STRING,), load, choose_type, save)

@@ -1,0 +1,31 @@
+"""The registration of sorted sets."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.structures.fields import bucket_sizes
+from sentrio.node.structures.packer import PACKED_ZSET
+from sentrio.node.types.zset import codec, commands, geo, operations, pops
+from sentrio.node.types.zset.long_scores import LongScores
+from sentrio.node.types.zset.value import SortedSet
+
+
+def _list_buckets(value: SortedSet) -> list[int]:
+    scores = value.scores
+    return bucket_sizes(scores.map) if isinstance(scores, LongScores) else [len(value)]
+
+
+ZSET_TYPE: Final = DataType(
+    "zset",
+    value_classes=[SortedSet],
+    groups=[commands.GROUP, operations.GROUP, pops.GROUP, geo.GROUP],
+    titles={"sorted-set": "Sorted sets", "geo": "Geospatial indexes"},
+    codec=codec.CODEC,
+    rewrite=codec.rewrite,
+    digest=codec.mix_value,
+    packed_kind=PACKED_ZSET,
+    list_elements=iter,
+    list_buckets=_list_buckets,
+)
