@@ -16,7 +16,7 @@ from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     O_DOWN,
     S_DOWN,
-    Address,
+    InstanceAddress,
     Master,
     MonitoredCluster,
     Replica,
@@ -55,7 +55,7 @@ class ClusterCommands(Component):
     def monitor(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Start to monitor a cluster, and return OK. Its nodes are discovered afterwards."""
 
-        def begin(name: str, address: Address, quorum: int) -> None:
+        def begin(name: str, address: InstanceAddress, quorum: int) -> None:
             self._machine.monitor_cluster(name, address, quorum, self._watcher.now())
 
         return self._commands.start_monitoring(ctx, argv, begin)

@@ -21,8 +21,8 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Error, Reply, ReplyError, Status
 from sentrio.sentinel.config_file import BAD_PORT
-from sentrio.sentinel.machine.machine import HELLO_CHANNEL, Refused, is_ip
-from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Address, Instance, Master, State
+from sentrio.sentinel.machine.machine import HELLO_CHANNEL, CommandRefused, is_ip
+from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Instance, InstanceAddress, Master, State
 from sentrio.sentinel.rows import describe
 
 if TYPE_CHECKING:
@@ -482,17 +482,17 @@ class SentinelCommands(Component):
     def monitor(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Look up the host if it is a name, start to monitor the master, and return OK."""
 
-        def begin(name: str, address: Address, quorum: int) -> None:
+        def begin(name: str, address: InstanceAddress, quorum: int) -> None:
             self._machine.monitor(name, address, quorum, self._now)
 
         return self.start_monitoring(ctx, argv, begin)
 
     def start_monitoring(
-        self, ctx: Session, argv: list[bytes], begin: Callable[[str, Address, int], object]
+        self, ctx: Session, argv: list[bytes], begin: Callable[[str, InstanceAddress, int], object]
     ) -> Reply:
         """Execute MONITOR or MONITOR-CLUSTER.
 
-        ``begin`` is called with name, address and quorum, and may raise `Refused`.
+        ``begin`` is called with name, address and quorum, and may raise `CommandRefused`.
         """
         quorum = integer(argv[5], b"ERR Invalid quorum")
         port = integer(argv[4], b"ERR Invalid port")
@@ -502,7 +502,7 @@ class SentinelCommands(Component):
         host = decode(argv[3])
         ip = self._watcher.names.resolve(host)
         if ip or is_ip(host) or not self._state.resolve_hostnames or self._nursery is None:
-            return self._monitor(begin, name, Address(host, port, ip), quorum)
+            return self._monitor(begin, name, InstanceAddress(host, port, ip), quorum)
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
         wait.unblockable = False
         self._nursery.start_soon(self._monitor_name, wait, begin, name, host, port, quorum)
@@ -510,9 +510,9 @@ class SentinelCommands(Component):
 
     def _monitor(
         self,
-        begin: Callable[[str, Address, int], object],
+        begin: Callable[[str, InstanceAddress, int], object],
         name: str,
-        address: Address,
+        address: InstanceAddress,
         quorum: int,
     ) -> Reply:
         if not address.ip:
@@ -521,14 +521,14 @@ class SentinelCommands(Component):
             raise ReplyError(f"ERR {BAD_PORT}".encode())
         try:
             begin(name, address, quorum)
-        except Refused as error:
+        except CommandRefused as error:
             raise ReplyError(encode(str(error))) from None
         return self._saved()
 
     async def _monitor_name(
         self,
         wait: Wait,
-        begin: Callable[[str, Address, int], object],
+        begin: Callable[[str, InstanceAddress, int], object],
         name: str,
         host: str,
         port: int,
@@ -539,7 +539,7 @@ class SentinelCommands(Component):
         if wait not in self.engine.blocking.waits:
             return
         try:
-            reply = self._monitor(begin, name, Address(host, port, ip), quorum)
+            reply = self._monitor(begin, name, InstanceAddress(host, port, ip), quorum)
         except ReplyError as error:
             reply = Error(error.text)
         self.engine.blocking.finish(wait, reply)
@@ -589,12 +589,12 @@ class SentinelCommands(Component):
         options = [word.lower() for word in argv[3:]]
         if options not in ([], [b"coordinated"]):
             raise ReplyError(b"ERR Unknown failover option specified")
-        refused: list[Refused] = []
+        refused: list[CommandRefused] = []
         masters = self._find_all(argv[2])
         for master in masters:
             try:
                 self._machine.force_failover(master.name, self._now, coordinated=bool(options))
-            except Refused as error:
+            except CommandRefused as error:
                 refused.append(error)
         if len(refused) == len(masters):
             raise ReplyError(encode(str(refused[0]))) from None

@@ -33,14 +33,14 @@ from sentrio.sentinel.machine.state import (
     DEFAULT_PARALLEL_SYNCS,
     MAXIMUM_ID,
     SEPARATOR,
-    Address,
+    InstanceAddress,
     Master,
     MonitoredCluster,
     MonitorOptions,
     Replica,
     State,
 )
-from sentrio.sentinel.machine.topology import Node
+from sentrio.sentinel.machine.topology import MergedNode
 from sentrio.sentinel.machine.translation import parse_translation
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class Reader:
         self._resolve = resolve
         self._now = now
         # By cluster and shard, the nodes: ID, address, and whether it is the master.
-        self._nodes: dict[tuple[str, str], list[tuple[str, Address, bool]]] = {}
+        self._nodes: dict[tuple[str, str], list[tuple[str, InstanceAddress, bool]]] = {}
         # By the statement's name: its phase, the valid numbers of words after the name, and the
         # method that carries it out.
         self.known: dict[str, tuple[int, tuple[int, ...], Callable[[Sequence[str]], None]]] = {
@@ -166,7 +166,7 @@ class Reader:
                     raise statement.refuse(str(error)) from None
         self._begin_shards()
 
-    def address(self, host: str, port: str) -> Address:
+    def address(self, host: str, port: str) -> InstanceAddress:
         """Parse an address. Raises ValueError if the port is invalid or the host unusable."""
         number = parse_lenient_integer(port) if port else None
         if number is None or not 0 <= number <= MAX_PORT:
@@ -174,7 +174,7 @@ class Reader:
         ip = self._resolve(host)
         if not ip and not self.state.resolve_hostnames:
             raise ValueError(CANNOT_RESOLVE)
-        return Address(host, number, ip)
+        return InstanceAddress(host, number, ip)
 
     def _find_options(self, name: str) -> MonitorOptions:
         """Return the options of a master or a cluster. Raises ValueError if there is neither."""
@@ -323,7 +323,7 @@ class Reader:
             if address := self._learned_address(words[1], words[2]):
                 self.state.add_peer(master, words[3], address, self._now)
 
-    def _learned_address(self, host: str, port: str) -> Address | None:
+    def _learned_address(self, host: str, port: str) -> InstanceAddress | None:
         """Parse the address of a replica or peer, or return None if it cannot be used.
 
         A host name stays in the file if `resolve-hostnames` is turned off before it has been
@@ -344,7 +344,7 @@ def _restore_shard(
     state: State,
     cluster: MonitoredCluster,
     name: str,
-    nodes: Iterable[tuple[str, Address, bool]],
+    nodes: Iterable[tuple[str, InstanceAddress, bool]],
     now: int,
 ) -> None:
     """Add a shard from the config file, given its nodes: ID, address, and whether it is the master.
@@ -357,7 +357,7 @@ def _restore_shard(
         return
     cluster.registry.restore(name, master_id, [node_id for node_id, _, _ in known])
     for node_id, address, is_master in sorted(known, key=lambda each: not each[2]):
-        node = Node(node_id, address.ip or address.host, address.port)
+        node = MergedNode(node_id, address.ip or address.host, address.port)
         node.master = "" if node_id == master_id else master_id
         cluster.topology.nodes[node_id] = node
         instance: Master | Replica
@@ -455,7 +455,7 @@ def _format_cluster(state: State, cluster: MonitoredCluster) -> Iterator[Line]:
             continue
         # During a failover, the promoted replica is saved as the master, and the old master as a
         # replica.
-        nodes: list[tuple[str, Address]] = [(master.node_id, master.address)]
+        nodes: list[tuple[str, InstanceAddress]] = [(master.node_id, master.address)]
         nodes += [(replica.node_id, replica.address) for replica in master.replicas.values()]
         for node_id, address in nodes:
             role = "master" if address.is_same(master.current_address) else "slave"
@@ -515,7 +515,7 @@ def _format_options(
             yield _line(True, "rename-command", name, old, new)
 
 
-def _place(state: State, address: Address) -> tuple[str, str]:
+def _place(state: State, address: InstanceAddress) -> tuple[str, str]:
     host = address.host if state.resolve_hostnames else address.ip or address.host
     return host, str(address.port)
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
     from sentrio.sentinel.machine.machine import Half, Machine, Request
-    from sentrio.sentinel.machine.state import Link
+    from sentrio.sentinel.machine.state import InstanceLink
 
 CLOSED: Final = "closed"
 # Usually INFO has by far the longest reply.
@@ -41,14 +41,14 @@ UNEXPECTED: Final = "unexpected error"
 HARMLESS: Final = frozenset(((b"PING",), (b"INFO",), (b"AUTH",), (b"CLIENT", b"SETNAME")))
 
 
-class Connection:
+class LinkConnection:
     """One half of a link.
 
     ``queue`` are the encoded requests to send, and ``asked`` the requests that have no reply yet,
     in the order of the replies. ``local_ip`` is "" until the connection is open.
     """
 
-    def __init__(self, link: Link, half: Half) -> None:
+    def __init__(self, link: InstanceLink, half: Half) -> None:
         self.link = link
         self.half = half
         self.asked: deque[Request] = deque()
@@ -75,8 +75,8 @@ class Connections:
         self._settled = settled
         self._machine: Machine | None = None
         self._nursery: trio.Nursery | None = None
-        self._open: dict[tuple[int, Half], Connection] = {}
-        self.barrier: SaveBarrier[tuple[Connection, Request]] = SaveBarrier(_post)
+        self._open: dict[tuple[int, Half], LinkConnection] = {}
+        self.barrier: SaveBarrier[tuple[LinkConnection, Request]] = SaveBarrier(_post)
 
     @property
     def machine(self) -> Machine:
@@ -89,7 +89,7 @@ class Connections:
 
     # Sending.
 
-    def send(self, link: Link, request: Request) -> None:
+    def send(self, link: InstanceLink, request: Request) -> None:
         """Send a request, after unsaved state has been saved. Drop it if there is no connection."""
         connection = self._open.get((id(link), "commands"))
         if connection is None:
@@ -101,36 +101,36 @@ class Connections:
         else:
             self.barrier.send((connection, request))
 
-    def subscribe(self, link: Link, argv: Sequence[bytes]) -> None:
+    def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         """Send a request on the connection for messages."""
         connection = self._open.get((id(link), "messages"))
         if connection is not None:
             _queue(connection, argv)
 
-    def local_ip(self, link: Link) -> str:
+    def local_ip(self, link: InstanceLink) -> str:
         """Return our own IP on the connection for commands, or "" if it is not open."""
         connection = self._open.get((id(link), "commands"))
         return "" if connection is None else connection.local_ip
 
     # Opening and closing.
 
-    def open(self, link: Link, half: Half) -> None:
+    def open(self, link: InstanceLink, half: Half) -> None:
         """Begin to connect, unless the connection exists already."""
         if (id(link), half) in self._open:
             return
-        connection = Connection(link, half)
+        connection = LinkConnection(link, half)
         self._open[id(link), half] = connection
         assert self._nursery is not None
         self._nursery.start_soon(self._run, connection, link.address.ip, link.address.port)
 
-    def close(self, link: Link, half: Half) -> None:
+    def close(self, link: InstanceLink, half: Half) -> None:
         """Close a connection, without reporting it to the machine."""
         connection = self._open.pop((id(link), half), None)
         if connection is not None:
             connection.scope.cancel()
             self.barrier.drop(lambda sent: sent[0] is connection)
 
-    def _is_current(self, connection: Connection) -> bool:
+    def _is_current(self, connection: LinkConnection) -> bool:
         return self._open.get((id(connection.link), connection.half)) is connection
 
     # Tasks.
@@ -141,7 +141,7 @@ class Connections:
             task_status.started()
             await trio.sleep_forever()
 
-    async def _run(self, connection: Connection, ip: str, port: int) -> None:
+    async def _run(self, connection: LinkConnection, ip: str, port: int) -> None:
         reason = CLOSED
         try:
             with connection.scope:
@@ -161,7 +161,7 @@ class Connections:
         except Exception:
             self._log.warning(f"Unexpected error in the sentinel:\n{traceback.format_exc()}")
 
-    async def _connect(self, connection: Connection, ip: str, port: int) -> str:
+    async def _connect(self, connection: LinkConnection, ip: str, port: int) -> str:
         """Connect, and serve the connection until it ends. Return the reason."""
         try:
             stream = await self._network.connect(ip, port, self.source_address, CONNECT_SECONDS)
@@ -188,7 +188,7 @@ class Connections:
         finally:
             await trio.aclose_forcefully(stream)
 
-    async def _read(self, connection: Connection, stream: trio.abc.Stream) -> str:
+    async def _read(self, connection: LinkConnection, stream: trio.abc.Stream) -> str:
         reader = ReplyReader(max_bytes=MAX_REPLY_BYTES)
         while True:
             try:
@@ -215,7 +215,7 @@ class Connections:
             with self._survive():
                 self._settled()
 
-    def _take(self, connection: Connection, reply: Reply) -> str:
+    def _take(self, connection: LinkConnection, reply: Reply) -> str:
         """Pass a complete reply or message to the machine.
 
         Return why the connection must be closed, or "" if it can go on.
@@ -231,7 +231,7 @@ class Connections:
                 self.machine.heard(link, channel, payload, self._now())
         return ""
 
-    async def _write(self, connection: Connection, stream: trio.abc.Stream) -> None:
+    async def _write(self, connection: LinkConnection, stream: trio.abc.Stream) -> None:
         while True:
             await connection.wake.wait()
             connection.wake = trio.Event()
@@ -252,12 +252,12 @@ def _convert(reply: Reply) -> Reply:
     return reply
 
 
-def _post(sent: tuple[Connection, Request]) -> None:
+def _post(sent: tuple[LinkConnection, Request]) -> None:
     connection, request = sent
     connection.asked.append(request)
     _queue(connection, request.argv)
 
 
-def _queue(connection: Connection, argv: Sequence[bytes]) -> None:
+def _queue(connection: LinkConnection, argv: Sequence[bytes]) -> None:
     connection.queue.append(encode_request(list(argv)))
     connection.wake.set()

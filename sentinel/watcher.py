@@ -34,18 +34,11 @@ from sentrio.node.system.files import explain
 from sentrio.node.system.log import LEVELS
 from sentrio.sentinel.config_file import ConfigFile, Reader
 from sentrio.sentinel.connections import Connections
-from sentrio.sentinel.machine.machine import (
-    Half,
-    Machine,
-    Outside,
-    Request,
-    Settings,
-    is_ip,
-)
+from sentrio.sentinel.machine.machine import Half, Machine, Outside, Request, Settings, is_ip
 from sentrio.sentinel.machine.state import (
-    Address,
     Instance,
-    Link,
+    InstanceAddress,
+    InstanceLink,
     Master,
     MonitoredCluster,
     State,
@@ -262,20 +255,20 @@ class Watcher(Component, Outside):
 
     # The methods of Outside.
 
-    def open(self, link: Link, half: Half) -> None:
+    def open(self, link: InstanceLink, half: Half) -> None:
         self.connections.open(link, half)
 
-    def close(self, link: Link, half: Half) -> None:
+    def close(self, link: InstanceLink, half: Half) -> None:
         self.connections.close(link, half)
 
-    def send(self, link: Link, request: Request) -> None:
+    def send(self, link: InstanceLink, request: Request) -> None:
         self._hold_unsaved()
         self.connections.send(link, request)
 
-    def subscribe(self, link: Link, argv: Sequence[bytes]) -> None:
+    def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         self.connections.subscribe(link, argv)
 
-    def local_ip(self, link: Link) -> str:
+    def local_ip(self, link: InstanceLink) -> str:
         return self.connections.local_ip(link)
 
     def resolve(self, host: str) -> str:
@@ -300,7 +293,7 @@ class Watcher(Component, Outside):
         words = text.rsplit(" ", 4)  # the name, then a host and a port, twice
         known = [master.address, *(replica.address for replica in master.replicas.values())]
         for at in (1, 3):
-            given = Address(words[at], int(words[at + 1]))
+            given = InstanceAddress(words[at], int(words[at + 1]))
             address = next((each for each in known if each.is_same(given)), given)
             host, port = self.state.show_to(session.socket.address, address)
             words[at : at + 2] = [host, str(port)]

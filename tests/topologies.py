@@ -8,14 +8,14 @@ from __future__ import annotations
 from ipaddress import ip_address, ip_network
 from itertools import groupby
 
-from sentrio.cluster.machine.state import Node, State
-from sentrio.cluster.mode.commands.topology import Topology
+from sentrio.cluster.machine.state import ClusterNode, State
+from sentrio.cluster.mode.commands.topology import TopologyEncoder
 from sentrio.cluster.mode.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP
 from sentrio.node.protocol.resp import Map, Reply, encode
 
 
 def check_topology(
-    topology: Topology, state: State, endpoint: int, offset: int, client: str = "10.0.0.1"
+    topology: TopologyEncoder, state: State, endpoint: int, offset: int, client: str = "10.0.0.1"
 ) -> None:
     """Assert that a node's replies match its state. ``offset`` is its own replication offset.
 
@@ -35,7 +35,7 @@ def check_topology(
 class View:
     """A node as a client sees it."""
 
-    def __init__(self, node: Node, endpoint: int, client: str) -> None:
+    def __init__(self, node: ClusterNode, endpoint: int, client: str) -> None:
         address = ip_address(client)
         told = node.client_addresses
         own = told.ipv4 if address.version == 4 else told.ipv6
@@ -71,9 +71,9 @@ class View:
         return [self.host, self.port, self.node.name.encode(), Map(further)]
 
 
-def list_runs(state: State) -> list[tuple[int, int, Node]]:
+def list_runs(state: State) -> list[tuple[int, int, ClusterNode]]:
     """Return (first, last, owner) for each range of slots that have the same owner."""
-    runs: list[tuple[int, int, Node]] = []
+    runs: list[tuple[int, int, ClusterNode]] = []
     first = 0
     for owner, run in groupby(state.owners):
         end = first + len(list(run))
@@ -84,7 +84,7 @@ def list_runs(state: State) -> list[tuple[int, int, Node]]:
 
 
 def list_slots(
-    state: State, runs: list[tuple[int, int, Node]], endpoint: int, offset: int, client: str
+    state: State, runs: list[tuple[int, int, ClusterNode]], endpoint: int, offset: int, client: str
 ) -> Reply:
     """Return an entry for each range of slots that a master has."""
     found: list[Reply] = []
@@ -100,7 +100,7 @@ def list_slots(
 
 
 def list_shards(
-    state: State, runs: list[tuple[int, int, Node]], endpoint: int, offset: int, client: str
+    state: State, runs: list[tuple[int, int, ClusterNode]], endpoint: int, offset: int, client: str
 ) -> Reply:
     """Return an entry for each master, and for each replica whose master is unknown."""
     shards: list[Reply] = []

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.message import Packet
-from sentrio.cluster.machine.state import NOFAILOVER, Node, slot_bitmap, slot_bits
+from sentrio.cluster.machine.state import NOFAILOVER, ClusterNode, slot_bitmap, slot_bits
 from sentrio.node.protocol.slots import iterate_slots
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class Election:
         self._asked = False  # whether it has asked for votes in the election
         self._epoch = 0  # the epoch of the last election that it has started
         self.won_epoch = -1  # the epoch of the last election that it has won
-        self._votes: set[Node] = set()  # masters that have voted for it in the election
+        self._votes: set[ClusterNode] = set()  # masters that have voted for it in the election
         self._rank = 0  # how many replicas had more data when the delay was set
         self._reason = NO_REASON
         self._logged_at = NEVER
@@ -196,7 +196,7 @@ class Election:
             packet.says |= message.SAYS_FORCED
         machine.broadcast(packet)
 
-    def count_vote(self, sender: Node, packet: Packet) -> None:
+    def count_vote(self, sender: ClusterNode, packet: Packet) -> None:
         """Process a FAILOVER_AUTH_ACK: count the vote if it is for the current election."""
         if not self._asked or packet.current_epoch < self._epoch:
             return
@@ -229,7 +229,7 @@ class Election:
 
     # As a master.
 
-    def vote(self, candidate: Node, packet: Packet) -> None:
+    def vote(self, candidate: ClusterNode, packet: Packet) -> None:
         """Process a FAILOVER_AUTH_REQUEST: vote for the candidate, or do not answer."""
         machine = self._machine
         state = self._state
@@ -254,7 +254,7 @@ class Election:
             f"{state.current_epoch}",
         )
 
-    def _refusal(self, candidate: Node, packet: Packet) -> str:
+    def _refusal(self, candidate: ClusterNode, packet: Packet) -> str:
         """Return why the candidate does not get the vote, or "" if it does."""
         state = self._state
         now = self._machine.now

@@ -17,7 +17,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
-from sentrio.cluster.machine.state import FAIL, PFAIL, Node
+from sentrio.cluster.machine.state import FAIL, PFAIL, ClusterNode
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class FailureDetector:
 
     # Reports and FAIL.
 
-    def report(self, node: Node, reporter: Node) -> None:
+    def report(self, node: ClusterNode, reporter: ClusterNode) -> None:
         """Record a master's report that a node is failing."""
         machine = self._machine
         if reporter not in node.reports:
@@ -81,7 +81,7 @@ class FailureDetector:
         node.reports[reporter] = machine.now
         self.mark_failed_if_agreed(node)
 
-    def withdraw(self, node: Node, reporter: Node) -> None:
+    def withdraw(self, node: ClusterNode, reporter: ClusterNode) -> None:
         """Record a master's report that a node is reachable."""
         if node.reports.pop(reporter, None) is not None:
             self._machine.log(
@@ -90,14 +90,14 @@ class FailureDetector:
                 f"({node.human_name}) is back online.",
             )
 
-    def count_reports(self, node: Node) -> int:
+    def count_reports(self, node: ClusterNode) -> int:
         """Return how many masters report the node as failing. Expired reports are removed."""
         oldest = self._machine.now - REPORT_VALIDITY * self._settings.node_timeout
         for reporter in [r for r, at in node.reports.items() if at < oldest]:
             del node.reports[reporter]
         return len(node.reports)
 
-    def mark_failed_if_agreed(self, node: Node) -> None:
+    def mark_failed_if_agreed(self, node: ClusterNode) -> None:
         """Mark a PFAIL node as FAIL if a majority of masters agrees, and send that to all nodes."""
         machine = self._machine
         if not node.suspect or node.failed:
@@ -113,7 +113,7 @@ class FailureDetector:
         packet.about = node.name
         machine.broadcast(packet)
 
-    def hear_of_failure(self, sender: Node, name: str) -> None:
+    def hear_of_failure(self, sender: ClusterNode, name: str) -> None:
         """Process a FAIL message: another node has found that a majority agrees."""
         node = self._state.find(name)
         if node is None or node is self._state.myself or node.failed:
@@ -125,13 +125,13 @@ class FailureDetector:
         )
         self._fail(node)
 
-    def _fail(self, node: Node) -> None:
+    def _fail(self, node: ClusterNode) -> None:
         node.flags = node.flags & ~PFAIL | FAIL
         node.failed_at = self._machine.now
         self._machine.save()
         self._machine.recheck_state()
 
-    def clear_failure(self, node: Node) -> None:
+    def clear_failure(self, node: ClusterNode) -> None:
         """Remove the FAIL mark of a node that has answered, unless a replica may still replace it.
 
         A master with slots keeps the mark for twice the node timeout after it failed.
@@ -215,7 +215,7 @@ class FailureDetector:
         """Whether this master has restarted, and a replica has more data or may yet say so."""
         return self._state.awaits_replicas or self._machine.outside.is_withholding_data()
 
-    def _may_tell_news(self, node: Node) -> bool:
+    def _may_tell_news(self, node: ClusterNode) -> bool:
         """Return whether ``node`` has yet to answer this master, which has just started.
 
         It may know that another master has this one's slots by now.

@@ -32,8 +32,8 @@ from sentrio.cluster.machine.state import (
     PFAIL,
     REPLICA,
     VALKEY,
-    Link,
-    Node,
+    ClusterLink,
+    ClusterNode,
     draw_name,
 )
 from sentrio.node.protocol.client_addresses import UNIFORM, InvalidAddress, parse_addresses
@@ -79,7 +79,7 @@ class GossipProtocol:
             if node.link is None and node.has_address:
                 self._connect(node)
 
-    def _connect(self, node: Node) -> None:
+    def _connect(self, node: ClusterNode) -> None:
         machine = self._machine
         node.link = machine.outside.open_link(node)
         if node.ping_sent == 0:
@@ -100,7 +100,7 @@ class GossipProtocol:
                 machine.drop_link(link)
                 self._connect(node)
 
-    def greet(self, link: Link) -> None:
+    def greet(self, link: ClusterLink) -> None:
         """Send the first packet on a new link: a MEET or a PING."""
         node = link.node
         assert node is not None
@@ -111,10 +111,10 @@ class GossipProtocol:
             node.ping_sent = waiting
         node.flags &= ~MEET
 
-    def begin_handshake(self, ip: str, port: int, bus_port: int, flags: int) -> Node:
+    def begin_handshake(self, ip: str, port: int, bus_port: int, flags: int) -> ClusterNode:
         """Add a node whose address is known and whose name is not. Return the node."""
         machine = self._machine
-        node = Node(draw_name(machine.random), flags, machine.now)
+        node = ClusterNode(draw_name(machine.random), flags, machine.now)
         # until the node sends it, which a 7.0 node never does
         node.shard = draw_name(machine.random)
         node.ip = ip
@@ -132,7 +132,7 @@ class GossipProtocol:
         """Pick a few nodes at random, and ping the one whose last pong is the oldest."""
         machine = self._machine
         nodes = list(self._state.nodes.values())
-        oldest: Node | None = None
+        oldest: ClusterNode | None = None
         for _ in range(SAMPLED):
             node = nodes[int(machine.random.random() * len(nodes))]
             if node.link is None or not node.link.open or node.ping_sent:
@@ -169,7 +169,7 @@ class GossipProtocol:
             ):
                 self.ping(link, message.PING)
 
-    def ping(self, link: Link | None, type: int) -> None:
+    def ping(self, link: ClusterLink | None, type: int) -> None:
         """Send a PING, PONG or MEET with this node's state and gossip."""
         if link is None:
             return
@@ -230,14 +230,14 @@ class GossipProtocol:
             packet.says |= message.SAYS_PAUSED
         return packet
 
-    def _choose_gossip(self, receiver: Node | None) -> list[Gossip]:
+    def _choose_gossip(self, receiver: ClusterNode | None) -> list[Gossip]:
         """Describe a tenth of the nodes, chosen at random, and all that are PFAIL."""
         random = self._machine.random
         state = self._state
         nodes = list(state.nodes.values())
         fresh = len(nodes) - 2  # without the sender and the receiver
         wanted = min(max(LEAST_GOSSIP, len(nodes) // 10), fresh)
-        chosen: dict[Node, None] = {}
+        chosen: dict[ClusterNode, None] = {}
         tries = wanted * 3
         while len(chosen) < wanted and tries:
             tries -= 1
@@ -264,7 +264,7 @@ class GossipProtocol:
             for node in chosen
         ]
 
-    def _extend(self, packet: Packet, receiver: Node) -> None:
+    def _extend(self, packet: Packet, receiver: ClusterNode) -> None:
         """Add the extensions that the receiver understands."""
         state = self._state
         myself = state.myself
@@ -283,7 +283,7 @@ class GossipProtocol:
 
     # Receiving.
 
-    def process(self, link: Link, packet: Packet) -> None:
+    def process(self, link: ClusterLink, packet: Packet) -> None:
         """Process a packet."""
         machine = self._machine
         state = self._state
@@ -318,21 +318,21 @@ class GossipProtocol:
             if about is not None and about is not state.myself:
                 machine.ownership.correct(about, packet.about_epoch, packet.about_slots)
 
-    def _sender(self, link: Link, packet: Packet) -> Node | None:
+    def _sender(self, link: ClusterLink, packet: Packet) -> ClusterNode | None:
         """Return the sender of a packet, or None if it is unknown (``getNodeFromLinkAndMsg``)."""
         node = link.node
         if node is not None and not node.in_handshake and node.name == packet.sender:
             return node
         return self._state.find(packet.sender)
 
-    def _recognize(self, link: Link, sender: Node) -> None:
+    def _recognize(self, link: ClusterLink, sender: ClusterNode) -> None:
         """Note which node an inbound link belongs to, and close that node's older one."""
         if sender.inbound is not None and sender.inbound is not link:
             self._machine.drop_link(sender.inbound)
         sender.inbound = link
         link.node = sender
 
-    def _learn_abilities(self, sender: Node, packet: Packet) -> None:
+    def _learn_abilities(self, sender: ClusterNode, packet: Packet) -> None:
         """Learn which extensions the sender understands."""
         if packet.says & message.SAYS_EXTENSIONS:
             sender.flags |= EXTENSIONS
@@ -340,7 +340,7 @@ class GossipProtocol:
             known = ADDRESSES if packet.says & message.SAYS_ADDRESSES else 0
             sender.flags = sender.flags & ~(ADDRESSES | VALKEY) | known | packet.flags & VALKEY
 
-    def _learn_progress(self, sender: Node, packet: Packet) -> None:
+    def _learn_progress(self, sender: ClusterNode, packet: Packet) -> None:
         """Learn the current epoch and the sender's replication offset.
 
         Its config epoch is learnt with its slots (:meth:`.ownership.Ownership.compare`).
@@ -351,7 +351,7 @@ class GossipProtocol:
         if packet.says & message.SAYS_PAUSED:
             self._machine.manual_failover.learn_offset(sender, packet.offset)
 
-    def _process_ping(self, link: Link, packet: Packet, sender: Node | None) -> None:
+    def _process_ping(self, link: ClusterLink, packet: Packet, sender: ClusterNode | None) -> None:
         machine = self._machine
         kind = packet.type
         if kind != message.PONG:
@@ -388,7 +388,7 @@ class GossipProtocol:
         self._hear_gossip(packet, sender)
         self._learn_extensions(sender, packet)
 
-    def _learn_own_address(self, link: Link, kind: int) -> None:
+    def _learn_own_address(self, link: ClusterLink, kind: int) -> None:
         """Learn this node's address from an inbound link.
 
         A known one changes only by a MEET, or if another node has it now. (In Redis it stays then,
@@ -404,7 +404,7 @@ class GossipProtocol:
             self._machine.log("warning", f"IP address for this node updated to {myself.ip}")
             self._machine.save()
 
-    def _complete_handshake(self, node: Node, packet: Packet) -> None:
+    def _complete_handshake(self, node: ClusterNode, packet: Packet) -> None:
         """Learn the name and role of a node that has answered a handshake."""
         self._state.rename(node, packet.sender)
         node.flags = node.flags & ~HANDSHAKE | packet.flags & (MASTER | REPLICA)
@@ -413,7 +413,7 @@ class GossipProtocol:
         self._machine.log("debug", f"Handshake with node {node.name} completed.")
         self._machine.save()
 
-    def _lose_address(self, node: Node, packet: Packet) -> None:
+    def _lose_address(self, node: ClusterNode, packet: Packet) -> None:
         """Forget a node's address, at which another node has answered."""
         self._machine.log(
             "debug",
@@ -425,7 +425,7 @@ class GossipProtocol:
         self._machine.drop_link(node.link)
         self._machine.save()
 
-    def _hear_pong(self, node: Node) -> None:
+    def _hear_pong(self, node: ClusterNode) -> None:
         machine = self._machine
         node.pong_received = machine.now
         node.ping_sent = 0
@@ -436,7 +436,7 @@ class GossipProtocol:
         elif node.failed:
             machine.failures.clear_failure(node)
 
-    def _update_address(self, node: Node, link: Link, packet: Packet) -> bool:
+    def _update_address(self, node: ClusterNode, link: ClusterLink, packet: Packet) -> bool:
         """Learn a known node's new address (``nodeUpdateAddressIfNeeded``).
 
         Return whether it has one.
@@ -452,7 +452,7 @@ class GossipProtocol:
             self._machine.outside.follow(node)
         return True
 
-    def _move(self, node: Node, address: Address) -> None:
+    def _move(self, node: ClusterNode, address: Address) -> None:
         """Set a node's address."""
         machine = self._machine
         machine.drop_link(node.link)
@@ -464,7 +464,7 @@ class GossipProtocol:
         )
         machine.save()
 
-    def _learn_role(self, sender: Node, packet: Packet) -> None:
+    def _learn_role(self, sender: ClusterNode, packet: Packet) -> None:
         """Learn whether the sender is a master, or a replica and of which master."""
         machine = self._machine
         state = self._state
@@ -494,7 +494,7 @@ class GossipProtocol:
             state.set_master(sender, master)
             machine.save()
 
-    def _hear_gossip(self, packet: Packet, sender: Node) -> None:
+    def _hear_gossip(self, packet: Packet, sender: ClusterNode) -> None:
         """Process the sender's gossip about other nodes."""
         machine = self._machine
         state = self._state
@@ -523,7 +523,7 @@ class GossipProtocol:
                     # its stream still arrives.
                     self._move(node, entry.address)
 
-    def _believe_pong(self, node: Node, entry: Gossip) -> None:
+    def _believe_pong(self, node: ClusterNode, entry: Gossip) -> None:
         """Take over the time of a newer pong that another node has received, which saves a ping."""
         if node.ping_sent or self._machine.failures.count_reports(node):
             return
@@ -534,7 +534,7 @@ class GossipProtocol:
     def _get_to_know(self, entry: Gossip) -> None:
         """Add a node that is known from gossip alone. The sender is trusted."""
         flags = entry.flags & LEARNT & ~(PFAIL | FAIL)
-        node = Node(entry.name, flags & ~MIGRATE_TO, self._machine.now)
+        node = ClusterNode(entry.name, flags & ~MIGRATE_TO, self._machine.now)
         if flags & MASTER and flags & REPLICA:
             node.flags &= ~REPLICA
         node.shard = draw_name(self._machine.random)
@@ -542,7 +542,7 @@ class GossipProtocol:
         self._state.add(node)
         self._machine.save()
 
-    def _learn_extensions(self, sender: Node, packet: Packet) -> None:
+    def _learn_extensions(self, sender: ClusterNode, packet: Packet) -> None:
         machine = self._machine
         state = self._state
         for name, seconds in packet.forgotten:
@@ -570,7 +570,7 @@ class GossipProtocol:
         if packet.shard and sender.shard != packet.shard:
             self._learn_shard(sender, packet.shard)
 
-    def _learn_client_addresses(self, sender: Node, text: str) -> None:
+    def _learn_client_addresses(self, sender: ClusterNode, text: str) -> None:
         """Learn what the sender announces to clients. An invalid text counts as none."""
         try:
             addresses = parse_addresses(text)
@@ -580,7 +580,7 @@ class GossipProtocol:
             self._state.set_client_addresses(sender, addresses)
             self._machine.save()
 
-    def _learn_shard(self, sender: Node, shard: str) -> None:
+    def _learn_shard(self, sender: ClusterNode, shard: str) -> None:
         """Learn the sender's shard. A replica is always in the shard of its master."""
         if sender.is_master:
             for node in self._state.shard_of(sender):

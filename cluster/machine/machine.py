@@ -50,8 +50,8 @@ from sentrio.cluster.machine.state import (
     MYSELF,
     NOADDR,
     PFAIL,
-    Link,
-    Node,
+    ClusterLink,
+    ClusterNode,
     State,
     draw_name,
 )
@@ -80,22 +80,22 @@ class Settings:
 class Outside:
     """The interface by which the machine acts on the world: a server, or a simulation."""
 
-    def open_link(self, node: Node) -> Link:
+    def open_link(self, node: ClusterNode) -> ClusterLink:
         """Begin to connect to a node's bus.
 
         :meth:`Machine.link_opened` or :meth:`Machine.link_lost` reports the result.
         """
         raise NotImplementedError
 
-    def send(self, link: Link, data: bytes) -> None:
+    def send(self, link: ClusterLink, data: bytes) -> None:
         """Send a packet, but not before all state that is unsaved now is on disk."""
         raise NotImplementedError
 
-    def close_link(self, link: Link) -> None:
+    def close_link(self, link: ClusterLink) -> None:
         """Close a link. The machine receives no further events of it."""
         raise NotImplementedError
 
-    def follow(self, master: Node) -> None:
+    def follow(self, master: ClusterNode) -> None:
         """Replicate ``master`` from now on."""
         raise NotImplementedError
 
@@ -106,7 +106,7 @@ class Outside:
         """Become a master, and keep the data."""
         raise NotImplementedError
 
-    def is_following(self, master: Node) -> bool:
+    def is_following(self, master: ClusterNode) -> bool:
         """Return whether the server replicates ``master`` from its current address.
 
         Also true while the server still receives the stream from an earlier address.
@@ -210,7 +210,7 @@ class Machine:
         self.slot_moves = SlotMoves(self)
 
     @property
-    def myself(self) -> Node:
+    def myself(self) -> ClusterNode:
         return self.state.myself
 
     # For the parts.
@@ -230,7 +230,7 @@ class Machine:
     def log(self, level: str, text: str) -> None:
         self.outside.log(level, text)
 
-    def send(self, link: Link | None, packet: Packet) -> None:
+    def send(self, link: ClusterLink | None, packet: Packet) -> None:
         """Send a packet if the link exists and is open."""
         if link is not None and link.open:
             self._transmit(link, packet.type, self._encode(packet))
@@ -239,7 +239,7 @@ class Machine:
         """Send a packet to all other nodes, except those in a handshake."""
         self.multicast(packet, self.state.others())
 
-    def multicast(self, packet: Packet, nodes: list[Node]) -> None:
+    def multicast(self, packet: Packet, nodes: list[ClusterNode]) -> None:
         """Send a packet to several nodes, except this one and those in a handshake."""
         data = self._encode(packet)
         for node in nodes:
@@ -255,13 +255,13 @@ class Machine:
         packet.swap_ports()
         return data
 
-    def _transmit(self, link: Link, type: int, data: bytes) -> None:
+    def _transmit(self, link: ClusterLink, type: int, data: bytes) -> None:
         self.counts.sent[type] += 1
         self.outside.send(link, data)
 
     # Events.
 
-    def receive(self, link: Link, packet: Packet, now: int) -> None:
+    def receive(self, link: ClusterLink, packet: Packet, now: int) -> None:
         """Process a packet that has arrived on a link."""
         self.now = now
         self.counts.received[packet.type] += 1
@@ -272,14 +272,14 @@ class Machine:
             packet.swap_ports()
         self.gossip.process(link, packet)
 
-    def link_opened(self, link: Link, now: int) -> None:
+    def link_opened(self, link: ClusterLink, now: int) -> None:
         """Note that a link is connected: an inbound one, or one of :meth:`Outside.open_link`."""
         self.now = now
         link.open = True
         if not link.inbound:
             self.gossip.greet(link)
 
-    def link_lost(self, link: Link, now: int) -> None:
+    def link_lost(self, link: ClusterLink, now: int) -> None:
         """Note that a link has been disconnected, or could not be connected."""
         self.now = now
         link.open = False
@@ -357,7 +357,7 @@ class Machine:
 
     # Links.
 
-    def drop_link(self, link: Link | None) -> None:
+    def drop_link(self, link: ClusterLink | None) -> None:
         """Close a link that the protocol no longer needs."""
         if link is None:
             return
@@ -380,13 +380,13 @@ class Machine:
                 return
         self.gossip.begin_handshake(ip, port, bus_port, HANDSHAKE | MEET)
 
-    def forget(self, node: Node, now: int) -> None:
+    def forget(self, node: ClusterNode, now: int) -> None:
         """Remove a node, and ignore gossip about it for `cluster-blacklist-ttl`."""
         self.now = now
         self.state.forget_name(node.name, now + self.settings.blacklist_ttl)
         self.remove(node)
 
-    def remove(self, node: Node) -> None:
+    def remove(self, node: ClusterNode) -> None:
         """Remove a node and close its links."""
         self.drop_link(node.link)
         self.drop_link(node.inbound)
@@ -394,7 +394,7 @@ class Machine:
         self.save()
         self.recheck_state()
 
-    def replicate(self, master: Node, now: int) -> None:
+    def replicate(self, master: ClusterNode, now: int) -> None:
         """Become a replica of ``master`` (``clusterSetMaster``)."""
         self.now = now
         state = self.state

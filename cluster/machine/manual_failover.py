@@ -18,7 +18,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
-from sentrio.cluster.machine.state import Node
+from sentrio.cluster.machine.state import ClusterNode
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
@@ -36,7 +36,9 @@ class ManualFailover:
         self._ends_at = 0  # when this node gives up; 0: no manual failover is under way
         # On the replica: the offset of the paused master. UNKNOWN until the master sends it.
         self._offset = UNKNOWN
-        self._successor: Node | None = None  # on the master: the replica that it is paused for
+        self._successor: ClusterNode | None = (
+            None  # on the master: the replica that it is paused for
+        )
         self._is_offset_final = False  # on the master: the pause has taken effect
         self.may_start = False  # on the replica: whether the election may start
 
@@ -62,7 +64,7 @@ class ManualFailover:
         """Return whether this master will be replaced by one of its replicas."""
         return self._successor is not None
 
-    def is_for(self, node: Node) -> bool:
+    def is_for(self, node: ClusterNode) -> bool:
         """Return whether this master is paused for ``node``, which needs the offset soon."""
         return self._successor is node
 
@@ -86,7 +88,7 @@ class ManualFailover:
         assert master is not None
         machine.send(master.link, machine.gossip.packet(message.MFSTART))
 
-    def learn_offset(self, sender: Node, offset: int) -> None:
+    def learn_offset(self, sender: ClusterNode, offset: int) -> None:
         """Note the offset at which the master is paused."""
         machine = self._machine
         if self._ends_at and sender is machine.myself.master and self._offset == UNKNOWN:
@@ -112,7 +114,7 @@ class ManualFailover:
 
     # As a master.
 
-    def pause_for(self, replica: Node) -> None:
+    def pause_for(self, replica: ClusterNode) -> None:
         """Process an MFSTART: pause writes until the replica has taken over or the time is up."""
         machine = self._machine
         if replica.master is not machine.myself:

@@ -187,7 +187,7 @@ class Packet:
         self.slots = NO_SLOTS
         self.master = ""  # the name of its master, "" for a master
         self.ip = ""  # "": the address that the receiver sees
-        self.flags = 0  # as in `Node.flags`
+        self.flags = 0  # as in `ClusterNode.flags`
         self.down = False  # whether it considers the cluster to be down
         self.says = 0  # a set of SAYS_... bits
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.message import Packet
-from sentrio.cluster.machine.state import Node, slot_bitmap, slot_bits
+from sentrio.cluster.machine.state import ClusterNode, slot_bitmap, slot_bits
 from sentrio.node.protocol.slots import iterate_slots
 
 if TYPE_CHECKING:
@@ -35,11 +35,11 @@ class Ownership:
         self._machine = machine
         self._state = machine.state
         # Masters that claim slots of this node with the same epoch, and since when.
-        self._contested: dict[Node, int] = {}
+        self._contested: dict[ClusterNode, int] = {}
 
     # Changes by an operator, and by a failover.
 
-    def set_slot(self, slot: int, node: Node, now: int) -> None:
+    def set_slot(self, slot: int, node: ClusterNode, now: int) -> None:
         """Assign a slot to a node (CLUSTER SETSLOT NODE).
 
         The caller has checked that no keys are lost. If this node was importing the slot, it takes
@@ -74,7 +74,7 @@ class Ownership:
             )
             machine.replicate(node, now)
 
-    def take_slots(self, slots: int, source: Node | None) -> None:
+    def take_slots(self, slots: int, source: ClusterNode | None) -> None:
         """Take slots, as bits, whose owner has granted that, in a new epoch."""
         machine = self._machine
         myself = self._state.myself
@@ -173,7 +173,7 @@ class Ownership:
 
     # Claims of other nodes.
 
-    def compare(self, sender: Node, packet: Packet) -> None:
+    def compare(self, sender: ClusterNode, packet: Packet) -> None:
         """Compare the slots in a PING, PONG or MEET with this node's view, and resolve conflicts.
 
         The slots are those of the sender, or of its master.
@@ -206,7 +206,7 @@ class Ownership:
             else:
                 self._contested.pop(sender, None)  # the next collision gets its full time
 
-    def _correct_sender(self, sender: Node, packet: Packet) -> None:
+    def _correct_sender(self, sender: ClusterNode, packet: Packet) -> None:
         """Send an UPDATE if another master claims one of the sender's slots with a larger epoch."""
         for slot in iterate_slots(slot_bits(packet.slots) & ~slot_bits(sender.slots)):
             owner = self._state.owners[slot]
@@ -221,7 +221,7 @@ class Ownership:
                 self.send_update(sender, owner)
                 return  # one at a time: the sender's next ping shows whether it needs more
 
-    def send_update(self, to: Node, about: Node) -> None:
+    def send_update(self, to: ClusterNode, about: ClusterNode) -> None:
         """Send ``to`` the slots and the epoch of another node.
 
         Slots that the other node no longer claims are left out. Its epoch may be larger than that
@@ -238,7 +238,7 @@ class Ownership:
             packet.about_slots = slot_bitmap(slot_bits(about.slots) & slot_bits(about.claims))
         machine.send(to.link, packet)
 
-    def correct(self, about: Node, epoch: int, slots: bytes) -> None:
+    def correct(self, about: ClusterNode, epoch: int, slots: bytes) -> None:
         """Process an UPDATE: ``about`` owns ``slots`` with that epoch."""
         if about.config_epoch >= epoch:
             return
@@ -252,7 +252,7 @@ class Ownership:
         if about.ceded:
             self._secure_imports(about)
 
-    def _accept(self, claimant: Node, slots: bytes, is_new: bool) -> None:
+    def _accept(self, claimant: ClusterNode, slots: bytes, is_new: bool) -> None:
         """Assign to the claimant the slots that its claim wins.
 
         The claim has the claimant's config epoch. ``is_new``: it is the first one with that epoch.
@@ -289,7 +289,7 @@ class Ownership:
         claimed = claims.bit_count()
         self._follow_slots(claimant, mine, taken, claimed, stranded)
 
-    def _find_imports(self, source: Node, claims: int) -> int:
+    def _find_imports(self, source: ClusterNode, claims: int) -> int:
         """Return imported slots, as bits, that stay here although their source claims them.
 
         CLUSTER SETSLOT gave this node the largest epoch that it knew. If the source had a larger
@@ -316,7 +316,7 @@ class Ownership:
             source.ceded = 0
         return contested & source.ceded
 
-    def _secure_imports(self, source: Node) -> None:
+    def _secure_imports(self, source: ClusterNode) -> None:
         """Take a larger epoch than the source of imported slots, if this node has not.
 
         That ends its old claims to them. It is done once, lest two nodes outbid each other forever.
@@ -329,7 +329,7 @@ class Ownership:
         if source.claims is not None:
             source.ceded &= slot_bits(source.claims)
 
-    def _free_unclaimed(self, claimant: Node, claims: int, is_new: bool) -> None:
+    def _free_unclaimed(self, claimant: ClusterNode, claims: int, is_new: bool) -> None:
         """Let any master claim the slots that the claimant owns here, but no longer claims.
 
         Their new owner is unknown, and may have a smaller epoch than the claimant has by now.
@@ -367,7 +367,12 @@ class Ownership:
         return gained
 
     def _follow_slots(
-        self, claimant: Node, mine: Node | None, taken: int, claimed: int, stranded: int
+        self,
+        claimant: ClusterNode,
+        mine: ClusterNode | None,
+        taken: int,
+        claimed: int,
+        stranded: int,
     ) -> None:
         """Follow the slots that this node's master, or this node, has lost to the claimant."""
         machine = self._machine
@@ -394,7 +399,7 @@ class Ownership:
             )
             machine.replicate(master.master, machine.now)
 
-    def resolve_epoch_collision(self, sender: Node, slots: bytes) -> None:
+    def resolve_epoch_collision(self, sender: ClusterNode, slots: bytes) -> None:
         """Resolve a collision: another master has the same config epoch.
 
         Normally the master with the smaller name takes a new epoch. If both claim the same slots,

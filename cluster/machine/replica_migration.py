@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.state import MIGRATE_TO, Node
+from sentrio.cluster.machine.state import MIGRATE_TO, ClusterNode
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
@@ -49,9 +49,9 @@ class ReplicaMigration:
             machine.log("notice", f"Migrating to orphaned master {target.name}")
             machine.replicate(target, machine.now)
 
-    def _find_orphan(self) -> Node | None:
+    def _find_orphan(self) -> ClusterNode | None:
         """Return the first orphaned master, and note for all masters since when they are."""
-        found: Node | None = None
+        found: ClusterNode | None = None
         for node in self._state.nodes.values():
             orphaned = (
                 node.is_master
@@ -69,7 +69,7 @@ class ReplicaMigration:
                 found = node
         return found
 
-    def _candidate(self, most: int) -> Node | None:
+    def _candidate(self, most: int) -> ClusterNode | None:
         """Return the replica with the smallest name whose master has ``most`` working replicas."""
         candidates = [
             replica

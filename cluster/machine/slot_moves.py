@@ -26,7 +26,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.message import PING
-from sentrio.cluster.machine.state import FAIL, PFAIL, Node, draw_name, slot_bits
+from sentrio.cluster.machine.state import FAIL, PFAIL, ClusterNode, draw_name, slot_bits
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
@@ -112,7 +112,7 @@ class SlotMove:
         )
 
 
-class Refused(Exception):
+class MoveRefused(Exception):
     """The move cannot begin; the text is for the other node, or for the operator."""
 
 
@@ -123,7 +123,7 @@ class NotYet(Exception):
 class MovesOutside:
     """The interface by which moves act on the world: a server, or a simulation."""
 
-    def connect(self, move: SlotMove, target: Node) -> None:
+    def connect(self, move: SlotMove, target: ClusterNode) -> None:
         """Connect to the target and send :attr:`SlotMove.request`.
 
         Calls :meth:`SlotMoves.accepted` if the target agrees, otherwise :meth:`SlotMoves.fail`.
@@ -240,7 +240,7 @@ class SlotMoves:
 
     # Beginning.
 
-    def export(self, ranges: list[tuple[int, int]], target: Node, now: int) -> SlotMove:
+    def export(self, ranges: list[tuple[int, int]], target: ClusterNode, now: int) -> SlotMove:
         """Begin to move slots of this node. The caller has checked them."""
         self._machine.now = now
         name = draw_name(self._machine.random)
@@ -252,28 +252,30 @@ class SlotMoves:
     def establish(
         self, name: str, ranges: list[tuple[int, int]], source: str, now: int
     ) -> SlotMove:
-        """Begin an import, which the source asks for. Raises Refused and NotYet."""
+        """Begin an import, which the source asks for. Raises MoveRefused and NotYet."""
         machine = self._machine
         machine.now = now
         state = self._state
         move = SlotMove(name, False, ranges, source, machine.myself.name)
         owner = state.find(source)
         if machine.myself.is_replica:
-            raise Refused("Slot migration can only be used on primary nodes.")
+            raise MoveRefused("Slot migration can only be used on primary nodes.")
         if obstacle := self.find_obstacle_to_import():
-            raise Refused(obstacle)
+            raise MoveRefused(obstacle)
         if owner is None:
-            raise Refused("Target node does not know the source node")
+            raise MoveRefused("Target node does not know the source node")
         if owner is machine.myself:
-            raise Refused("Source node is target node itself")
+            raise MoveRefused("Source node is target node itself")
         if move.slots & ~slot_bits(owner.slots):
-            raise Refused("Target node does not agree about current slot ownership")
+            raise MoveRefused("Target node does not agree about current slot ownership")
         if move.slots & self.cleaned:
             raise NotYet
         if move.slots & self.imported:
-            raise Refused("Slot is already being imported on the target by a different migration")
+            raise MoveRefused(
+                "Slot is already being imported on the target by a different migration"
+            )
         if state.migrating or state.importing:
-            raise Refused("Slots are being manually migrated")
+            raise MoveRefused("Slots are being manually migrated")
         if not self.outside.is_empty(move):
             state.left |= move.slots
             machine.save()

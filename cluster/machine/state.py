@@ -2,10 +2,11 @@
 
 Two invariants hold between calls, and :meth:`State.check` asserts them:
 
-- A slot has at most one owner. :attr:`State.owners` and the owner's bitmap :attr:`Node.slots`
-  agree. Only :meth:`State.assign`, :meth:`State.unassign` and :meth:`State.move` change them.
-- A replica names its master as :attr:`Node.master`, and that master lists it in
-  :attr:`Node.replicas`. Only :meth:`State.set_master`, :meth:`State.make_master` and
+- A slot has at most one owner. :attr:`State.owners` and the owner's bitmap
+  :attr:`ClusterNode.slots` agree. Only :meth:`State.assign`, :meth:`State.unassign` and
+  :meth:`State.move` change them.
+- A replica names its master as :attr:`ClusterNode.master`, and that master lists it in
+  :attr:`ClusterNode.replicas`. Only :meth:`State.set_master`, :meth:`State.make_master` and
   :meth:`State.remove` change them.
 
 All times are Unix milliseconds of the machine's clock, 0 for never.
@@ -53,7 +54,7 @@ FLAG_NAMES: Final = (
     (NOFAILOVER, "nofailover"),
 )
 
-# Cache of :meth:`Node.describe_flags`: flags to text.
+# Cache of :meth:`ClusterNode.describe_flags`: flags to text.
 _FLAG_TEXTS: Final[dict[int, str]] = {}
 
 
@@ -72,18 +73,18 @@ def slot_bitmap(bits: int) -> bytes:
     return bits.to_bytes(BITMAP_SIZE, "little")
 
 
-def _set_slots(node: Node, bits: int) -> None:
+def _set_slots(node: ClusterNode, bits: int) -> None:
     node.slots = slot_bitmap(bits)
     node.slot_count = bits.bit_count()
 
 
-def _flip_slot(node: Node, slot: int) -> None:
+def _flip_slot(node: ClusterNode, slot: int) -> None:
     slots = node.slots
     at = slot >> 3
     node.slots = slots[:at] + bytes((slots[at] ^ 1 << (slot & 7),)) + slots[at + 1 :]
 
 
-class Node:
+class ClusterNode:
     """A node of the cluster, as this node knows it."""
 
     def __init__(self, name: str, flags: int, now: int) -> None:
@@ -128,8 +129,8 @@ class Node:
         self._ranges = SlotRanges([])
 
         # The master of a replica. None for a master, and while a replica's master is unknown.
-        self.master: Node | None = None
-        self.replicas: list[Node] = []
+        self.master: ClusterNode | None = None
+        self.replicas: list[ClusterNode] = []
 
         # When the oldest unanswered ping was sent, or connecting began. 0: the node owes no answer.
         self.ping_sent = 0
@@ -143,12 +144,12 @@ class Node:
         self.offset = 0  # its replication offset in bytes, as last received
         # Masters that report the node as PFAIL or FAIL, and when each last did. Expired reports
         # stay until FailureDetector.count_reports removes them.
-        self.reports: dict[Node, int] = {}
+        self.reports: dict[ClusterNode, int] = {}
 
         # The link that this node opened, and the one that the other node opened. Either may be
         # None, and `link` may still be connecting (Link.open is False).
-        self.link: Link | None = None
-        self.inbound: Link | None = None
+        self.link: ClusterLink | None = None
+        self.inbound: ClusterLink | None = None
 
     def __repr__(self) -> str:
         return f"<{self.name[:8]} {self.describe_flags()}>"
@@ -229,10 +230,10 @@ class Node:
 
 # The bus, which is not compiled, derives its links from this class.
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Link:
+class ClusterLink:
     """A connection to or from another node's bus."""
 
-    def __init__(self, node: Node | None, inbound: bool, now: int) -> None:
+    def __init__(self, node: ClusterNode | None, inbound: bool, now: int) -> None:
         # The node at the other end. None for an inbound link until its sender is identified.
         self.node = node
         self.inbound = inbound  # opened by the other node
@@ -246,13 +247,13 @@ class Link:
 class State:
     """All that this node knows of the cluster, itself included."""
 
-    def __init__(self, myself: Node) -> None:
+    def __init__(self, myself: ClusterNode) -> None:
         self.myself = myself
         # All known nodes by name, this one included, in the order of CLUSTER NODES.
-        self.nodes: dict[str, Node] = {myself.name: myself}
+        self.nodes: dict[str, ClusterNode] = {myself.name: myself}
 
         # The owner of each slot. None: the slot is unassigned.
-        self.owners: list[Node | None] = [None] * SLOTS
+        self.owners: list[ClusterNode | None] = [None] * SLOTS
         self.assigned = 0  # the number of slots that have an owner
         # Assigned slots, as bits, that their owner no longer claims, while their new owner is
         # unknown. Any master's claim to them is accepted, whatever its epoch.
@@ -265,8 +266,8 @@ class State:
 
         # Open slots of this node (CLUSTER SETSLOT): the target of each slot that is being
         # migrated, and the source of each slot that is being imported.
-        self.migrating: dict[int, Node] = {}
-        self.importing: dict[int, Node] = {}
+        self.migrating: dict[int, ClusterNode] = {}
+        self.importing: dict[int, ClusterNode] = {}
 
         # The nodes connect to each other with TLS (tls-cluster). Then a node's port with TLS comes
         # first in packets and in nodes.conf, and the other one second.
@@ -295,21 +296,21 @@ class State:
 
     # Nodes.
 
-    def find(self, name: str) -> Node | None:
+    def find(self, name: str) -> ClusterNode | None:
         return self.nodes.get(name)
 
-    def add(self, node: Node) -> None:
+    def add(self, node: ClusterNode) -> None:
         assert node.name not in self.nodes
         self.nodes[node.name] = node
 
-    def rename(self, node: Node, name: str) -> None:
+    def rename(self, node: ClusterNode, name: str) -> None:
         """Give a node another name, as when a handshake reveals the real one."""
         assert name not in self.nodes
         # Rebuild the dictionary to keep the order of the nodes.
         self.nodes = {name if n is node else key: n for key, n in self.nodes.items()}
         node.name = name
 
-    def remove(self, node: Node) -> None:
+    def remove(self, node: ClusterNode) -> None:
         """Remove a node, its slots, and all references to it (``clusterDelNode``)."""
         assert node is not self.myself
         self.unassign_all(node)
@@ -326,7 +327,7 @@ class State:
         if node.client_addresses.text:
             self.find_audiences()
 
-    def set_client_addresses(self, node: Node, addresses: ClientAddresses) -> None:
+    def set_client_addresses(self, node: ClusterNode, addresses: ClientAddresses) -> None:
         """Set what a node announces to clients."""
         node.client_addresses = addresses
         self.find_audiences()
@@ -338,11 +339,11 @@ class State:
         if any(each.text for each in announced):
             self.audiences = Audiences(announced)
 
-    def others(self) -> list[Node]:
+    def others(self) -> list[ClusterNode]:
         """Return all nodes but this one."""
         return [node for node in self.nodes.values() if node is not self.myself]
 
-    def masters(self) -> list[Node]:
+    def masters(self) -> list[ClusterNode]:
         return [node for node in self.nodes.values() if node.is_master]
 
     def count_failing(self) -> tuple[int, int]:
@@ -355,14 +356,14 @@ class State:
                 suspect += node.slot_count
         return failed, suspect
 
-    def shard_of(self, node: Node) -> list[Node]:
+    def shard_of(self, node: ClusterNode) -> list[ClusterNode]:
         """Return the master of the node's shard, followed by its replicas."""
         head = node.master or node
         return [head, *head.replicas]
 
     # Roles.
 
-    def make_master(self, node: Node) -> None:
+    def make_master(self, node: ClusterNode) -> None:
         """Turn a node into a master (``clusterSetNodeAsMaster``). Its slots do not change."""
         if node.is_master:
             return
@@ -372,7 +373,7 @@ class State:
                 node.flags |= MIGRATE_TO
         node.flags = node.flags & ~REPLICA | MASTER
 
-    def set_master(self, node: Node, master: Node) -> None:
+    def set_master(self, node: ClusterNode, master: ClusterNode) -> None:
         """Make a node a replica of ``master``. Its slots, if any, stay assigned to it."""
         assert node is not master
         node.flags = node.flags & ~(MASTER | MIGRATE_TO) | REPLICA
@@ -385,7 +386,7 @@ class State:
         master.flags |= MIGRATE_TO
         node.shard = master.shard
 
-    def _leave_master(self, node: Node) -> None:
+    def _leave_master(self, node: ClusterNode) -> None:
         master = node.master
         assert master is not None
         master.replicas.remove(node)
@@ -395,7 +396,7 @@ class State:
 
     # Slots.
 
-    def assign(self, slot: int, node: Node) -> None:
+    def assign(self, slot: int, node: ClusterNode) -> None:
         """Assign an unassigned slot to ``node``."""
         assert self.owners[slot] is None
         self.owners[slot] = node
@@ -421,7 +422,7 @@ class State:
         self.unclaimed &= ~bit
         self.moved |= bit
 
-    def move(self, bits: int, node: Node) -> None:
+    def move(self, bits: int, node: ClusterNode) -> None:
         """Assign slots, as bits, to ``node``, whether or not they have another owner.
 
         This takes about as long for thousands of scattered slots as for a few.
@@ -448,7 +449,7 @@ class State:
         if had_none and any(master.replicas for master in self.masters()):
             node.flags |= MIGRATE_TO
 
-    def unassign_all(self, node: Node) -> int:
+    def unassign_all(self, node: ClusterNode) -> int:
         """Unassign all slots of a node. Return their number."""
         slots = list(node.iterate_slots())
         for slot in slots:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.message import Malformed, Splitter, decode
-from sentrio.cluster.machine.state import Link, Node
+from sentrio.cluster.machine.state import ClusterLink, ClusterNode
 from sentrio.node.system.network import describe_failure, find_writer, receive_when_ready, socket_of
 from sentrio.node.system.save_barrier import SaveBarrier
 
@@ -40,10 +40,10 @@ MAX_UNKNOWN_BYTES: Final = 128 * 1024
 HANDSHAKE_SECONDS: Final = 10.0
 
 
-class BusLink(Link):
+class BusLink(ClusterLink):
     """A link with its socket and output queue."""
 
-    def __init__(self, node: Node | None, inbound: bool, now: int) -> None:
+    def __init__(self, node: ClusterNode | None, inbound: bool, now: int) -> None:
         super().__init__(node, inbound, now)
         # Writes to the socket at once, as far as it can. None: not connected, or there is none.
         self.write: Callable[[bytes], int] | None = None
@@ -95,7 +95,7 @@ class Bus:
 
     # Sending.
 
-    def send(self, link: Link, data: bytes) -> None:
+    def send(self, link: ClusterLink, data: bytes) -> None:
         """Send a packet as soon as the barrier permits."""
         assert isinstance(link, BusLink)
         self.barrier.send((link, data))
@@ -126,7 +126,7 @@ class Bus:
 
     # Links.
 
-    def open(self, node: Node) -> BusLink:
+    def open(self, node: ClusterNode) -> BusLink:
         """Begin to connect to a node. The machine decides how long the attempt may take."""
         link = BusLink(node, False, self._now())
         self.links[link] = None
@@ -134,7 +134,7 @@ class Bus:
         self._nursery.start_soon(self._connect, link, node.ip, node.bus_port)
         return link
 
-    def close(self, link: Link) -> None:
+    def close(self, link: ClusterLink) -> None:
         """Close a link without reporting it to the machine."""
         assert isinstance(link, BusLink)
         self.links.pop(link, None)

@@ -17,8 +17,8 @@ from sentrio.cluster.machine.state import (
     MASTER,
     MYSELF,
     NOFAILOVER,
-    Link,
-    Node,
+    ClusterLink,
+    ClusterNode,
     State,
     draw_name,
     slot_bits,
@@ -102,7 +102,7 @@ class Cluster(Component, Outside):
         self._next_tick_ns = 0
         self._doomed = 0  # lost slots, as bits, whose keys have still to be deleted
         self._doomed_there = trio.Event()
-        # Redirects blocked clients whose keys are in slots that have moved. The router sets it.
+        # Redirects blocked clients whose keys are in slots that have moved. The redirector sets it.
         self.redirect_waiting: Callable[[], None] = _do_nothing
         # Called with slots, as bits, whose owner has changed.
         self.on_slots_moved: Callable[[int], None] = _ignore_slots
@@ -173,7 +173,7 @@ class Cluster(Component, Outside):
                     for member in state.shard_of(node):
                         member.shard = node.shard = node.shard or draw_name(random)
             return state
-        myself = Node(draw_name(random), MYSELF | MASTER, self.now())
+        myself = ClusterNode(draw_name(random), MYSELF | MASTER, self.now())
         self._log.notice(f"No cluster configuration found, I'm {myself.name}")
         state = State(myself)
         try:
@@ -334,20 +334,20 @@ class Cluster(Component, Outside):
 
     # The machine's Outside.
 
-    def open_link(self, node: Node) -> Link:
+    def open_link(self, node: ClusterNode) -> ClusterLink:
         return self.bus.open(node)
 
-    def send(self, link: Link, data: bytes) -> None:
+    def send(self, link: ClusterLink, data: bytes) -> None:
         self.saver.hold_packets()
         self.bus.send(link, data)
 
-    def close_link(self, link: Link) -> None:
+    def close_link(self, link: ClusterLink) -> None:
         self.bus.close(link)
 
-    def follow(self, master: Node) -> None:
+    def follow(self, master: ClusterNode) -> None:
         self._replication.follow(master.ip, self.replication_port(master), master.name)
 
-    def replication_port(self, master: Node) -> int:
+    def replication_port(self, master: ClusterNode) -> int:
         """Return the port at which this node replicates a master.
 
         A node of Redis 7.0 tells only one of its ports.
@@ -361,7 +361,7 @@ class Cluster(Component, Outside):
     def promote(self) -> None:
         self._replication.promote()
 
-    def is_following(self, master: Node) -> bool:
+    def is_following(self, master: ClusterNode) -> bool:
         link = self._replication.link
         return self._replication.is_replica and (
             link.connected or (link.host, link.port) == (master.ip, self.replication_port(master))
@@ -479,7 +479,7 @@ class Cluster(Component, Outside):
         return owner is not myself and owner is not myself.master
 
 
-def _identity(node: Node) -> tuple[object, ...]:
+def _identity(node: ClusterNode) -> tuple[object, ...]:
     """Return what this node announces to others and keeps in its file."""
     return (node.address, node.hostname, node.human_name, node.client_addresses.text)
 

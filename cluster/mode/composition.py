@@ -18,7 +18,7 @@ from sentrio.cluster.mode.component import Cluster
 from sentrio.cluster.mode.contacts import find_own_address
 from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
-from sentrio.cluster.mode.routing import Router
+from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.migration.migration import Migration
@@ -49,12 +49,12 @@ def install_mode(
     engine = server.engine
     cluster = Cluster(server, components)
     BusDebugging(find_component(components, Debugging), cluster)
-    router = Router(engine, cluster.state)
+    redirector = Redirector(engine, cluster.state)
 
     def configure() -> None:
-        router.endpoint = ENDPOINTS[config.text("cluster-preferred-endpoint-type")]
-        router.reads_when_down = config.boolean("cluster-allow-reads-when-down")
-        router.channels_when_down = config.boolean("cluster-allow-pubsubshard-when-down")
+        redirector.endpoint = ENDPOINTS[config.text("cluster-preferred-endpoint-type")]
+        redirector.reads_when_down = config.boolean("cluster-allow-reads-when-down")
+        redirector.channels_when_down = config.boolean("cluster-allow-pubsubshard-when-down")
 
     config.on_change(
         (
@@ -67,10 +67,10 @@ def install_mode(
     configure()
     further: list[Component] = []
     if install_router is not None:
-        further.append(install_router(server, cluster.state, router.guard))
+        further.append(install_router(server, cluster.state, redirector.guard))
     else:
-        engine.guards.add(STAGE_ROUTE, router.guard)
-    cluster.redirect_waiting = router.redirect_waiting
+        engine.guards.add(STAGE_ROUTE, redirector.guard)
+    cluster.redirect_waiting = redirector.redirect_waiting
     find_component(components, Connections).mode = b"cluster"
     information = find_component(components, Information)
     information.figures.mode = "cluster"
@@ -87,16 +87,16 @@ def install_mode(
     hot_keys.owns_slot = lambda slot: cluster.state.owners[slot] is myself
     memory = find_component(components, Memory)
     memory.figures.measure_cluster_links = lambda: cluster.bus.memory
-    inquiries = ClusterInquiries(engine, cluster, router)
+    inquiries = ClusterInquiries(engine, cluster, redirector)
     find_component(components, Telemetry).fields.append(inquiries.collect_info)
-    migration = SlotMigration(server, cluster, router, components)
+    migration = SlotMigration(server, cluster, redirector, components)
     return [
         cluster,
         migration,
         ClusterCommands(engine, cluster),
         inquiries,
         SlotCommands(engine, cluster, OtherDatabases(server, cluster, migrate)),
-        SlotStatsCommand(engine, cluster, router, components),
+        SlotStatsCommand(engine, cluster, redirector, components),
         SlotMoveCommands(engine, cluster, migration),
         SlotImportCommands(engine, cluster, migration),
         *further,

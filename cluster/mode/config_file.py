@@ -31,7 +31,7 @@ from sentrio.cluster.machine.state import (
     NOFAILOVER,
     PFAIL,
     REPLICA,
-    Node,
+    ClusterNode,
     State,
     slot_bits,
 )
@@ -102,9 +102,9 @@ def parse_state(content: bytes, now: int) -> State:
     except UnicodeDecodeError:
         raise Corrupt("not UTF-8 text") from None
     rows = [(number, row.split()) for number, row in enumerate(text.splitlines(), 1)]
-    nodes: dict[str, Node] = {}
+    nodes: dict[str, ClusterNode] = {}
     lines: list[tuple[int, NodeLine]] = []
-    myself: Node | None = None
+    myself: ClusterNode | None = None
     for number, words in rows:
         if not words or words[0] == "vars":
             continue
@@ -145,7 +145,7 @@ def _about(number: int) -> Iterator[None]:
         raise Corrupt(f"line {number}: {error}") from None
 
 
-def _parse_node(words: list[str], now: int) -> tuple[Node, NodeLine]:
+def _parse_node(words: list[str], now: int) -> tuple[ClusterNode, NodeLine]:
     """Return a node without its master and slots, and the parsed line that has them."""
     line = parse_line(words)
     _check_name(line.id)
@@ -154,7 +154,7 @@ def _parse_node(words: list[str], now: int) -> tuple[Node, NodeLine]:
         if word not in FLAGS:
             raise ValueError(f"unknown flag '{word}'")
         bits |= FLAGS[word]
-    node = Node(line.id, bits & ~EXTENSIONS, now)
+    node = ClusterNode(line.id, bits & ~EXTENSIONS, now)
     node.ip = line.host
     node.port = line.port
     node.bus_port = line.bus_port
@@ -176,7 +176,7 @@ def _check_name(name: str) -> None:
         raise ValueError("a name must have 40 letters and digits")
 
 
-def _parse_fields(node: Node, fields: list[str]) -> None:
+def _parse_fields(node: ClusterNode, fields: list[str]) -> None:
     announced: list[str] = []
     for field in fields:
         key, equals, value = field.partition("=")
@@ -200,7 +200,7 @@ def _parse_fields(node: Node, fields: list[str]) -> None:
     node.client_addresses = parse_addresses(";".join(announced))
 
 
-def _relate(state: State, node: Node, line: NodeLine) -> None:
+def _relate(state: State, node: ClusterNode, line: NodeLine) -> None:
     """Set a node's master, its slots and its open slots."""
     nodes = state.nodes
     if line.master:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.state import Node, State
+from sentrio.cluster.machine.state import ClusterNode, State
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.client_addresses import IPV4_BITS, Network
 
@@ -18,7 +18,7 @@ ENDPOINT_HOSTNAME: Final = 1
 ENDPOINT_UNKNOWN: Final = 2
 
 
-class Contact:
+class Endpoint:
     """Where the clients of an audience find a node."""
 
     __slots__ = ("kind", "ip", "hostname", "port", "tls_port")
@@ -42,27 +42,27 @@ def find_audience(state: State, session: Session) -> Network | None:
     return state.audiences.find((session.caller or session).socket.address)
 
 
-def find_contact(node: Node, kind: int, audience: Network | None) -> Contact:
+def find_contact(node: ClusterNode, kind: int, audience: Network | None) -> Endpoint:
     """Return where an audience finds a node, given the ``cluster-preferred-endpoint-type``.
 
     That type does not matter for networks that the node announces an endpoint for.
     """
     announced = node.client_addresses
     if audience is None or not announced.text:
-        return Contact(kind, node.ip, node.hostname, node.port, node.tls_port)
+        return Endpoint(kind, node.ip, node.hostname, node.port, node.tls_port)
     route = announced.find_route(audience)
     if route is not None:
         port, tls_port = route.port or node.port, route.tls_port or node.tls_port
         if route.host:
-            return Contact(ENDPOINT_IP, route.host, node.hostname, port, tls_port)
-        return Contact(kind, node.ip, node.hostname, port, tls_port)
+            return Endpoint(ENDPOINT_IP, route.host, node.hostname, port, tls_port)
+        return Endpoint(kind, node.ip, node.hostname, port, tls_port)
     ip = (announced.ipv4 if audience.bits == IPV4_BITS else announced.ipv6) or node.ip
     port = announced.port or node.port
-    return Contact(kind, ip, node.hostname, port, announced.tls_port or node.tls_port)
+    return Endpoint(kind, ip, node.hostname, port, announced.tls_port or node.tls_port)
 
 
 def find_place(
-    node: Node, kind: int, audience: Network | None, secure: bool
+    node: ClusterNode, kind: int, audience: Network | None, secure: bool
 ) -> tuple[str | None, int]:
     """Return the host and the port of a node for clients (:func:`find_contact`)."""
     if audience is None:

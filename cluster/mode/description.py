@@ -9,14 +9,14 @@ the link, slots. Ranges of slots are ``first-last``. This node's line also has i
 from __future__ import annotations
 
 from sentrio.cluster.machine.slots import SlotRanges
-from sentrio.cluster.machine.state import HANDSHAKE, Node, State, slot_bits
+from sentrio.cluster.machine.state import HANDSHAKE, ClusterNode, State, slot_bits
 from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_place
 from sentrio.node.protocol.client_addresses import Network
 from sentrio.node.protocol.slots import find_ranges
 
 
 def describe_address(
-    node: Node, aux: bool, tls: bool = False, audience: Network | None = None
+    node: ClusterNode, aux: bool, tls: bool = False, audience: Network | None = None
 ) -> str:
     """Return the second field, with the port for TLS or the other one.
 
@@ -36,7 +36,7 @@ def describe_address(
 
 def describe_node(
     state: State,
-    node: Node,
+    node: ClusterNode,
     aux: bool = False,
     tls: bool = False,
     audience: Network | None = None,
@@ -72,7 +72,7 @@ def describe_node(
     return line
 
 
-def _sort_slots(table: dict[int, Node], hidden: int) -> list[tuple[int, Node]]:
+def _sort_slots(table: dict[int, ClusterNode], hidden: int) -> list[tuple[int, ClusterNode]]:
     """Return open slots in order, except those whose other node has a flag in ``hidden``."""
     return [(slot, table[slot]) for slot in sorted(table) if not table[slot].flags & hidden]
 

@@ -1,8 +1,8 @@
 """Routing: executes a request here, or redirects the client (MOVED, ASK and related errors).
 
-The router is a guard that looks at the keys of each request. All keys must be in one slot, and this
-node must serve the slot. It does if it owns the slot, if it is importing it and the client has sent
-ASKING, or if it is a replica of the owner and the client has sent READONLY. While a slot is
+The redirector is a guard that looks at the keys of each request. All keys must be in one slot, and
+this node must serve the slot. It does if it owns the slot, if it is importing it and the client has
+sent ASKING, or if it is a replica of the owner and the client has sent READONLY. While a slot is
 migrating to another node, requests for keys that have moved already are redirected there.
 
 Follows ``getNodeByQuery`` and ``clusterRedirectClient`` in cluster.c of Redis 7.2.
@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.machine.state import Node, State, slot_bits
+from sentrio.cluster.machine.state import ClusterNode, State, slot_bits
 from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_audience, find_place
 from sentrio.node.engine.command import MOVABLEKEYS, READONLY, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -25,7 +25,7 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Encoded, Error, Reply, encode_error
 
-# How the router finds the keys of a command.
+# How the redirector finds the keys of a command.
 NO_KEYS: Final = 0
 FIRST: Final = 1  # the first argument is the only key
 SPECIFIED: Final = 2  # by the command's key specifications
@@ -43,7 +43,7 @@ UNBOUND: Final = Error(b"CLUSTERDOWN Hash slot not served")
 SHARD_CHANNEL_COMMANDS: Final = frozenset((b"ssubscribe", b"sunsubscribe", b"spublish"))
 
 
-class Router:
+class Redirector:
     """The guard, with the directives that it depends on."""
 
     __slots__ = (
@@ -154,7 +154,7 @@ class Router:
             stays = stays or command.name == b"migrate"
             asking = asking or command.name == b"restore-asking"
         slot = -1
-        owner: Node | None = None
+        owner: ClusterNode | None = None
         for key in keys:
             found = key_slot(key)
             if slot < 0:
@@ -201,7 +201,7 @@ class Router:
         session: Session,
         kind: int,
         slot: int,
-        target: Node | None,
+        target: ClusterNode | None,
         admitted: bool,
         several: bool,
         requests: list[tuple[Command, list[bytes]]],
@@ -268,7 +268,7 @@ class Router:
         keys = self._keys_of(command, argv)
         return key_slot(keys[0]) if keys else -1
 
-    def redirect(self, session: Session, word: bytes, slot: int, node: Node) -> Error:
+    def redirect(self, session: Session, word: bytes, slot: int, node: ClusterNode) -> Error:
         """Make a ``MOVED`` or ``ASK`` error that names the node, and its port for this client.
 
         A node without an address cannot be named, and will soon be marked as failed.
@@ -343,7 +343,7 @@ def _common_slot(argv: list[bytes], step: int) -> int:
 
 
 def find_kind(command: Command) -> int:
-    """Return how the router finds the keys of a command."""
+    """Return how the redirector finds the keys of a command."""
     if command.name == b"exec":
         return TRANSACTION
     if command.name in SHARD_CHANNEL_COMMANDS:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.mode.routing import Router
+from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.meter import array_head_size, request_size
 from sentrio.node.engine.session import Session
@@ -33,13 +33,13 @@ class SlotStats:
 
     __slots__ = (
         *("time", "received", "sent"),
-        *("_router", "_keyspace", "_count_replicas", "_transaction", "_replied", "_logging"),
+        *("_redirector", "_keyspace", "_count_replicas", "_transaction", "_replied", "_logging"),
     )
 
     def __init__(
-        self, router: Router, keyspace: Keyspace, count_replicas: Callable[[], int]
+        self, redirector: Redirector, keyspace: Keyspace, count_replicas: Callable[[], int]
     ) -> None:
-        self._router = router
+        self._redirector = redirector
         self._keyspace = keyspace
         self._count_replicas = count_replicas
         self.time: list[int] = []
@@ -71,7 +71,7 @@ class SlotStats:
         reply: int,
     ) -> None:
         """Add a command that took ``taken`` nanoseconds to the costs of its slot."""
-        slot = self._router.find_slot(command, argv)
+        slot = self._redirector.find_slot(command, argv)
         nested = session.caller is not None
         if self._keyspace.pending:
             self._logging = slot

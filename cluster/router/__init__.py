@@ -1,6 +1,6 @@
 """The router: serves a whole cluster to clients that know of one server only.
 
-- `relay.py` is the component that a server gets. It connects the parts below.
+- `router.py` is the component that a server gets. It connects the parts below.
 - `guard.py` takes each request over from the engine, and decides what becomes of it.
 - `precedence.py` tells which requests must wait for earlier ones of their client.
 - `dispatcher.py` sends requests to the owners of their slots, and follows the slots.

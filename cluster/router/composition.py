@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.cluster.router.door import Door
-from sentrio.cluster.router.relay import Relay
+from sentrio.cluster.router.router import Router
 from sentrio.node.client.address import parse_address
 from sentrio.node.composition import DATA_TYPES, list_data_groups
 from sentrio.node.config import ConfigFileError
@@ -97,20 +97,20 @@ def compose(
         entries = [parse_address(each) for each in config.text("cluster").split(",") if each]
         if not entries:
             raise ConfigFileError("A router needs the addresses of nodes: --cluster HOST:PORT,...")
-        relay = Relay(server, entries)
-        door = relay.logins.door = Door(relay.dispatcher, find_component(components, Connections))
-        relay.directory.on_lock = door.follow_nodes
-        server.engine.guards.add(STAGE_ROUTE, relay.guard.admit)
+        router = Router(server, entries)
+        door = router.logins.door = Door(router.dispatcher, find_component(components, Connections))
+        router.directory.on_lock = door.follow_nodes
+        server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
-            server.engine.table.install(group, relay)
+            server.engine.table.install(group, router)
         greet = server.hub.on_accept
         assert greet is not None
 
         def accept(connection: Connection) -> bool:
-            relay.receive(connection)
+            router.receive(connection)
             return greet(connection)
 
         server.hub.on_accept = accept
-        return [*components, relay]
+        return [*components, router]
 
     return Server(config, log, clock, network, build, files, seed)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.router.probe import Denied, Foreign, Probe
+from sentrio.cluster.router.probe import Foreign, LoginDenied, UpstreamProbe
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import Unreachable
@@ -56,7 +56,7 @@ class Directory:
         self._log = log
         self._entries = [dispatcher.find_target(*address) for address in entries]
         self._credentials = Credentials()
-        self._probes: dict[Target, Probe] = {}  # the node to ask next comes first
+        self._probes: dict[Target, UpstreamProbe] = {}  # the node to ask next comes first
         # The IDs of the masters with slots, and of them and their replicas.
         self._masters: set[str] = set()
         self._members: set[str] = set()
@@ -82,12 +82,12 @@ class Directory:
             self._forget(target)
         self.doubt()
 
-    def find_probe(self, target: Target) -> Probe:
+    def find_probe(self, target: Target) -> UpstreamProbe:
         """Return the router's own connection to a node."""
         probe = self._probes.get(target)
         if probe is None:
             clock = self._dispatcher.engine.clock
-            probe = Probe(target, self._network, self._credentials, clock, self._is_ours)
+            probe = UpstreamProbe(target, self._network, self._credentials, clock, self._is_ours)
             self._probes[target] = probe
         return probe
 
@@ -151,7 +151,7 @@ class Directory:
                 view, slots, is_healthy = await probe.survey()
             except Unreachable as error:
                 self._note(target, error)
-                if isinstance(error, Denied):
+                if isinstance(error, LoginDenied):
                     is_denied = True
                     await self._try_lock(probe)
             else:
@@ -169,7 +169,7 @@ class Directory:
             self._dispatcher.refusal = NO_ACCESS if is_denied else b""
             self.doubt()
 
-    async def _try_lock(self, probe: Probe) -> None:
+    async def _try_lock(self, probe: UpstreamProbe) -> None:
         """Find out whether the nodes require a password, unless that was done a moment ago."""
         if self.on_lock is not None and trio.current_time() >= self._lock_due:
             self._lock_due = trio.current_time() + LOCK_SECONDS
@@ -178,7 +178,7 @@ class Directory:
 
     def _note(self, target: Target, error: Unreachable) -> None:
         """Log a fault once, unless it is that of a node that is merely down."""
-        if not self.known.is_set() or isinstance(error, Denied | Foreign):
+        if not self.known.is_set() or isinstance(error, LoginDenied | Foreign):
             if self._faults.get(target) != str(error):
                 self._faults[target] = str(error)
                 self._log.warning(f"Cannot ask the cluster: {error}")

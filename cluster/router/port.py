@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.router.relay import Relay
+from sentrio.cluster.router.router import Router
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.engine.guards import STAGE_ROUTE, Guard
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 
-def install_router(server: Server, state: State, route: Guard) -> Relay:
+def install_router(server: Server, state: State, route: Guard) -> Router:
     """Make the component, and let it route the requests of clients at its port.
 
     ``route`` is the guard for all other clients.
@@ -28,28 +28,28 @@ def install_router(server: Server, state: State, route: Guard) -> Relay:
     secure = not config.integer("port")
     port = config.integer("tls-port" if secure else "port")
     host = next((host for host in config.values("bind") if host.strip("-") not in ANY), LOOPBACK)
-    relay = Relay(server, [Address(host.strip("-"), port)])
-    relay.guard.fallback = route
-    relay.logins.trust(server.engine.users)
+    router = Router(server, [Address(host.strip("-"), port)])
+    router.guard.fallback = route
+    router.logins.trust(server.engine.users)
     suffix = b":%d" % config.integer("router-port")
 
     def meet(node_id: bytes, target: Target) -> None:
         if node_id.decode() == state.myself.name:
-            relay.guard.myself = target
+            router.guard.myself = target
 
-    relay.directory.on_master = meet
-    relay.directory.get_host_id = lambda: state.myself.name
+    router.directory.on_master = meet
+    router.directory.get_host_id = lambda: state.myself.name
     greet = server.hub.on_accept
     assert greet is not None
 
     def accept(connection: Connection) -> bool:
         if connection.session.socket.local_address.endswith(suffix):
-            relay.receive(connection)
+            router.receive(connection)
         return greet(connection)
 
     server.hub.on_accept = accept
-    server.engine.guards.add(STAGE_ROUTE, relay.guard.admit)
-    return relay
+    server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
+    return router
 
 
 # Values of `bind` that stand for all addresses.

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 REPLY_SECONDS: Final = 1.0
 
 
-class Denied(Unreachable):
+class LoginDenied(Unreachable):
     """The node does not accept the router's credentials, or these lack a right."""
 
 
@@ -32,7 +32,7 @@ class Foreign(Unreachable):
     """The node belongs to another cluster than the router's."""
 
 
-class Probe:
+class UpstreamProbe:
     """Asks the node at one address, and keeps ``target.silent_ns`` up to date.
 
     ``is_ours`` tells whether a node's view describes the router's cluster.
@@ -70,7 +70,7 @@ class Probe:
     async def survey(self) -> tuple[View, Reply, bool]:
         """Return the node's CLUSTER NODES and CLUSTER SLOTS, and whether it considers all well.
 
-        Raises Unreachable, also as Denied and Foreign.
+        Raises Unreachable, also as LoginDenied and Foreign.
         """
         async with self._lock:
             nodes, slots, about = await self._ask(
@@ -135,7 +135,7 @@ class Probe:
                 is_silent = trio.current_time() >= began + REPLY_SECONDS
                 self.target.silent_ns = (self.target.silent_ns or began_ns) if is_silent else 0
                 if isinstance(error, WrongPassword):
-                    raise Denied(str(error)) from None
+                    raise LoginDenied(str(error)) from None
                 if is_silent or not was_open:
                     raise
             else:
@@ -145,7 +145,7 @@ class Probe:
 
     def _check(self, reply: Reply) -> None:
         if isinstance(reply, ErrorReply):
-            kind = Denied if reply.code in ("NOAUTH", "NOPERM") else Unreachable
+            kind = LoginDenied if reply.code in ("NOAUTH", "NOPERM") else Unreachable
             raise kind(f"{self._address}: {reply.text}")
 
     def _read_nodes(self, reply: Reply) -> View:

@@ -53,7 +53,7 @@ class Trouble(Exception):
     """The command failed. The text says why."""
 
 
-class Node:
+class ContainerNode:
     """A node, identified by its host name, which does not change."""
 
     def __init__(self, text: str) -> None:
@@ -110,9 +110,9 @@ def say(text: str) -> None:
     sys.stdout.flush()
 
 
-def read_nodes() -> list[Node]:
+def read_nodes() -> list[ContainerNode]:
     """Return the nodes in NODES. Raises Trouble."""
-    nodes = [Node(word) for word in os.environ.get("NODES", "").replace(",", " ").split()]
+    nodes = [ContainerNode(word) for word in os.environ.get("NODES", "").replace(",", " ").split()]
     if not nodes:
         raise Trouble("NODES is empty. Set it to the nodes of the cluster: host:port ...")
     return nodes
@@ -142,11 +142,11 @@ def wait_for(attempt: Callable[[], str], what: str) -> None:
 class Introduction:
     """Tells nodes the current addresses of nodes that they already know."""
 
-    def __init__(self, nodes: Sequence[Node]) -> None:
+    def __init__(self, nodes: Sequence[ContainerNode]) -> None:
         self._nodes = nodes
         self._met: dict[tuple[str, str], float] = {}
 
-    def mend(self, node: Node) -> str:
+    def mend(self, node: ContainerNode) -> str:
         """Send CLUSTER MEET for each node that this one has lost.
 
         Return an obstacle as long as it has lost any. Raises OSError.
@@ -171,7 +171,7 @@ class Introduction:
                 self._meet(node, other, address)
         return obstacle
 
-    def _meet(self, node: Node, other: Node, address: tuple[str, int]) -> None:
+    def _meet(self, node: ContainerNode, other: ContainerNode, address: tuple[str, int]) -> None:
         now = time.monotonic()
         if now - self._met.get((node.id, other.id), -MEET_PAUSE) >= MEET_PAUSE:
             self._met[node.id, other.id] = now
@@ -202,12 +202,12 @@ def run_tool(*words: str, refusable: bool = False) -> bool:
     return True
 
 
-def own_lines(nodes: Sequence[Node]) -> list[NodeLine]:
+def own_lines(nodes: Sequence[ContainerNode]) -> list[NodeLine]:
     """Return what each node reports about itself. Raises OSError."""
     return [node.look()[node.id] for node in nodes]
 
 
-def grow(nodes: Sequence[Node], members: Sequence[Node], replicas: int) -> None:
+def grow(nodes: Sequence[ContainerNode], members: Sequence[ContainerNode], replicas: int) -> None:
     """Add the nodes that are not among ``members`` to the cluster. Raises Trouble, OSError."""
     # CLUSTER MEET accepts no host names.
     entry = "{}:{}".format(*members[0].address)

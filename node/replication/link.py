@@ -112,11 +112,11 @@ class Diverged(LinkLost):
     """The connection has been closed since a command of the master has failed."""
 
 
-class Refused(Exception):
+class ResyncRefused(Exception):
     """The resync has been refused since the master lacks data; the reason has been logged."""
 
 
-class Link:
+class MasterLink:
     """The link to the current master, if there is one."""
 
     def __init__(
@@ -395,7 +395,7 @@ class Link:
             log.warning(str(error))
         except TransferError:
             pass  # has been logged
-        except Refused:
+        except ResyncRefused:
             # The data is the newest that exist, so it must not count as too old for a promotion.
             self.down_since = int(self._clock.wall())
         except Exception:
@@ -486,7 +486,7 @@ class Link:
         return f"Failed to read response from the server: {reason}"
 
     async def _converse(self, stream: trio.abc.Stream) -> None:
-        """Serve one connection until it breaks. Raises LinkLost, Refused, TransferError."""
+        """Serve one connection until it breaks. Raises LinkLost, ResyncRefused, TransferError."""
         await _leave_if_unwanted()
         self.state = HANDSHAKE
         self._log.notice("Non blocking connect for SYNC fired the event.")
@@ -505,8 +505,8 @@ class Link:
     async def _shake_hands(self, stream: trio.abc.Stream) -> tuple[Outcome, bytes]:
         """Perform the handshake; return its outcome, and the data received after it.
 
-        Raises LinkLost and Refused. During a failover the master was asked to take over, and the
-        outcome completes or aborts the failover.
+        Raises LinkLost and ResyncRefused. During a failover the master was asked to take over, and
+        the outcome completes or aborts the failover.
         """
         history = self._history
         failover = self._failover
@@ -529,7 +529,7 @@ class Link:
         outcome = handshake.outcome
         assert outcome is not None
         if not self.safeguard.accepts(handshake):
-            raise Refused
+            raise ResyncRefused
         if failover.in_progress:
             failover.succeed()
         return outcome, rest

@@ -31,7 +31,7 @@ from sentrio.node.system.log import ROLE_MASTER, ROLE_REPLICA
 
 if TYPE_CHECKING:
     from sentrio.node.replication.failover import Failover
-    from sentrio.node.replication.link import Link
+    from sentrio.node.replication.link import MasterLink
     from sentrio.node.replication.role import Role
     from sentrio.node.server.server import Server
 
@@ -51,7 +51,7 @@ def redirect_to(host: str, port: int) -> Error:
 class ReplicaRestrictions(Component):
     """Restricts the server while it is a replica."""
 
-    def __init__(self, server: Server, role: Role, link: Link, failover: Failover) -> None:
+    def __init__(self, server: Server, role: Role, link: MasterLink, failover: Failover) -> None:
         super().__init__(server.engine)
         self._role = role
         self._config = server.config

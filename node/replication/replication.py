@@ -1,8 +1,8 @@
 """The server's role in replication: master or replica, and the changes between them.
 
 :class:`.master_side.MasterSide` serves the server's replicas, which a replica may have too.
-:class:`.link.Link` is the connection to its master. This component connects both, changes the role,
-and executes the clients' commands.
+:class:`.link.MasterLink` is the connection to its master. This component connects both, changes the
+role, and executes the clients' commands.
 
 Behaviour, fields and log lines follow replication.c of Redis 7.2 (``replicationSetMaster``,
 ``replicationUnsetMaster``, ``roleCommand``).
@@ -24,7 +24,7 @@ from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.replication.failover import NONE as NO_FAILOVER
 from sentrio.node.replication.failover import Failover
 from sentrio.node.replication.history import FAILURES, ID_LENGTH, History, Position, read_failures
-from sentrio.node.replication.link import Link
+from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.master_side import MasterSide
 from sentrio.node.replication.replica_restrictions import ReplicaRestrictions, redirect_to
 from sentrio.node.replication.restart import Restart
@@ -81,7 +81,7 @@ class Replication(Component):
         self.failover = failover = Failover(server, role, history, master_side, pause)
         safeguard = Safeguard(supervision, server.clock, server.log)
         # Idle on a master.
-        self.link = Link(
+        self.link = MasterLink(
             server, history, master_side, failover, log_file, loading, child, safeguard
         )
         # Components that are to be installed beside this one.

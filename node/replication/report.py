@@ -16,7 +16,7 @@ from sentrio.node.protocol.resp import encode_request
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
-    from sentrio.node.replication.link import Link
+    from sentrio.node.replication.link import MasterLink
 
 # Between two acknowledgements. The periodic work, which makes them due, may be early.
 BEAT_NS: Final = 950_000_000
@@ -38,7 +38,7 @@ class Report:
         "_unsent",
     )
 
-    def __init__(self, link: Link, log_file: AppendOnlyFile) -> None:
+    def __init__(self, link: MasterLink, log_file: AppendOnlyFile) -> None:
         # The master supports only SYNC, and is sent no offsets.
         self.silent = False
         self._greeting = False  # the next acknowledgement is sent even so

@@ -42,7 +42,7 @@ class Answer(NamedTuple):
     type: str = PLAIN
 
 
-class Refused(Exception):
+class HttpError(Exception):
     """The request is rejected: ``answer`` has to be sent, and the connection closed."""
 
     def __init__(self, status: int, text: str) -> None:
@@ -76,7 +76,7 @@ class Conversation:
         """Return the path of the next request, without the query. None: receive more data first.
 
         After None, check ``over``: the client may have finished. Each path must be answered before
-        this method is called again. Raises Refused.
+        this method is called again. Raises HttpError.
         """
         connection = self._connection
         if connection.our_state is h11.DONE and connection.their_state is h11.DONE:
@@ -91,16 +91,16 @@ class Conversation:
                 if isinstance(event, h11.Request):
                     self._method = event.method.decode("ascii")
                     if self._method not in METHODS:
-                        raise Refused(METHOD_NOT_ALLOWED, "Only GET and HEAD are supported.")
+                        raise HttpError(METHOD_NOT_ALLOWED, "Only GET and HEAD are supported.")
                     path = event.target.decode("ascii", "replace").partition("?")[0]
                 elif isinstance(event, h11.Data):
-                    raise Refused(CONTENT_TOO_LARGE, "Requests must not have a body.")
+                    raise HttpError(CONTENT_TOO_LARGE, "Requests must not have a body.")
                 elif isinstance(event, h11.EndOfMessage):
                     return path
                 else:
                     self.over = True
         except h11.RemoteProtocolError as error:
-            raise Refused(error.error_status_hint, str(error)) from None
+            raise HttpError(error.error_status_hint, str(error)) from None
         return None
 
     def answer(self, answer: Answer, last: bool = False) -> bytes:

@@ -24,7 +24,7 @@ from sentrio.node.telemetry.http import (
     UNAVAILABLE,
     Answer,
     Conversation,
-    Refused,
+    HttpError,
 )
 
 if TYPE_CHECKING:
@@ -148,7 +148,7 @@ class Service:
             try:
                 path = await self._await_path(connection, conversation, stream)
                 answer = None if path is None else await self._answer(path)
-            except Refused as refusal:
+            except HttpError as refusal:
                 data = conversation.answer(refusal.answer, last=True)
                 conversation.over = True
             else:
@@ -167,7 +167,7 @@ class Service:
     async def _await_path(
         self, connection: _Connection, conversation: Conversation, stream: trio.SocketStream
     ) -> str | None:
-        """Return the path of the next request, or None if there will be none. Raises Refused."""
+        """Return the path of the next request, or None if there will be none. Raises HttpError."""
         path = conversation.next_path()
         connection.idle = not conversation.begun
         deadline = trio.current_time() + (IDLE_SECONDS if connection.idle else HEAD_SECONDS)
@@ -177,7 +177,7 @@ class Service:
             if limit.cancelled_caught:
                 if connection.idle:
                     return None
-                raise Refused(REQUEST_TIMEOUT, "The request was not received in time.")
+                raise HttpError(REQUEST_TIMEOUT, "The request was not received in time.")
             if connection.idle and data:
                 connection.idle = False
                 deadline = trio.current_time() + HEAD_SECONDS

@@ -29,13 +29,19 @@ from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     SEND_SLAVEOF_NOONE,
     SEPARATOR,
-    Address,
+    InstanceAddress,
     Master,
     MonitoredCluster,
     Record,
     Replica,
 )
-from sentrio.sentinel.machine.topology import Node, compare, find_outdated, format_slots, merge
+from sentrio.sentinel.machine.topology import (
+    MergedNode,
+    compare,
+    find_outdated,
+    format_slots,
+    merge,
+)
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
@@ -53,7 +59,7 @@ class ClusterMonitor:
 
     # Commands of operators.
 
-    def monitor(self, name: str, address: Address, quorum: int) -> MonitoredCluster:
+    def monitor(self, name: str, address: InstanceAddress, quorum: int) -> MonitoredCluster:
         """Start to monitor a cluster (SENTINEL MONITOR-CLUSTER).
 
         Raises ValueError if the name is taken or invalid.
@@ -160,7 +166,7 @@ class ClusterMonitor:
             self._switch(cluster, master, node, self._address(node))
             master.config_epoch = hello.config_epoch
 
-    def _locate(self, cluster: MonitoredCluster, hello: Hello) -> Node | None:
+    def _locate(self, cluster: MonitoredCluster, hello: Hello) -> MergedNode | None:
         """Return the node at the master's address in a hello, or None."""
         ip = self._machine.resolve(hello.master_host) or hello.master_host
         return cluster.topology.at(ip, hello.master_port)
@@ -289,7 +295,7 @@ class ClusterMonitor:
             machine.save()
         self._follow_replicas(cluster, master, shard)
 
-    def _is_held(self, cluster: MonitoredCluster, shard: Shard, address: Address) -> bool:
+    def _is_held(self, cluster: MonitoredCluster, shard: Shard, address: InstanceAddress) -> bool:
         """Return whether another shard has a failover in progress for a master at this address.
 
         Sentinels vote by address, so two masters with one address could get two votes per epoch.
@@ -301,7 +307,7 @@ class ClusterMonitor:
             for master in cluster.masters(self._machine.state)
         )
 
-    def _begin(self, cluster: MonitoredCluster, shard: Shard, node: Node) -> Master:
+    def _begin(self, cluster: MonitoredCluster, shard: Shard, node: MergedNode) -> Master:
         """Start to monitor a shard."""
         machine = self._machine
         address = self._address(node)
@@ -314,7 +320,7 @@ class ClusterMonitor:
         cluster.hellos_sent = 0
         return master
 
-    def _may_follow(self, master: Master, node: Node) -> bool:
+    def _may_follow(self, master: Master, node: MergedNode) -> bool:
         """Return whether to adopt a shard's master from the topology now.
 
         During a failover that this sentinel leads, the old and the promoted master are expected.
@@ -335,7 +341,7 @@ class ClusterMonitor:
         return True
 
     def _switch(
-        self, cluster: MonitoredCluster, master: Master, node: Node, address: Address
+        self, cluster: MonitoredCluster, master: Master, node: MergedNode, address: InstanceAddress
     ) -> None:
         """Monitor a shard's master at another address, and record its failover if it is new."""
         machine = self._machine
@@ -346,7 +352,7 @@ class ClusterMonitor:
         machine.master_switch.run_script(master, "observer", "start", old, address)
         master.node_id = node.id
 
-    def _note(self, cluster: MonitoredCluster, master: Master, node: Node) -> None:
+    def _note(self, cluster: MonitoredCluster, master: Master, node: MergedNode) -> None:
         cluster.failovers[master.name] = Record(
             self._machine.now, master.node_id, node.id, node.epoch, led=False
         )
@@ -354,7 +360,7 @@ class ClusterMonitor:
     def _follow_replicas(self, cluster: MonitoredCluster, master: Master, shard: Shard) -> None:
         """Add, move and remove replicas, so that there is one for each other node of the shard."""
         machine = self._machine
-        wanted: dict[str, Address] = {}
+        wanted: dict[str, InstanceAddress] = {}
         taken = [master.address]
         nodes = [cluster.topology.nodes.get(node_id) for node_id in sorted(shard.members)]
         # Of several nodes with the same address, only the first counts. Sort those that can be
@@ -388,5 +394,5 @@ class ClusterMonitor:
         machine.discovery.forget_replica(replica)
         machine.save()
 
-    def _address(self, node: Node) -> Address:
-        return Address(node.host, node.port, self._machine.resolve(node.host))
+    def _address(self, node: MergedNode) -> InstanceAddress:
+        return InstanceAddress(node.host, node.port, self._machine.resolve(node.host))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sentrio.sentinel.machine.state import Address, Master, Peer, Replica
+from sentrio.sentinel.machine.state import InstanceAddress, Master, Peer, Replica
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
@@ -80,7 +80,7 @@ class Discovery:
         machine.wake()
         return peer
 
-    def _remove_former(self, master: Master, address: Address) -> None:
+    def _remove_former(self, master: Master, address: InstanceAddress) -> None:
         """Remove the sentinel that was at a new sentinel's address from all masters."""
         for other in master.peers.values():
             if other.address.is_same(address):

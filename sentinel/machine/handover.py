@@ -20,13 +20,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.machine import election
 from sentrio.sentinel.machine.promotion import Promotion
-from sentrio.sentinel.machine.state import (
-    COORDINATED_FAILOVER,
-    HANDOVER,
-    S_DOWN,
-    Master,
-    Replica,
-)
+from sentrio.sentinel.machine.state import COORDINATED_FAILOVER, HANDOVER, S_DOWN, Master, Replica
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine

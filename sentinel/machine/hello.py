@@ -24,7 +24,7 @@ from sentrio.sentinel.machine.state import (
     RECONF_SLAVES,
     S_DOWN,
     Instance,
-    Link,
+    InstanceLink,
     Master,
     MonitoredCluster,
     Peer,
@@ -199,7 +199,7 @@ class Hellos:
 
     # Receiving.
 
-    def hear(self, payload: bytes, link: Link | None = None) -> None:
+    def hear(self, payload: bytes, link: InstanceLink | None = None) -> None:
         """Process a hello, and ignore this sentinel's own (``sentinelProcessHelloMessage``).
 
         ``link`` is that of the server at which it was published, or None if it was sent directly.

@@ -21,7 +21,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.sentinel.machine.information import Information
-from sentrio.sentinel.machine.state import Link, Master, Replica
+from sentrio.sentinel.machine.state import InstanceLink, Master, Replica
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
@@ -54,7 +54,7 @@ class Identities:
             self._machine.monitoring.ping(instance)
         return not is_foreign
 
-    def trusts(self, master: Master, hello: Hello, link: Link | None) -> bool:
+    def trusts(self, master: Master, hello: Hello, link: InstanceLink | None) -> bool:
         """Return whether a hello comes from a sentinel of the group.
 
         ``link`` is that of the server at which it was published, or None if it was sent directly.

@@ -29,9 +29,9 @@ from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     O_DOWN,
     S_DOWN,
-    Address,
     Instance,
-    Link,
+    InstanceAddress,
+    InstanceLink,
     Master,
     MonitoredCluster,
     Poll,
@@ -277,7 +277,7 @@ class Inquiry:
             if cluster.registry.unnamed:
                 self._monitor.follow(cluster)
 
-    def lost(self, link: Link) -> None:
+    def lost(self, link: InstanceLink) -> None:
         """Discard the views of a link's nodes, since its connection for commands was lost."""
         for instance in link.users:
             cluster = cluster_of(instance)
@@ -305,13 +305,15 @@ class Inquiry:
     def _keep_probes(self, cluster: MonitoredCluster) -> None:
         """Add the probes that are needed now, and remove all others."""
         machine = self._machine
-        wanted: dict[str, Address] = {}
+        wanted: dict[str, InstanceAddress] = {}
         topology = cluster.topology
         if cluster.registry.unnamed:
             for node in topology.nodes.values():
                 root = topology.root(node)
                 if root is not None and root.id in cluster.registry.unnamed and node.port:
-                    wanted[node.id] = Address(node.host, node.port, machine.resolve(node.host))
+                    wanted[node.id] = InstanceAddress(
+                        node.host, node.port, machine.resolve(node.host)
+                    )
         if not any(i.link.commands_open for i in cluster.instances(machine.state)):
             wanted[ENTRY] = cluster.address
         for key, probe in list(cluster.probes.items()):
@@ -329,9 +331,9 @@ class Inquiry:
                 machine.links.drop_commands(probe.link)
                 poll.pending = 0
 
-    def _make_probe(self, cluster: MonitoredCluster, key: str, address: Address) -> Master:
+    def _make_probe(self, cluster: MonitoredCluster, key: str, address: InstanceAddress) -> Master:
         now = self._machine.now
-        probe = Master(cluster.name, address, Link(address, now, listens=False), now, 0)
+        probe = Master(cluster.name, address, InstanceLink(address, now, listens=False), now, 0)
         probe.node_id = key
         probe.cluster = cluster
         probe.options.auth_user = cluster.options.auth_user

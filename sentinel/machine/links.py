@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.sentinel.machine.state import S_DOWN, Instance, Link, Master, Peer, Replica
+from sentrio.sentinel.machine.state import S_DOWN, Instance, InstanceLink, Master, Peer, Replica
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Half, Machine
@@ -64,14 +64,14 @@ class Links:
             link.messages_since = now
             self._outside.open(link, "messages")
 
-    def _pause(self, link: Link) -> int:
+    def _pause(self, link: InstanceLink) -> int:
         period = self._settings.ping_period
         if not link.ping_sent or any(user.has(S_DOWN) for user in link.users):
             return period
         shortest = min(user.options.down_after for user in link.users)
         return min(period, max(SHORTEST_PAUSE, shortest // ATTEMPTS_IN_DOUBT))
 
-    def _resolve(self, link: Link) -> None:
+    def _resolve(self, link: InstanceLink) -> None:
         """Update the IP of a host name, which may have changed."""
         address = link.address
         if self._machine.state.resolve_hostnames or not address.ip:
@@ -79,14 +79,14 @@ class Links:
             if ip:
                 address.ip = ip
 
-    def miss(self, link: Link) -> None:
+    def miss(self, link: InstanceLink) -> None:
         """Take note that a valid reply to PING is missing from now on, unless one already is."""
         if not link.ping_sent:
             link.ping_sent = self._machine.now
 
     # Results.
 
-    def opened(self, link: Link, half: Half) -> None:
+    def opened(self, link: InstanceLink, half: Half) -> None:
         """Authenticate on a new connection, name it, and send PING or subscribe."""
         now = self._machine.now
         instance = link.users[0]
@@ -134,7 +134,7 @@ class Links:
         name = f"sentinel-{self._machine.state.my_id[:8]}-{half}"
         return (self._machine.command(instance, "CLIENT"), b"SETNAME", name.encode())
 
-    def lost(self, link: Link, half: Half, reason: str) -> None:
+    def lost(self, link: InstanceLink, half: Half, reason: str) -> None:
         """Take note that a connection was lost, or could not be opened."""
         if half == "commands":
             was_open = link.commands_open
@@ -146,7 +146,7 @@ class Links:
             word = "cmd" if half == "commands" else "pubsub"
             self._machine.tell("debug", f"-{word}-link-reconnection", link.users[0], f" #{reason}")
 
-    def _forget_commands(self, link: Link) -> None:
+    def _forget_commands(self, link: InstanceLink) -> None:
         link.commands_open = link.commands_opening = False
         link.pending = 0
         for user in link.users:
@@ -157,19 +157,19 @@ class Links:
 
     # Closing.
 
-    def drop(self, link: Link) -> None:
+    def drop(self, link: InstanceLink) -> None:
         """Close both connections. The next :meth:`maintain` opens them again at once."""
         self.drop_commands(link)
         self.drop_messages(link)
         link.last_attempt = 0
 
-    def drop_commands(self, link: Link) -> None:
+    def drop_commands(self, link: InstanceLink) -> None:
         """Close the connection for commands."""
         if link.commands_open or link.commands_opening:
             self._outside.close(link, "commands")
             self._forget_commands(link)
 
-    def drop_messages(self, link: Link) -> None:
+    def drop_messages(self, link: InstanceLink) -> None:
         """Close the connection for messages."""
         if link.messages_open or link.messages_opening:
             self._outside.close(link, "messages")
@@ -183,7 +183,7 @@ class Links:
                 self.drop(link)
             link.users.remove(instance)
 
-    def renew(self, link: Link) -> None:
+    def renew(self, link: InstanceLink) -> None:
         """Reconnect if the credentials have changed since the link was opened.
 
         If it is not open, allow the next attempt at once.

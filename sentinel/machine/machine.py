@@ -63,9 +63,9 @@ from sentrio.sentinel.machine.state import (
     FORCE_FAILOVER,
     NONE,
     S_DOWN,
-    Address,
     Instance,
-    Link,
+    InstanceAddress,
+    InstanceLink,
     Master,
     MonitoredCluster,
     Peer,
@@ -113,7 +113,7 @@ class Outside:
     "messages". Each is open at most once at a time.
     """
 
-    def open(self, link: Link, half: Half) -> None:
+    def open(self, link: InstanceLink, half: Half) -> None:
         """Begin to connect to ``link.address``.
 
         The outside reports the result by `Machine.opened` or `Machine.lost`. The machine itself
@@ -121,11 +121,11 @@ class Outside:
         """
         raise NotImplementedError
 
-    def close(self, link: Link, half: Half) -> None:
+    def close(self, link: InstanceLink, half: Half) -> None:
         """Close a connection, and report nothing about it to the machine from now on."""
         raise NotImplementedError
 
-    def send(self, link: Link, request: Request) -> None:
+    def send(self, link: InstanceLink, request: Request) -> None:
         """Send a request, but not before all state that is unsaved now has been saved.
 
         The outside passes each reply to `Machine.answered`, in order. A request gets no reply if
@@ -133,14 +133,14 @@ class Outside:
         """
         raise NotImplementedError
 
-    def subscribe(self, link: Link, argv: Sequence[bytes]) -> None:
+    def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         """Send AUTH, CLIENT or SUBSCRIBE on the connection for messages.
 
         The outside drops the replies. It passes published messages to `Machine.heard`.
         """
         raise NotImplementedError
 
-    def local_ip(self, link: Link) -> str:
+    def local_ip(self, link: InstanceLink) -> str:
         """Return our own IP on the link's connection for commands, or "" if it is not open."""
         raise NotImplementedError
 
@@ -175,7 +175,7 @@ class Outside:
         raise NotImplementedError
 
 
-class Refused(Exception):
+class CommandRefused(Exception):
     """The operation is not possible. The text is the error for the client ("ERR ...")."""
 
 
@@ -341,13 +341,13 @@ class Machine:
         self.tilt_since = self.now
         self.outside.tell("warning", "+tilt", None, "#tilt mode entered")
 
-    def opened(self, link: Link, half: Half, now: int) -> None:
+    def opened(self, link: InstanceLink, half: Half, now: int) -> None:
         """Take note that a connection begun by :meth:`Outside.open` is open."""
         self._enter(now)
         self.links.opened(link, half)
         self.conclude(link)
 
-    def lost(self, link: Link, half: Half, reason: str, now: int) -> None:
+    def lost(self, link: InstanceLink, half: Half, reason: str, now: int) -> None:
         """Take note that a connection was lost or could not be opened.
 
         Its outstanding requests get no reply.
@@ -362,7 +362,7 @@ class Machine:
             # The loss may have begun the time after which the instance is down.
             self.wake_at(link.ping_sent + instance.options.down_after + 1)
 
-    def answered(self, link: Link, request: Request, reply: Reply, now: int) -> None:
+    def answered(self, link: InstanceLink, request: Request, reply: Reply, now: int) -> None:
         """Process the reply to a request.
 
         ``reply`` is decoded: bytes (also for simple strings), int, list, None or `Error`.
@@ -372,7 +372,7 @@ class Machine:
         if request.on_reply is not None:
             request.on_reply(reply)
 
-    def heard(self, link: Link, channel: bytes, payload: bytes, now: int) -> None:
+    def heard(self, link: InstanceLink, channel: bytes, payload: bytes, now: int) -> None:
         """Process a message that was published on a link's connection for messages."""
         self._enter(now)
         link.last_message = now
@@ -386,11 +386,11 @@ class Machine:
 
     # Commands of operators and of other sentinels.
 
-    def monitor(self, name: str, address: Address, quorum: int, now: int) -> Master:
+    def monitor(self, name: str, address: InstanceAddress, quorum: int, now: int) -> Master:
         """Start to monitor a master (SENTINEL MONITOR); emits +monitor, sets ``unsaved``.
 
-        The caller has checked name, port and quorum. Raises :exc:`Refused` if the name is taken.
-        Masters of the config file are added by `State.add_master` instead, and started by
+        The caller has checked name, port and quorum. Raises :exc:`CommandRefused` if the name is
+        taken. Masters of the config file are added by `State.add_master` instead, and started by
         :meth:`begin`.
         """
         self._enter(now)
@@ -399,7 +399,7 @@ class Machine:
                 raise ValueError("Duplicate master name.")
             master = self.state.add_master(name, address, quorum, now)
         except ValueError as error:
-            raise Refused(f"ERR {error}") from None
+            raise CommandRefused(f"ERR {error}") from None
         master.options.down_after = self.settings.default_down_after
         master.options.failover_timeout = self.settings.default_failover_timeout
         # The master may have been monitored before, and removed. This sentinel may have voted for
@@ -411,17 +411,18 @@ class Machine:
         return master
 
     def monitor_cluster(
-        self, name: str, address: Address, quorum: int, now: int
+        self, name: str, address: InstanceAddress, quorum: int, now: int
     ) -> MonitoredCluster:
         """Start to monitor a cluster; emits +monitor-cluster.
 
-        ``address`` is that of any node. Raises :exc:`Refused` if the name is taken or invalid.
+        ``address`` is that of any node. Raises :exc:`CommandRefused` if the name is taken or
+        invalid.
         """
         self._enter(now)
         try:
             return self.cluster_monitor.monitor(name, address, quorum)
         except ValueError as error:
-            raise Refused(f"ERR {error}") from None
+            raise CommandRefused(f"ERR {error}") from None
 
     def begin(self, now: int) -> None:
         """Start, once the state has been loaded; emits +monitor for each master and cluster.
@@ -481,17 +482,17 @@ class Machine:
         """Begin a failover without the agreement of other sentinels (SENTINEL FAILOVER).
 
         If it is ``coordinated``, it is aborted rather than done without the master's help. Raises
-        :exc:`Refused` if a failover is in progress or impossible, and KeyError if there is no such
-        master.
+        :exc:`CommandRefused` if a failover is in progress or impossible, and KeyError if there is
+        no such master.
         """
         self._enter(now)
         master = self.state.masters[name]
         if master.has(FAILOVER_IN_PROGRESS):
-            raise Refused("INPROG Failover already in progress")
+            raise CommandRefused("INPROG Failover already in progress")
         if select_replica(master, self.settings, now) is None:
-            raise Refused("NOGOODSLAVE No suitable replica to promote")
+            raise CommandRefused("NOGOODSLAVE No suitable replica to promote")
         if coordinated and master.cluster is None and not can_hand_over(master):
-            raise Refused("NOGOODPRIMARY Primary does not support FAILOVER command")
+            raise CommandRefused("NOGOODPRIMARY Primary does not support FAILOVER command")
         self.log("notice", f"Executing user requested FAILOVER of '{name}'")
         self.election.start(master)
         master.flags |= FORCE_FAILOVER | (COORDINATED_FAILOVER if coordinated else 0)
@@ -508,7 +509,7 @@ class Machine:
         and the epoch of that vote. The reply must not be sent before unsaved state has been saved.
         """
         self._enter(now)
-        place = Address(ip, port)
+        place = InstanceAddress(ip, port)
         for master in self.state.masters.values():
             if master.address.is_same(place):
                 break
@@ -555,7 +556,7 @@ class Machine:
         self.save()
         self.wake()
 
-    def _masters_of(self, link: Link) -> list[Master]:
+    def _masters_of(self, link: InstanceLink) -> list[Master]:
         """Return the monitored masters to which the users of a link belong."""
         masters: dict[Master, None] = {}
         for instance in link.users:
@@ -667,7 +668,7 @@ class Machine:
         link.pending += 1
         self.outside.send(link, Request(instance, argv, process, follows))
 
-    def conclude(self, link: Link) -> None:
+    def conclude(self, link: InstanceLink) -> None:
         """Take every step that a new event on a link allows for its masters."""
         for master in self._masters_of(link):
             self._advance(master)
@@ -680,7 +681,7 @@ class Machine:
             return host
         return self.outside.resolve(host) if self.state.resolve_hostnames else ""
 
-    def locate(self, host: str, port: int) -> Address | None:
+    def locate(self, host: str, port: int) -> InstanceAddress | None:
         """Make an address of a host and port that another process has reported.
 
         Return None if the host is a name and names are not to be resolved.
@@ -688,9 +689,9 @@ class Machine:
         ip = self.resolve(host)
         if not ip and not self.state.resolve_hostnames:
             return None
-        return Address(host, port, ip)
+        return InstanceAddress(host, port, ip)
 
-    def is_host(self, address: Address, host: str) -> bool:
+    def is_host(self, address: InstanceAddress, host: str) -> bool:
         """Return whether an address is on that host (``sentinelAddrEqualsHostname``)."""
         if not host:
             return False
@@ -712,11 +713,10 @@ def is_ip(host: str) -> bool:
 __all__ = [
     "HELLO_CHANNEL",
     "TICK",
-    "Address",
+    "CommandRefused",
     "Half",
     "Machine",
     "Outside",
-    "Refused",
     "Reply",
     "Request",
     "Settings",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from sentrio.sentinel.machine.state import NONE, Address, Master
+from sentrio.sentinel.machine.state import NONE, InstanceAddress, Master
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
@@ -17,7 +17,7 @@ class MasterSwitch:
         self._machine = machine
         self._state = machine.state
 
-    def switch(self, master: Master, address: Address) -> None:
+    def switch(self, master: Master, address: InstanceAddress) -> None:
         """Monitor a master at another address (``sentinelResetMasterAndChangeAddress``).
 
         The old master is recorded as a replica, and is made one as soon as it can be reached. The
@@ -88,8 +88,8 @@ class MasterSwitch:
         master: Master,
         role: Literal["leader", "observer"],
         state: str,
-        old: Address,
-        new: Address,
+        old: InstanceAddress,
+        new: InstanceAddress,
     ) -> None:
         """Run the master's client-reconfig-script, if it has one."""
         if master.options.client_reconfig_script:

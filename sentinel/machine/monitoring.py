@@ -30,7 +30,7 @@ from sentrio.sentinel.machine.state import (
     SCRIPT_KILL_SENT,
     WAIT_PROMOTION,
     Instance,
-    Link,
+    InstanceLink,
     Master,
     Peer,
     Replica,
@@ -136,7 +136,7 @@ class Monitoring:
 
     # Replies.
 
-    def _hear_pong(self, link: Link, reply: Reply) -> None:
+    def _hear_pong(self, link: InstanceLink, reply: Reply) -> None:
         """Process the reply to PING. PONG, LOADING and MASTERDOWN are valid replies.
 
         No reply is valid if another server answers at the address.

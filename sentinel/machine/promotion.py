@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sentrio.node.protocol.resp import Error, Reply
-from sentrio.sentinel.machine.state import Address, Master, Replica
+from sentrio.sentinel.machine.state import InstanceAddress, Master, Replica
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
@@ -45,7 +45,7 @@ class Promotion:
         is_unconfirmed = master.awaits_replies and promoted.link.pending > 0
         return not left and not is_unconfirmed
 
-    def point(self, replica: Master | Replica, master: Address) -> None:
+    def point(self, replica: Master | Replica, master: InstanceAddress) -> None:
         """Make a replica, or a master that has been replaced, follow the master at that address."""
         host = self._machine.state.show(master)
         self._configure(replica, [host.encode(), b"%d" % master.port])

@@ -22,7 +22,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from sentrio.node.protocol.slots import ALL_SLOTS
-from sentrio.sentinel.machine.topology import Node, Topology
+from sentrio.sentinel.machine.topology import MergedNode, MergedTopology
 
 DIGITS: Final = 12
 
@@ -88,7 +88,7 @@ class Registry:
         self.shards[name] = shard
         return shard
 
-    def update(self, topology: Topology, shard_ids: Mapping[str, str]) -> Changes:
+    def update(self, topology: MergedTopology, shard_ids: Mapping[str, str]) -> Changes:
         """Update the shards from a topology.
 
         ``shard_ids`` are the shard IDs that nodes have reported, by node ID; "" if one has none.
@@ -106,7 +106,7 @@ class Registry:
                 changes.removed.append(shard)
         return changes
 
-    def _assign(self, owners: Mapping[str, Node], changes: Changes) -> dict[str, set[str]]:
+    def _assign(self, owners: Mapping[str, MergedNode], changes: Changes) -> dict[str, set[str]]:
         """Find the current master of each shard.
 
         Return a new set of members for each master that is left, since it begins a shard.
@@ -130,7 +130,7 @@ class Registry:
         return {master: {master} for master in left}
 
     def _gather(
-        self, topology: Topology, owners: Mapping[str, Node], fresh: dict[str, set[str]]
+        self, topology: MergedTopology, owners: Mapping[str, MergedNode], fresh: dict[str, set[str]]
     ) -> None:
         """Assign each node to the shard of its master."""
         sets = {shard.master: shard.members for shard in self.shards.values()}
@@ -149,7 +149,7 @@ class Registry:
             shard.members &= topology.nodes.keys()
 
     def _found(
-        self, master: Node, members: set[str], shard_ids: Mapping[str, str], changes: Changes
+        self, master: MergedNode, members: set[str], shard_ids: Mapping[str, str], changes: Changes
     ) -> None:
         """Add a new shard, if its name can be chosen already."""
         said = [shard_ids[node_id] for node_id in members if node_id in shard_ids]
@@ -173,7 +173,7 @@ class Registry:
         # with the same digits.
         return f"{self.cluster}/{min(members)}"
 
-    def _has_ended(self, shard: Shard, topology: Topology) -> bool:
+    def _has_ended(self, shard: Shard, topology: MergedTopology) -> bool:
         """Return whether a shard whose master owns no slots has ended.
 
         It has if other shards own all of its slots, or if all of its nodes that still exist report
@@ -212,6 +212,6 @@ class Registry:
         self.shards[name] = shard
 
 
-def _stands_alone(node: Node) -> bool:
+def _stands_alone(node: MergedNode) -> bool:
     """Return whether a node reports itself to be a master without slots."""
     return node.own and node.is_master and not node.claimed

@@ -14,7 +14,7 @@ from typing import Final
 
 from sentrio.node.protocol.client_addresses import find_client
 from sentrio.sentinel.machine.shards import Registry, Shard
-from sentrio.sentinel.machine.topology import ReceivedView, Topology, is_of_cluster
+from sentrio.sentinel.machine.topology import MergedTopology, ReceivedView, is_of_cluster
 from sentrio.sentinel.machine.translation import Translation
 
 # Flags of an instance.
@@ -58,7 +58,7 @@ MAXIMUM_ID: Final = 40
 SEPARATOR: Final = "/"  # between a cluster's name and a shard's
 
 
-class Address:
+class InstanceAddress:
     """The address of an instance.
 
     ``host`` is the host as it was given, by name or by IP. ``ip`` is its IP, or "" if the name has
@@ -72,7 +72,7 @@ class Address:
         self.port = port
         self.ip = host if ip is None else ip
 
-    def is_same(self, other: Address) -> bool:
+    def is_same(self, other: InstanceAddress) -> bool:
         """Return whether both have the same port, and the same IP or the same host name."""
         return self.port == other.port and (
             (self.ip != "" and self.ip == other.ip) or self.host.lower() == other.host.lower()
@@ -94,7 +94,7 @@ class Address:
         return self.name(by_host=False)
 
 
-class Link:
+class InstanceLink:
     """The connections to a process: one for commands, and one for messages of its hello channel.
 
     Each :class:`Master` and :class:`Replica` has a link of its own. All :class:`Peer` records of
@@ -102,7 +102,7 @@ class Link:
     sockets by the link's identity, so a link is never copied.
     """
 
-    def __init__(self, address: Address, now: int, *, listens: bool) -> None:
+    def __init__(self, address: InstanceAddress, now: int, *, listens: bool) -> None:
         self.address = address
         self.listens = listens  # whether it has a connection for messages; peers have none
         self.users: list[Instance] = []  # the records that share the link; empty once released
@@ -172,7 +172,12 @@ class Instance:
     kind = ""  # as events name it: "master", "slave" or "sentinel"
 
     def __init__(
-        self, name: str, address: Address, link: Link, now: int, options: MonitorOptions
+        self,
+        name: str,
+        address: InstanceAddress,
+        link: InstanceLink,
+        now: int,
+        options: MonitorOptions,
     ) -> None:
         self.name = name
         self.address = address
@@ -212,7 +217,9 @@ class Replica(Instance):
 
     kind = "slave"
 
-    def __init__(self, name: str, address: Address, link: Link, now: int, master: Master) -> None:
+    def __init__(
+        self, name: str, address: InstanceAddress, link: InstanceLink, now: int, master: Master
+    ) -> None:
         super().__init__(name, address, link, now, master.options)
         self.master = master
         self.priority = DEFAULT_REPLICA_PRIORITY
@@ -244,7 +251,9 @@ class Peer(Instance):
 
     kind = "sentinel"
 
-    def __init__(self, name: str, address: Address, link: Link, now: int, master: Master) -> None:
+    def __init__(
+        self, name: str, address: InstanceAddress, link: InstanceLink, now: int, master: Master
+    ) -> None:
         super().__init__(name, address, link, now, master.options)
         self.master = master
         self.run_id = name
@@ -272,7 +281,9 @@ class Master(Instance):
 
     kind = "master"
 
-    def __init__(self, name: str, address: Address, link: Link, now: int, quorum: int) -> None:
+    def __init__(
+        self, name: str, address: InstanceAddress, link: InstanceLink, now: int, quorum: int
+    ) -> None:
         super().__init__(name, address, link, now, MonitorOptions(quorum))
         self.replicas: dict[str, Replica] = {}  # by name
         self.peers: dict[str, Peer] = {}  # by run ID
@@ -307,7 +318,7 @@ class Master(Instance):
         self.gave_up = ""
 
     @property
-    def current_address(self) -> Address:
+    def current_address(self) -> InstanceAddress:
         """The address that clients are given (``sentinelGetCurrentMasterAddress``).
 
         During a failover it is the promoted replica's, once that has confirmed that it is a master.
@@ -338,7 +349,7 @@ class Poll:
         self.heard = 0  # the serial number of the last request that has a reply
         self.complaint = ""  # the last error in a reply, to be logged once; "" if there was none
         # The connection on which the node was asked: its link, and ``commands_since`` of that.
-        self.link: Link | None = None
+        self.link: InstanceLink | None = None
         self.link_since = 0
 
 
@@ -367,12 +378,12 @@ class MonitoredCluster:
     SENTINEL MONITOR-CLUSTER.
     """
 
-    def __init__(self, name: str, address: Address, quorum: int) -> None:
+    def __init__(self, name: str, address: InstanceAddress, quorum: int) -> None:
         self.name = name
         self.address = address
         self.options = MonitorOptions(quorum)
         self.registry = Registry(name)
-        self.topology = Topology()
+        self.topology = MergedTopology()
         # The last views of the nodes that can be reached, by node ID, oldest first; and when each
         # was last confirmed. Both have the same keys.
         self.views: dict[str, ReceivedView] = {}
@@ -443,11 +454,11 @@ class State:
         self.deny_scripts_reconfig = True
         self.translations: list[Translation] = []  # announce-for, the most specific ones first
 
-    def show(self, address: Address) -> str:
+    def show(self, address: InstanceAddress) -> str:
         """Return the host of an address as other processes are given it."""
         return address.shown(self.announce_hostnames)
 
-    def show_to(self, client: bytes, address: Address) -> tuple[str, int]:
+    def show_to(self, client: bytes, address: InstanceAddress) -> tuple[str, int]:
         """Return the host and the port at which a client, given as ``ip:port``, finds a server."""
         shown = self.show(address)
         if self.translations:
@@ -466,15 +477,15 @@ class State:
     # must have been looked up before. The methods emit no events and do not mark the state as
     # unsaved.
 
-    def add_master(self, name: str, address: Address, quorum: int, now: int) -> Master:
+    def add_master(self, name: str, address: InstanceAddress, quorum: int, now: int) -> Master:
         """Add a master. Raises ValueError if the name is taken."""
         if name in self.masters:
             raise ValueError("Duplicate master name.")
-        master = Master(name, address, Link(address, now, listens=True), now, quorum)
+        master = Master(name, address, InstanceLink(address, now, listens=True), now, quorum)
         self.masters[name] = master
         return master
 
-    def add_cluster(self, name: str, address: Address, quorum: int) -> MonitoredCluster:
+    def add_cluster(self, name: str, address: InstanceAddress, quorum: int) -> MonitoredCluster:
         """Add a cluster without shards. Raises ValueError if the name is taken or invalid."""
         if SEPARATOR in name:
             raise ValueError(f"The name of a cluster cannot contain '{SEPARATOR}'.")
@@ -484,18 +495,18 @@ class State:
         self.clusters[name] = cluster
         return cluster
 
-    def add_replica(self, master: Master, address: Address, now: int) -> Replica:
+    def add_replica(self, master: Master, address: InstanceAddress, now: int) -> Replica:
         """Add a replica to a master. Raises ValueError if the master has one of that name."""
         name = address.name(self.announce_hostnames)
         if name in master.replicas:
             raise ValueError("Duplicate hostname and port for replica.")
         # In a cluster, a message that is published at one node reaches the subscribers of all.
         listens = master.cluster is None
-        replica = Replica(name, address, Link(address, now, listens=listens), now, master)
+        replica = Replica(name, address, InstanceLink(address, now, listens=listens), now, master)
         master.replicas[name] = replica
         return replica
 
-    def add_peer(self, master: Master, run_id: str, address: Address, now: int) -> Peer:
+    def add_peer(self, master: Master, run_id: str, address: InstanceAddress, now: int) -> Peer:
         """Add another sentinel to a master; share the link of that sentinel's other records.
 
         Raises ValueError if the master has it already, or if ``run_id`` is our own.
@@ -508,13 +519,13 @@ class State:
             if known is not None and known.address.is_same(address):
                 link = known.link
                 break
-        peer = Peer(run_id, address, link or Link(address, now, listens=False), now, master)
+        peer = Peer(run_id, address, link or InstanceLink(address, now, listens=False), now, master)
         master.peers[run_id] = peer
         return peer
 
     def shift_times(self, delta: int) -> None:
         """Add ``delta`` milliseconds to all recorded times, because the clock was set back."""
-        links: dict[Link, None] = {}
+        links: dict[InstanceLink, None] = {}
         for master in self.masters.values():
             for instance in master.instances():
                 links[instance.link] = None

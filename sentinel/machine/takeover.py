@@ -35,7 +35,7 @@ from sentrio.sentinel.machine.state import (
     RECONF_SLAVES,
     S_DOWN,
     WAIT_PROMOTION,
-    Address,
+    InstanceAddress,
     Master,
     MonitoredCluster,
     Record,
@@ -93,7 +93,7 @@ class ClusterPromotion(Promotion):
             self._takeovers[master] = takeover
         takeover.asked = self._machine.cluster_monitor.inquiry.ask_again(cluster, replica)
 
-    def point(self, replica: Master | Replica, master: Address) -> None:
+    def point(self, replica: Master | Replica, master: InstanceAddress) -> None:
         """Do nothing: the replicas of a cluster find their new master themselves."""
 
     def disconnect_clients(self, replica: Replica) -> None:

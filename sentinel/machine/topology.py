@@ -2,7 +2,7 @@
 
 Theory of operation.  Each node has a view of the whole cluster. CLUSTER NODES returns it, with one
 line per node. Views differ while the cluster changes, and the views of unreachable nodes are out of
-date. :func:`merge` makes one :class:`Topology` of all current views by these rules:
+date. :func:`merge` makes one :class:`MergedTopology` of all current views by these rules:
 
 - A node's role, its master and the slots that it claims change only with a greater config epoch, or
   by the node's own decision. So among several lines about a node, the one with the greatest epoch
@@ -56,7 +56,7 @@ def format_slots(slots: int) -> str:
     return " ".join(str(a) if a == b else f"{a}-{b}" for a, b in find_ranges(slots))
 
 
-class Node:
+class MergedNode:
     """A node of a topology. Sets of slots are integers, with bit n set for slot n.
 
     ``claimed`` are the slots that the node claims, and ``slots`` those that it owns, because no
@@ -99,10 +99,10 @@ class Node:
         return f"<{self.id[:8]} {self.host}:{self.port} {role} {self.epoch}>"
 
 
-class Topology:
+class MergedTopology:
     """The nodes of a cluster by ID. Each slot has at most one owner."""
 
-    def __init__(self, nodes: Mapping[str, Node] | None = None) -> None:
+    def __init__(self, nodes: Mapping[str, MergedNode] | None = None) -> None:
         self.nodes = dict(nodes or {})
 
     @property
@@ -113,16 +113,16 @@ class Topology:
             covered |= node.slots
         return covered
 
-    def owners(self) -> list[Node]:
+    def owners(self) -> list[MergedNode]:
         """Return the masters that own slots, in the order of their first slots."""
         found = [node for node in self.nodes.values() if node.slots]
         return sorted(found, key=lambda node: node.slots & -node.slots)
 
-    def owner(self, slot: int) -> Node | None:
+    def owner(self, slot: int) -> MergedNode | None:
         """Return a slot's owner, or None."""
         return next((node for node in self.nodes.values() if node.slots >> slot & 1), None)
 
-    def at(self, host: str, port: int) -> Node | None:
+    def at(self, host: str, port: int) -> MergedNode | None:
         """Return the node at an address, or None.
 
         If several nodes are known at that address, it is the one that can be reached.
@@ -130,7 +130,7 @@ class Topology:
         found = [n for n in self.nodes.values() if n.port == port and n.host == host]
         return max(found, key=lambda node: node.own, default=None)
 
-    def root(self, node: Node) -> Node | None:
+    def root(self, node: MergedNode) -> MergedNode | None:
         """Return the master at the end of a chain of replicas; None if it has no end."""
         for _ in range(len(self.nodes)):
             if not node.master:
@@ -152,7 +152,9 @@ def is_of_cluster(view: ReceivedView, known: Collection[str]) -> bool:
     return not others or any(node_id in view.lines for node_id in others)
 
 
-def merge(views: Mapping[str, ReceivedView], before: Topology | None = None) -> Topology:
+def merge(
+    views: Mapping[str, ReceivedView], before: MergedTopology | None = None
+) -> MergedTopology:
     """Merge the current views, given by node ID, into a topology.
 
     ``before`` is the last known topology. The newest views must come last, and the caller must have
@@ -160,21 +162,21 @@ def merge(views: Mapping[str, ReceivedView], before: Topology | None = None) -> 
     """
     old = before.nodes if before is not None else {}
     if not views:
-        return Topology(old)
+        return MergedTopology(old)
     said: dict[str, list[NodeLine]] = {node_id: [view.own] for node_id, view in views.items()}
     for view in _gossip(views):
         for line in view.lines.values():
             if line is not view.own:
                 said.setdefault(line.id, []).append(line)
     known = set().union(*(view.lines.keys() for view in views.values()))
-    nodes: dict[str, Node] = {}
+    nodes: dict[str, MergedNode] = {}
     for node_id, lines in said.items():
         nodes[node_id] = _judge(node_id, views.get(node_id), lines, old.get(node_id))
     for node_id in old.keys() - said.keys():
         if node_id in known or not _is_forgotten(views, old):
             nodes[node_id] = _copy(old[node_id])
     _settle_slots(nodes.values())
-    return Topology(nodes)
+    return MergedTopology(nodes)
 
 
 def find_outdated(views: Mapping[str, ReceivedView]) -> set[str]:
@@ -206,14 +208,14 @@ def _knows_better(line: NodeLine, own: NodeLine) -> bool:
 
 
 def _judge(
-    node_id: str, view: ReceivedView | None, lines: list[NodeLine], old: Node | None
-) -> Node:
+    node_id: str, view: ReceivedView | None, lines: list[NodeLine], old: MergedNode | None
+) -> MergedNode:
     """Merge all lines about a node, its own view if there is one, and its last known state."""
     own = view.own if view is not None else None
     best = _choose(lines)
     if own is not None and not _knows_better(best, own):
         best = own
-    node = Node(node_id, *_locate(view, lines, old))
+    node = MergedNode(node_id, *_locate(view, lines, old))
     others = [line for line in lines if line is not own]
     node.failing = sum(line.is_failing for line in others) * 2 > len(others)
     node.own = best is own
@@ -239,7 +241,7 @@ def _choose(lines: list[NodeLine]) -> NodeLine:
     return max(able, key=lambda line: (said[line.slots, line.master], -line.slots, line.master))
 
 
-def _outranks(old: Node, line: NodeLine) -> bool:
+def _outranks(old: MergedNode, line: NodeLine) -> bool:
     """Return whether a node's last known state is newer than a line about it.
 
     This is not so for a node without slots, since it may become the replica of a master that has a
@@ -248,7 +250,9 @@ def _outranks(old: Node, line: NodeLine) -> bool:
     return bool(old.claimed) and old.epoch > line.epoch
 
 
-def _locate(view: ReceivedView | None, lines: list[NodeLine], old: Node | None) -> tuple[str, int]:
+def _locate(
+    view: ReceivedView | None, lines: list[NodeLine], old: MergedNode | None
+) -> tuple[str, int]:
     """Return a node's host and port, or ("", 0) if they are unknown.
 
     The sources are, in this order: the node itself, most of the nodes that do not flag it as
@@ -268,7 +272,7 @@ def _locate(view: ReceivedView | None, lines: list[NodeLine], old: Node | None) 
     return "", 0
 
 
-def _is_forgotten(views: Mapping[str, ReceivedView], old: Mapping[str, Node]) -> bool:
+def _is_forgotten(views: Mapping[str, ReceivedView], old: Mapping[str, MergedNode]) -> bool:
     """Return whether a node that no view contains has been removed from the cluster.
 
     This is so if at least half of the masters with slots have a current view. Fewer views would be
@@ -278,15 +282,15 @@ def _is_forgotten(views: Mapping[str, ReceivedView], old: Mapping[str, Node]) ->
     return sum(node_id in views for node_id in owners) * 2 >= len(owners)
 
 
-def _copy(node: Node) -> Node:
-    copy = Node(node.id, node.host, node.port)
+def _copy(node: MergedNode) -> MergedNode:
+    copy = MergedNode(node.id, node.host, node.port)
     copy.hostname = node.hostname
     copy.master, copy.epoch, copy.claimed = node.master, node.epoch, node.claimed
     copy.failing = node.failing
     return copy
 
 
-def _settle_slots(nodes: Collection[Node]) -> None:
+def _settle_slots(nodes: Collection[MergedNode]) -> None:
     """Assign each slot to the node with the best claim."""
     free = ALL_SLOTS
     claimants = [node for node in nodes if node.is_master and node.claimed]
@@ -312,7 +316,7 @@ class Difference:
         return any(vars(self).values())
 
 
-def compare(before: Topology, after: Topology) -> Difference:
+def compare(before: MergedTopology, after: MergedTopology) -> Difference:
     """Return the changes between two topologies."""
     found = Difference()
     found.added = sorted(after.nodes.keys() - before.nodes.keys())

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.router.relay import FEW_IDENTITIES
+from sentrio.cluster.router.router import FEW_IDENTITIES
 from sentrio.testing import scale_timeout
 from tests.conftest import require_oracle
 from tests.formations import OURS, REAL, Cluster, parse_fields

@@ -25,7 +25,7 @@ from __future__ import annotations
 import random
 from typing import Final, TextIO
 
-from sentrio.cluster.machine.state import MASTER, REPLICA, Node, slot_bits
+from sentrio.cluster.machine.state import MASTER, REPLICA, ClusterNode, slot_bits
 from sentrio.cluster.mode.contacts import ENDPOINT_IP
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.slots import SLOTS
@@ -465,7 +465,7 @@ class ClusterWorld:
         return ""
 
 
-def _name(owner: Node | None) -> str:
+def _name(owner: ClusterNode | None) -> str:
     return "" if owner is None else owner.name
 
 

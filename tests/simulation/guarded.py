@@ -33,7 +33,7 @@ from sentrio.cluster.machine.state import slot_bits
 from sentrio.cluster.mode.description import describe_nodes
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.sentinel.machine.machine import Refused, Request
+from sentrio.sentinel.machine.machine import CommandRefused, Request
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
@@ -537,7 +537,7 @@ class GuardedWorld:
         name = self.draw.choice(names)
         try:
             sentinel.fail_over(name)
-        except Refused as refused:
+        except CommandRefused as refused:
             return f"{sentinel.ip} {name}: {refused}"
         return f"{sentinel.ip} {name}"
 

@@ -18,7 +18,7 @@ from sentrio.node.persistence.aof import ON, AppendOnlyFile
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.persistence.child import Child, Exit
 from sentrio.node.replication.history import History
-from sentrio.node.replication.link import Link
+from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server.server import Server, ShutdownRefused, ShutdownRequest
 from sentrio.node.system.log import Log
@@ -174,7 +174,7 @@ class Machine(Process):
         self.log_file: AppendOnlyFile
         self.looked_at: Callable[[Machine], None] = _do_nothing
         self.replication: Replication
-        self.link: Link
+        self.link: MasterLink
         self.child: SimulatedChild
         self.keyspace: Keyspace
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.machine import Machine, Outside, Settings
 from sentrio.cluster.machine.message import FAILOVER_AUTH_ACK, decode
-from sentrio.cluster.machine.state import MASTER, MYSELF, Link, Node, State, draw_name
-from sentrio.cluster.mode.commands.topology import Topology
+from sentrio.cluster.machine.state import MASTER, MYSELF, ClusterLink, ClusterNode, State, draw_name
+from sentrio.cluster.mode.commands.topology import TopologyEncoder
 from sentrio.cluster.mode.config_file import format_state, parse_state
 from sentrio.node.engine.component import LONGEST_IDLE_TIME
 from sentrio.node.protocol.client_addresses import UNIFORM
@@ -30,10 +30,10 @@ LATE_DUPLICATE: Final = 5
 """How many times as long as a packet its duplicate travels."""
 
 
-class SimulatedLink(Link):
+class SimulatedLink(ClusterLink):
     """A link of the cluster bus, and its connection."""
 
-    def __init__(self, wire: Wire, node: Node | None, now: int) -> None:
+    def __init__(self, wire: Wire, node: ClusterNode | None, now: int) -> None:
         super().__init__(node, wire.inbound, now)
         self.wire = wire
         self.local = wire.end.host
@@ -55,11 +55,11 @@ class Peer(Host, Outside):
         self.drift = self.draw.uniform(0.999, 1.001)
         self.offset = 0
         self.history = ""
-        self.followed: Node | None = None
+        self.followed: ClusterNode | None = None
         self.heard_at = 0.0
         self.paused_until = 0.0
         self.machine: Machine
-        self.topology: Topology
+        self.topology: TopologyEncoder
         self._serial = 0  # number of the last save that was begun, in all lives
         self._unsaved = 0  # the same, or 0 when that save is complete
         self._written = 0  # number of the save whose content is on the disk
@@ -87,7 +87,7 @@ class Peer(Host, Outside):
         if self.disk:
             state = parse_state(self.disk, self.now())
         else:
-            state = State(Node(draw_name(self.draw), MYSELF | MASTER, self.now()))
+            state = State(ClusterNode(draw_name(self.draw), MYSELF | MASTER, self.now()))
             state.myself.shard = draw_name(self.draw)
         myself = state.myself
         myself.ip = self.ip
@@ -95,7 +95,7 @@ class Peer(Host, Outside):
         myself.bus_port = self.port
         state.set_client_addresses(myself, self.client_addresses)
         self.machine = Machine(state, self.settings, self, self.draw)
-        self.topology = Topology(state, self.replication_offset)
+        self.topology = TopologyEncoder(state, self.replication_offset)
         self.save()
         if myself.master is not None:
             self.follow(myself.master)
@@ -218,12 +218,12 @@ class Peer(Host, Outside):
 
     # The machine's outside.
 
-    def open_link(self, node: Node) -> Link:
+    def open_link(self, node: ClusterNode) -> ClusterLink:
         wire = self.dial(node.ip, node.bus_port)
         link = self.links[wire] = SimulatedLink(wire, node, self.now())
         return link
 
-    def send(self, link: Link, data: bytes) -> None:
+    def send(self, link: ClusterLink, data: bytes) -> None:
         assert isinstance(link, SimulatedLink)
         self._hold_unsaved()
         if data[12:14] == bytes((0, FAILOVER_AUTH_ACK)):
@@ -240,12 +240,12 @@ class Peer(Host, Outside):
             delay = self.draw.expovariate(1 / (LATE_DUPLICATE * self.network.latency))
             self.world.timeline.after(delay, partial(link.wire.send, data))
 
-    def close_link(self, link: Link) -> None:
+    def close_link(self, link: ClusterLink) -> None:
         assert isinstance(link, SimulatedLink)
         self.links.pop(link.wire, None)
         link.wire.close()
 
-    def follow(self, master: Node) -> None:
+    def follow(self, master: ClusterNode) -> None:
         self.followed = master
 
     def promote(self) -> None:
@@ -254,7 +254,7 @@ class Peer(Host, Outside):
         self.followed = None
         self.history = draw_name(self.draw)
 
-    def is_following(self, master: Node) -> bool:
+    def is_following(self, master: ClusterNode) -> bool:
         return self.followed is not None
 
     def replication_offset(self) -> int:

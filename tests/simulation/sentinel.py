@@ -24,7 +24,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TextIO
 
-from sentrio.sentinel.machine.machine import Refused, Request
+from sentrio.sentinel.machine.machine import CommandRefused, Request
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
@@ -454,7 +454,7 @@ class SentinelWorld:
                 try:
                     sentinel.fail_over(name)
                     told.append(sentinel.ip)
-                except Refused as refused:
+                except CommandRefused as refused:
                     told.append(f"{sentinel.ip} ({refused})")
         return f"{name} by {' and '.join(told)}" if told else None
 

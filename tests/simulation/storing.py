@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slot_moves import FLUSHED, MovesOutside, NotYet, Refused, SlotMove
-from sentrio.cluster.machine.state import Node, draw_name, slot_bits
+from sentrio.cluster.machine.slot_moves import FLUSHED, MoveRefused, MovesOutside, NotYet, SlotMove
+from sentrio.cluster.machine.state import ClusterNode, draw_name, slot_bits
 from sentrio.node.protocol.slots import iterate_slots
 from tests.simulation.peer import Peer
 from tests.workload.platform import Broken
@@ -278,7 +278,7 @@ class StoringPeer(Peer, MovesOutside):
 
     # The moves' outside.
 
-    def connect(self, move: SlotMove, target: Node) -> None:
+    def connect(self, move: SlotMove, target: ClusterNode) -> None:
         other = self.world.find(target.name)
         assert isinstance(other, StoringPeer)
         wire = Wire(self.world, (self, other))
@@ -306,7 +306,7 @@ class StoringPeer(Peer, MovesOutside):
                     lambda: far.wire.send(source, lambda: self.establish(far_move, far, deadline)),
                 )
             return
-        except Refused as refusal:
+        except MoveRefused as refusal:
             text = str(refusal)
             far.wire.send(self, lambda: source.refused(far_move, text))
             return

@@ -21,7 +21,7 @@ from sentrio.sentinel.machine.machine import (
     Request,
     Settings,
 )
-from sentrio.sentinel.machine.state import Instance, Link, MonitoredCluster, State
+from sentrio.sentinel.machine.state import Instance, InstanceLink, MonitoredCluster, State
 from tests.simulation.hosts import Host, Wire
 from tests.simulation.timeline import Planned
 
@@ -62,9 +62,9 @@ class Sentinel(Host, Outside):
         self._written = 0
         self._unsaved = 0
         self._held: deque[tuple[int, Wire, Request]] = deque()
-        self._wires: dict[tuple[Link, Half], Wire] = {}
+        self._wires: dict[tuple[InstanceLink, Half], Wire] = {}
         self._asked: dict[Wire, deque[Request]] = {}
-        self._where: dict[Wire, tuple[Link, Half]] = {}
+        self._where: dict[Wire, tuple[InstanceLink, Half]] = {}
 
     def now(self) -> int:
         """Return its own time, in milliseconds."""
@@ -191,19 +191,19 @@ class Sentinel(Host, Outside):
 
     # Outside.
 
-    def open(self, link: Link, half: Half) -> None:
+    def open(self, link: InstanceLink, half: Half) -> None:
         assert (link, half) not in self._wires
         wire = self.dial(link.address.ip, link.address.port, CONNECT_SECONDS)
         self._wires[link, half] = wire
         self._where[wire] = (link, half)
         self._asked[wire] = deque()
 
-    def close(self, link: Link, half: Half) -> None:
+    def close(self, link: InstanceLink, half: Half) -> None:
         wire = self._wires.pop((link, half))
         del self._where[wire]
         wire.close()
 
-    def send(self, link: Link, request: Request) -> None:
+    def send(self, link: InstanceLink, request: Request) -> None:
         self._hold_unsaved()
         wire = self._wires[link, "commands"]
         words = tuple(word.upper() for word in request.argv[:2])
@@ -222,10 +222,10 @@ class Sentinel(Host, Outside):
         if request.argv[0] == b"SENTINEL" and request.argv[5] != b"*":
             self._voted = True
 
-    def subscribe(self, link: Link, argv: Sequence[bytes]) -> None:
+    def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         self._wires[link, "messages"].send(list(argv))
 
-    def local_ip(self, link: Link) -> str:
+    def local_ip(self, link: InstanceLink) -> str:
         return self.ip
 
     def resolve(self, host: str) -> str:
@@ -335,9 +335,9 @@ class Sentinel(Host, Outside):
 
     # Queries.
 
-    def links(self) -> dict[Link, list[Instance]]:
+    def links(self) -> dict[InstanceLink, list[Instance]]:
         """Return all links, with the instances that should use them."""
-        links: dict[Link, list[Instance]] = {}
+        links: dict[InstanceLink, list[Instance]] = {}
         for master in self.machine.state.masters.values():
             for instance in master.instances():
                 links.setdefault(instance.link, []).append(instance)

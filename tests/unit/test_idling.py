@@ -14,7 +14,7 @@ from sentrio.cluster.mode.bus import BusLink
 from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, has_periodic_work
 from sentrio.node.system.timer import TrioTimer
 from tests.inprocess import LocalServer
-from tests.unit.cluster.test_routing import MINE, ClusterNode
+from tests.unit.cluster.test_routing import MINE, LocalNode
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def server() -> Iterator[LocalServer]:
 
 
 def test_every_part_with_periodic_work_has_its_say(tmp_path: Path) -> None:
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     for component in node.engine.components:
         kind = type(component)
         answers = kind.idle_time is not Component.idle_time
@@ -52,7 +52,7 @@ def test_what_must_not_wait(server: LocalServer, begin: str, end: str) -> None:
 
 
 def test_a_node_of_a_cluster_rests_until_its_next_ping(tmp_path: Path) -> None:
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     cluster, other = node.cluster, node.other
     half = cluster.machine.settings.node_timeout // 2
     now = cluster.now()

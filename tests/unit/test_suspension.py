@@ -15,7 +15,7 @@ from sentrio.node.replication.replication import UNBLOCKED, Replication
 from sentrio.node.services.clients.pause import PAUSE_WRITE, Pause
 from sentrio.node.services.keys.expiration import Expiration
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
-from tests.unit.cluster.test_routing import ClusterNode
+from tests.unit.cluster.test_routing import LocalNode
 from tests.wire import NULL_BULK, OK, PONG, Argument, Error
 
 # A script is suspended here, since it looks at the real clock, which is far ahead of the test's.
@@ -30,9 +30,9 @@ def server() -> Iterator[LocalServer]:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ClusterNode]:
-    with ClusterNode(tmp_path) as local:
-        assert isinstance(local, ClusterNode)
+def node(tmp_path: Path) -> Iterator[LocalNode]:
+    with LocalNode(tmp_path) as local:
+        assert isinstance(local, LocalNode)
         yield local
 
 
@@ -157,7 +157,7 @@ def test_client_that_has_gone_is_not_subscribed_by_its_transaction(server: Local
 
 @pytest.mark.parametrize("fault", ["down", "moved"])
 def test_change_of_the_cluster_does_not_stop_the_script_halfway(
-    node: ClusterNode, fault: str
+    node: LocalNode, fault: str
 ) -> None:
     write = "redis.call('INCR', KEYS[1])"
     caller = suspend(node, write + SPIN + "return " + write, "b")
@@ -170,7 +170,7 @@ def test_change_of_the_cluster_does_not_stop_the_script_halfway(
     assert isinstance(caller("EVAL", "return redis.call('INCR', 'b')", 0), Error)
 
 
-def test_postponed_request_keeps_its_asking(node: ClusterNode) -> None:
+def test_postponed_request_keeps_its_asking(node: LocalNode) -> None:
     node.state.importing[key_slot(b"a")] = node.other
     client = node.connect()
     client("ASKING")

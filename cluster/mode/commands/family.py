@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.state import Node
+from sentrio.cluster.machine.state import ClusterNode
 from sentrio.node.engine.component import Component
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import ReplyError
@@ -32,7 +32,7 @@ class ClusterFamily(Component):
             raise ReplyError(DISABLED)
         return self._cluster
 
-    def _find(self, name: bytes, text: bytes = b"ERR Unknown node %b") -> Node:
+    def _find(self, name: bytes, text: bytes = b"ERR Unknown node %b") -> ClusterNode:
         """Return the node with that name. Raises ReplyError with ``text`` if it is unknown."""
         node = self._mode.state.find(name.decode("latin-1"))
         if node is None:

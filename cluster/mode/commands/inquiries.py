@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily
-from sentrio.cluster.mode.commands.topology import Topology
+from sentrio.cluster.mode.commands.topology import TopologyEncoder
 from sentrio.cluster.mode.contacts import (
     ENDPOINT_HOSTNAME,
     ENDPOINT_IP,
@@ -19,7 +19,7 @@ from sentrio.cluster.mode.contacts import (
     find_audience,
 )
 from sentrio.cluster.mode.description import describe_node, describe_nodes
-from sentrio.cluster.mode.routing import Router
+from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.information import MOMENT_NS
 from sentrio.node.engine.session import Session
@@ -43,15 +43,17 @@ ENDPOINTS: Final = {
 
 
 class ClusterInquiries(ClusterFamily):
-    """The subcommands that change nothing. ``router`` has the preferred type of endpoint."""
+    """The subcommands that change nothing. ``redirector`` has the preferred type of endpoint."""
 
-    def __init__(self, engine: Engine, cluster: Cluster | None, router: Router | None) -> None:
+    def __init__(
+        self, engine: Engine, cluster: Cluster | None, redirector: Redirector | None
+    ) -> None:
         super().__init__(engine, cluster)
         self._info = CachedReply(self._encode_info)
-        self._router = router
-        self._topology: Topology | None = None
+        self._redirector = redirector
+        self._topology: TopologyEncoder | None = None
         if cluster is not None:
-            self._topology = Topology(cluster.state, cluster.replication_offset)
+            self._topology = TopologyEncoder(cluster.state, cluster.replication_offset)
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -264,11 +266,13 @@ class ClusterInquiries(ClusterFamily):
     )
     def list_slots(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return for each range: first slot, last slot, master, replicas."""
-        if self._topology is None or self._router is None:
+        if self._topology is None or self._redirector is None:
             raise ReplyError(DISABLED)
-        router = self._router
+        redirector = self._redirector
         audience = find_audience(self._mode.state, ctx)
-        return self._topology.tell_slots(router.endpoint, ctx.protocol, ctx.socket.is_tls, audience)
+        return self._topology.tell_slots(
+            redirector.endpoint, ctx.protocol, ctx.socket.is_tls, audience
+        )
 
     @GROUP.command(
         "cluster|shards",
@@ -281,7 +285,7 @@ class ClusterInquiries(ClusterFamily):
     )
     def list_shards(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the slots and nodes of each shard."""
-        if self._topology is None or self._router is None:
+        if self._topology is None or self._redirector is None:
             raise ReplyError(DISABLED)
         audience = find_audience(self._mode.state, ctx)
-        return self._topology.tell_shards(self._router.endpoint, ctx.protocol, audience)
+        return self._topology.tell_shards(self._redirector.endpoint, ctx.protocol, audience)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import slot_moves
 from sentrio.cluster.machine.slot_moves import SlotMove
-from sentrio.cluster.machine.state import Node
+from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import Group
@@ -112,7 +112,7 @@ class SlotImportCommands(ClusterFamily):
         self._migration.requests.send(source, slots, self.engine.blocking.wait(ctx, argv, 0, None))
         return NO_REPLY
 
-    def _find_source(self, slots: int) -> Node:
+    def _find_source(self, slots: int) -> ClusterNode:
         """Return the owner of slots that this node may import now. Raises ReplyError."""
         state = self._mode.state
         assert self._migration is not None
@@ -121,7 +121,7 @@ class SlotImportCommands(ClusterFamily):
         if state.migrating or state.importing:
             raise ReplyError(b"ERR all slot states must be STABLE to start a slot migration task.")
         awaited = self._mode.machine.slot_moves.imported | self._migration.requests.slots
-        owners: set[Node] = set()
+        owners: set[ClusterNode] = set()
         for first, last in find_ranges(slots):
             if awaited & (1 << last + 1) - (1 << first):
                 raise ReplyError(

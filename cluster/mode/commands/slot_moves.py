@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slot_moves import (
     SUCCESS,
+    MoveRefused,
     NotYet,
-    Refused,
     SlotMove,
     combine_ranges,
     parse_ranges,
 )
-from sentrio.cluster.machine.state import Node
+from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
@@ -72,7 +72,7 @@ class SlotMoveCommands(ClusterFamily):
     def migrate(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK at once. GETSLOTMIGRATIONS tells the result. An error changes nothing."""
         cluster = self._mode
-        wanted: list[tuple[list[tuple[int, int]], Node]] = []
+        wanted: list[tuple[list[tuple[int, int]], ClusterNode]] = []
         taken = 0
         args = ArgumentCursor(argv, 2)
         while args.remaining():
@@ -91,7 +91,7 @@ class SlotMoveCommands(ClusterFamily):
         cluster.settle()
         return OK
 
-    def _find_target(self, name: bytes) -> Node:
+    def _find_target(self, name: bytes) -> ClusterNode:
         state = self._mode.state
         if len(name) != NAME_LENGTH:
             raise ReplyError(b"ERR Invalid node name: %b" % name)
@@ -225,7 +225,7 @@ class SlotMoveCommands(ClusterFamily):
             assert ctx.running is not None
             self.engine.blocking.postpone(ctx, ctx.running, argv)
             return NO_REPLY
-        except Refused as refusal:
+        except MoveRefused as refusal:
             text = b"ERR " + str(refusal).encode()
             migration.requests.answer(source, combine_ranges(ranges), Error(text))
             raise ReplyError(text) from None

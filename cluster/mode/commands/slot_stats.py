@@ -25,7 +25,7 @@ from sentrio.node.services.pubsub import PubSub, ignore_message
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster
-    from sentrio.cluster.mode.routing import Router
+    from sentrio.cluster.mode.routing import Redirector
     from sentrio.node.engine.component import Component
     from sentrio.node.engine.engine import Engine
 
@@ -43,21 +43,21 @@ BAD_LIMIT: Final = b"ERR Limit has to lie in between 1 and 16384 (maximum number
 
 
 class SlotStatsCommand(ClusterFamily):
-    """The command, and what it needs to be measured. ``router`` finds the slot of a request."""
+    """The command, and what it needs to be measured. ``redirector`` finds the slot of a request."""
 
     def __init__(
         self,
         engine: Engine,
         cluster: Cluster | None,
-        router: Router | None = None,
+        redirector: Redirector | None = None,
         components: Sequence[Component] = (),
     ) -> None:
         super().__init__(engine, cluster)
         self._figures: list[bytes] = [KEYS]  # what replies contain
         self._stats: SlotStats | None = None  # None while neither time nor bytes are measured
-        if cluster is None or router is None:
+        if cluster is None or redirector is None:
             return
-        self._router = router
+        self._redirector = redirector
         self._pubsub = find_component(components, PubSub)
         self._replicas = find_component(components, Replication).master_side
         cluster.on_slots_moved = self._forget
@@ -76,7 +76,7 @@ class SlotStatsCommand(ClusterFamily):
             return
         log = self.engine.command_log
         if self._stats is None:
-            stats = SlotStats(self._router, self.engine.keyspace, lambda: self._replicas.online)
+            stats = SlotStats(self._redirector, self.engine.keyspace, lambda: self._replicas.online)
             self.engine.meter.observe(stats.observe, True)
             self.engine.meter.on_exec.append(stats.end_transaction)
             self._pubsub.on_shard_message = stats.count_message

@@ -125,7 +125,7 @@ class SlotCommands(ClusterFamily):
         tips=("nondeterministic_output", "request_policy:special", "response_policy:special"),
     )
     def scan(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the next cursor and some keys. The router has checked the slot of the cursor."""
+        """Return the next cursor and some keys. The redirector has checked the cursor's slot."""
         self._mode  # noqa: B018 raises
         words, chosen = _take_slot(argv)
         options = scan_options(words, 2, takes_type=True)

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from sentrio.cluster.machine.slots import SlotRanges
-from sentrio.cluster.machine.state import FAIL, HANDSHAKE, MASTER, REPLICA, Node, State
+from sentrio.cluster.machine.state import FAIL, HANDSHAKE, MASTER, REPLICA, ClusterNode, State
 from sentrio.cluster.mode.contacts import (
     ENDPOINT_HOSTNAME,
     ENDPOINT_IP,
@@ -49,7 +49,7 @@ class _Replies:
         self.each_shard: dict[str, CachedReply] = {}  # by the master's name
 
 
-class Topology:
+class TopologyEncoder:
     """Encodes the replies, for a ``cluster-preferred-endpoint-type``, an audience and a version of
     RESP.
 
@@ -114,14 +114,14 @@ class Topology:
                 shards.append(kept.tell((node.slot_ranges, members), protocol).wire)
         return replies.shards.tell(shards, protocol)
 
-    def _offset_of(self, node: Node) -> int:
+    def _offset_of(self, node: ClusterNode) -> int:
         return self._own_offset() if node is self._state.myself else node.offset
 
-    def _serves(self, replica: Node) -> bool:
+    def _serves(self, replica: ClusterNode) -> bool:
         """Return whether a replica is reachable and has loaded its data."""
         return not replica.flags & FAIL and self._offset_of(replica) != 0
 
-    def _describe(self, node: Node, endpoint: int, audience: Network | None) -> Member:
+    def _describe(self, node: ClusterNode, endpoint: int, audience: Network | None) -> Member:
         offset = self._offset_of(node)
         health = b"online"
         if node.flags & FAIL:
@@ -136,7 +136,7 @@ class Topology:
         return (place, tls_port, node.flags & MASTER != 0, offset, health)
 
 
-def _locate(node: Node, endpoint: int, tls: bool, audience: Network | None) -> Place:
+def _locate(node: ClusterNode, endpoint: int, tls: bool, audience: Network | None) -> Place:
     if audience is None:
         return (node.name, endpoint, node.ip, node.hostname, node.client_port(tls))
     contact = find_contact(node, endpoint, audience)

@@ -16,8 +16,8 @@ import trio
 
 from sentrio.cluster.machine.slot_moves import FLUSHED, MovesOutside, SlotMove
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.machine.state import Node
-from sentrio.cluster.mode.migration.contact import Contact, Rejected
+from sentrio.cluster.machine.state import ClusterNode
+from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.migration.import_requests import ImportRequests
 from sentrio.cluster.mode.migration.slot_log import SlotLog
 from sentrio.cluster.mode.migration.slot_pause import SlotPause
@@ -47,7 +47,7 @@ from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster
-    from sentrio.cluster.mode.routing import Router
+    from sentrio.cluster.mode.routing import Redirector
     from sentrio.node.server.server import Server
 
 # How often to look whether the child has exited once it has written everything.
@@ -81,7 +81,11 @@ class SlotMigration(Component, MovesOutside):
     """The outside of the machine's moves."""
 
     def __init__(
-        self, server: Server, cluster: Cluster, router: Router, components: Sequence[Component]
+        self,
+        server: Server,
+        cluster: Cluster,
+        redirector: Redirector,
+        components: Sequence[Component],
     ) -> None:
         super().__init__(server.engine)
         self._server = server
@@ -89,12 +93,12 @@ class SlotMigration(Component, MovesOutside):
         self._config = server.config
         self._log = server.log
         self._cluster = cluster
-        self._router = router
+        self._redirector = redirector
         self._child = find_component(components, Child)
         self._migrate = find_component(components, Migration)
-        self._pause = SlotPause(self.engine, router)
-        self._contact = Contact(server, cluster)
-        self.requests = ImportRequests(self.engine, self._contact)
+        self._pause = SlotPause(self.engine, redirector)
+        self._dialer = MigrationDialer(server, cluster)
+        self.requests = ImportRequests(self.engine, self._dialer)
         self._moves = cluster.machine.slot_moves
         self._moves.outside = self
         self._nursery: trio.Nursery | None = None
@@ -166,13 +170,13 @@ class SlotMigration(Component, MovesOutside):
         self._cluster.settle()
         self._note_urgency()
 
-    def connect(self, move: SlotMove, target: Node) -> None:
+    def connect(self, move: SlotMove, target: ClusterNode) -> None:
         self._begin(self._connect, move, target)
 
-    async def _connect(self, move: SlotMove, target: Node) -> None:
+    async def _connect(self, move: SlotMove, target: ClusterNode) -> None:
         """Ask the target to import the slots. Then let the hub serve the connection."""
         try:
-            stream = await self._contact.ask(target, encode_message(move.request), "target")
+            stream = await self._dialer.ask(target, encode_message(move.request), "target")
         except Rejected as error:
             self._moves.fail(move, str(error))
             self._cluster.settle()
@@ -202,7 +206,7 @@ class SlotMigration(Component, MovesOutside):
         self._note_urgency()
         replica = Replica(session)
         replica.state = AWAITING
-        log = SlotLog(self.engine, self._router, move.slots, lambda: _wake(session))
+        log = SlotLog(self.engine, self._redirector, move.slots, lambda: _wake(session))
         stream = SlotSnapshot(self._server, self._child, move.slots)
         self._exports[move] = Export(move, replica, log, stream)
         self._moves.accepted(move, self._cluster.now())

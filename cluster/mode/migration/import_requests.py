@@ -10,8 +10,8 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.machine.state import Node
-from sentrio.cluster.mode.migration.contact import Contact, Rejected
+from sentrio.cluster.machine.state import ClusterNode
+from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.engine import Engine
 from sentrio.node.protocol.resp import Error, Reply, encode_request
@@ -24,7 +24,7 @@ SILENT: Final = Error(b"ERR The source node has agreed, but not connected. See i
 class ImportRequest:
     """A request, until the source has begun to send the slots, or refused."""
 
-    def __init__(self, source: Node, slots: int, wait: Wait) -> None:
+    def __init__(self, source: ClusterNode, slots: int, wait: Wait) -> None:
         self.source = source
         self.slots = slots  # as bits
         self.wait: Wait | None = wait  # None once the client has disconnected
@@ -40,10 +40,10 @@ class ImportRequest:
 class ImportRequests:
     """All requests without an answer. ``nursery`` is where they wait for one."""
 
-    def __init__(self, engine: Engine, contact: Contact) -> None:
+    def __init__(self, engine: Engine, dialer: MigrationDialer) -> None:
         self.nursery: trio.Nursery | None = None
         self._engine = engine
-        self._contact = contact
+        self._dialer = dialer
         self._pending: list[ImportRequest] = []
 
     @property
@@ -54,7 +54,7 @@ class ImportRequests:
             slots |= request.slots
         return slots
 
-    def send(self, source: Node, slots: int, wait: Wait) -> None:
+    def send(self, source: ClusterNode, slots: int, wait: Wait) -> None:
         """Ask for slots. ``wait`` ends with the name of the move, or with an error."""
         request = ImportRequest(source, slots, wait)
         self._pending.append(request)
@@ -69,10 +69,10 @@ class ImportRequests:
 
     async def _send(self, request: ImportRequest) -> None:
         bounds = [b"%d" % slot for pair in find_ranges(request.slots) for slot in pair]
-        me = self._contact.name.encode()
+        me = self._dialer.name.encode()
         words = [b"CLUSTER", b"MIGRATESLOTS", b"SLOTSRANGE", *bounds, b"NODE", me]
         try:
-            stream = await self._contact.ask(request.source, encode_request(words), "source")
+            stream = await self._dialer.ask(request.source, encode_request(words), "source")
         except Rejected as error:
             self._end(request, Error(b"ERR " + str(error).encode()))
             return

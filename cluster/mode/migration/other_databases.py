@@ -11,7 +11,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.mode.migration.contact import find_login
+from sentrio.cluster.mode.migration.dialer import find_login
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 if TYPE_CHECKING:

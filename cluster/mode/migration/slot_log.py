@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.machine.state import slot_bitmap
-from sentrio.cluster.mode.routing import Router
+from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.protocol.resp import encode_request, take_requests
@@ -26,14 +26,23 @@ class SlotLog:
     ``wake`` is called with the first change of a batch, so that the hub runs its barriers.
     """
 
-    __slots__ = ("flushed", "_engine", "_router", "_slots", "_wake", "_fresh", "_db", "_sent_db")
+    __slots__ = (
+        "flushed",
+        "_engine",
+        "_redirector",
+        "_slots",
+        "_wake",
+        "_fresh",
+        "_db",
+        "_sent_db",
+    )
 
     def __init__(
-        self, engine: Engine, router: Router, slots: int, wake: Callable[[], None]
+        self, engine: Engine, redirector: Redirector, slots: int, wake: Callable[[], None]
     ) -> None:
         self.flushed = False  # all data were deleted, by FLUSHALL or FLUSHDB
         self._engine = engine
-        self._router = router
+        self._redirector = redirector
         self._slots = slot_bitmap(slots)
         self._wake = wake
         self._fresh: list[bytes] = []  # what the log has passed on since the last take()
@@ -70,7 +79,7 @@ class SlotLog:
                 self._db = argv[1]
             elif command.name in FLUSHES:
                 self.flushed = True
-            elif self._has(self._router.find_slot(command, argv)):
+            elif self._has(self._redirector.find_slot(command, argv)):
                 if self._db != self._sent_db:
                     parts.append(encode_request([b"SELECT", self._db]))
                     self._sent_db = self._db

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.mode.routing import Router
+from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_PAUSE
@@ -18,12 +18,12 @@ WRITING_SCRIPTS: Final = frozenset((b"eval", b"evalsha", b"fcall"))
 class SlotPause:
     """The guard that postpones them. It is installed only during a pause."""
 
-    __slots__ = ("slots", "_engine", "_router")
+    __slots__ = ("slots", "_engine", "_redirector")
 
-    def __init__(self, engine: Engine, router: Router) -> None:
+    def __init__(self, engine: Engine, redirector: Redirector) -> None:
         self.slots = 0  # as bits
         self._engine = engine
-        self._router = router
+        self._redirector = redirector
 
     def set(self, slots: int) -> None:
         """Postpone writes to exactly these slots. Resume the other ones that were postponed."""
@@ -62,7 +62,7 @@ class SlotPause:
     def _concerns(self, command: Command, argv: list[bytes]) -> bool:
         if command.name in WRITING_SCRIPTS:
             return True
-        slot = self._router.find_slot(command, argv)
+        slot = self._redirector.find_slot(command, argv)
         if slot < 0:
             return command.flags & WRITE != 0
         return self.slots >> slot & 1 != 0

@@ -12,7 +12,7 @@ import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.top.observer import Observer
-from sentrio.cluster.operator.top.survey import Node, Role, Survey
+from sentrio.cluster.operator.top.survey import NodeStatus, Role, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -33,7 +33,7 @@ class Plan:
     warning: str = ""
 
 
-def plan_failover(observer: Observer, node: Node) -> Plan:
+def plan_failover(observer: Observer, node: NodeStatus) -> Plan:
     """Return how a replica is promoted: this one, or the best one of this master.
 
     Raises Refused if there is none.
@@ -64,7 +64,7 @@ def plan_failover(observer: Observer, node: Node) -> Plan:
     return Plan(question, partial(_request, observer, master.address, requests), warning)
 
 
-def choose_replica(survey: Survey, node: Node) -> tuple[Node, Node]:
+def choose_replica(survey: Survey, node: NodeStatus) -> tuple[NodeStatus, NodeStatus]:
     """Return the replica to promote and its master. Raises Refused."""
     if node.role is Role.SENTINEL:
         raise Refused("Choose a master or a replica.")
@@ -79,7 +79,7 @@ def choose_replica(survey: Survey, node: Node) -> tuple[Node, Node]:
     return min(able, key=lambda n: (n.level, n.lag or 0, n.address)), node
 
 
-def choose_method(survey: Survey, master: Node) -> tuple[str, ...]:
+def choose_method(survey: Survey, master: NodeStatus) -> tuple[str, ...]:
     """Return the option of CLUSTER FAILOVER: none if the master can take part.
 
     Without the majority of the masters, no replica is elected, so it has to take over by itself.
@@ -106,7 +106,7 @@ async def _send(observer: Observer, address: Address, *words: str | int) -> None
 
 
 async def _replace_alone(
-    observer: Observer, master: Node, new: Address, others: Sequence[Address]
+    observer: Observer, master: NodeStatus, new: Address, others: Sequence[Address]
 ) -> None:
     """Replace a master that neither a cluster nor sentinels take care of."""
     observer.expect_failover(master.address)

@@ -33,7 +33,7 @@ from sentrio.cluster.operator.top.guest import Guest
 from sentrio.cluster.operator.top.observer import Observer
 from sentrio.cluster.operator.top.owner import Owner
 from sentrio.cluster.operator.top.panels import Confirmation, ListingPage
-from sentrio.cluster.operator.top.survey import Event, Level, Node, Survey
+from sentrio.cluster.operator.top.survey import Event, Level, NodeStatus, Survey
 from sentrio.cluster.operator.top.table import (
     choose_columns,
     draw_failover,
@@ -180,7 +180,7 @@ class Top(App[int]):
 
     # Keys
 
-    def find_chosen(self) -> Node | None:
+    def find_chosen(self) -> NodeStatus | None:
         """Return the chosen node or sentinel."""
         chosen = self._first("#nodes", Chooser).chosen
         return next((node for node in self.survey.all() if str(node.address) == chosen), None)

@@ -5,7 +5,15 @@ from __future__ import annotations
 import datetime as dt
 from typing import Final
 
-from sentrio.cluster.operator.top.survey import CONNECTING, LINK_DOWN, OK, Level, Node, Role, Survey
+from sentrio.cluster.operator.top.survey import (
+    CONNECTING,
+    LINK_DOWN,
+    OK,
+    Level,
+    NodeStatus,
+    Role,
+    Survey,
+)
 
 RECENT: Final = dt.timedelta(seconds=5)
 """How long the consequences of a failover are not reported again as events of their own."""
@@ -15,7 +23,7 @@ def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, 
     """Return the events. Figures are ignored."""
     events: list[tuple[str, Level]] = []
     promoted = {failover.new for failover in after.failovers if now - failover.at < RECENT}
-    changes: dict[tuple[str, Level], list[Node]] = {}
+    changes: dict[tuple[str, Level], list[NodeStatus]] = {}
     old = {node.address: node for node in before.all()}
     for node in after.all():
         was = old.pop(node.address, None)
@@ -45,7 +53,7 @@ def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, 
     return events
 
 
-def _is_orphaned(node: Node, was: Node, after: Survey) -> bool:
+def _is_orphaned(node: NodeStatus, was: NodeStatus, after: Survey) -> bool:
     """Return whether a replica has lost or regained its link only because its master failed."""
     if LINK_DOWN not in (node.state, was.state):
         return False
@@ -53,7 +61,7 @@ def _is_orphaned(node: Node, was: Node, after: Survey) -> bool:
     return master is not None and not master.answers
 
 
-def _describe(node: Node) -> str:
+def _describe(node: NodeStatus) -> str:
     if node.role is Role.MASTER:
         return f"a master with {node.slots.bit_count()} slots" if node.slots else "a master"
     return f"a replica of {node.master}"

@@ -23,7 +23,7 @@ from sentrio.cluster.operator.deployment.errors import (
 from sentrio.cluster.operator.deployment.local.folder import DEFAULT, read_size
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT
 from sentrio.cluster.operator.top.observer import Observer
-from sentrio.cluster.operator.top.survey import CONNECTING, Node, Survey
+from sentrio.cluster.operator.top.survey import CONNECTING, NodeStatus, Survey
 from sentrio.cluster.operator.top.table import format_lines
 from sentrio.help import Command
 from sentrio.node.client.address import LOOPBACK, Address
@@ -136,7 +136,7 @@ def format_json(survey: Survey) -> str:
     return json.dumps(document, indent=2)
 
 
-def _describe(node: Node) -> dict[str, Any]:
+def _describe(node: NodeStatus) -> dict[str, Any]:
     return {
         **asdict(node),
         "address": str(node.address),

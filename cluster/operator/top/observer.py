@@ -22,7 +22,7 @@ from sentrio.cluster.operator.top.owner import Owner
 from sentrio.cluster.operator.top.probes import number, read_master
 from sentrio.cluster.operator.top.reading import arrange, read_node, read_sentinel
 from sentrio.cluster.operator.top.sentinels import Sentinels
-from sentrio.cluster.operator.top.survey import Event, Failover, Node, Role, Survey
+from sentrio.cluster.operator.top.survey import Event, Failover, NodeStatus, Role, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -200,7 +200,7 @@ class Observer:
             is_cluster=bool(lines),
         )
 
-    def _read(self, address: Address, line: NodeLine | None, now: float) -> Node:
+    def _read(self, address: Address, line: NodeLine | None, now: float) -> NodeStatus:
         probe = self._nodes.probes[address]
         master = self._recognizer.successors.get(address)
         offset = None

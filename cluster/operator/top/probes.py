@@ -28,7 +28,7 @@ SECTIONS: Final = ("memory", "stats", "replication", "keyspace", "clients", "per
 """The sections of INFO that are shown."""
 
 
-class Probe:
+class ServerProbe:
     """Asks one server at regular intervals.
 
     ``silent_since`` is when the server stopped answering: when its connection ended, or when the
@@ -136,7 +136,7 @@ def _is_refused(reply: Reply) -> bool:
     return isinstance(reply, ErrorReply) and reply.code in ("NOAUTH", "NOPERM")
 
 
-class NodeProbe(Probe):
+class NodeProbe(ServerProbe):
     """Asks a node for its figures.
 
     ``lines`` is its last view of the cluster. Only one of the nodes is asked for it

@@ -7,9 +7,9 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.top.probes import NodeProbe, Probe, number
+from sentrio.cluster.operator.top.probes import NodeProbe, ServerProbe, number
 from sentrio.cluster.operator.top.sentinels import SentinelProbe
-from sentrio.cluster.operator.top.survey import CONNECTING, LINK_DOWN, OK, Level, Node, Role
+from sentrio.cluster.operator.top.survey import CONNECTING, LINK_DOWN, OK, Level, NodeStatus, Role
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys
 from sentrio.node.client.topology import NodeLine
@@ -26,7 +26,7 @@ def read_node(
     offset: int | None,
     now: float,
     end: str,
-) -> Node:
+) -> NodeStatus:
     """Return a node's row.
 
     ``line`` is the cluster's view of it. ``master`` is the master that it follows, or its successor
@@ -44,7 +44,7 @@ def read_node(
     lag = None
     if role is Role.REPLICA and offset is not None and silence is None:
         lag = max(0, offset - number(info, "slave_repl_offset"))
-    return Node(
+    return NodeStatus(
         address,
         role,
         master,
@@ -86,7 +86,7 @@ def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:
     return OK, "", Level.GOOD
 
 
-def describe_silence(probe: Probe, silence: float, end: str = "") -> State:
+def describe_silence(probe: ServerProbe, silence: float, end: str = "") -> State:
     """Return the state of a server that does not answer.
 
     For how long is known only if it has answered before.
@@ -114,7 +114,7 @@ def describe_version(server: Mapping[str, str]) -> str:
 
 def read_sentinel(
     address: Address, probe: SentinelProbe, masters: Iterable[Address], now: float, end: str
-) -> Node:
+) -> NodeStatus:
     """Return a sentinel's row. ``masters`` are the masters that are shown."""
     silence = probe.measure_silence(now)
     shown = set(masters)
@@ -128,7 +128,7 @@ def read_sentinel(
         state, level = "failing over", Level.PASSING
     elif down := sum(master.is_down for master in watched):
         state, detail, level = "master down", "" if down == 1 else f"({down})", Level.BAD
-    return Node(
+    return NodeStatus(
         address,
         Role.SENTINEL,
         monitored=len(probe.masters),
@@ -140,17 +140,17 @@ def read_sentinel(
     )
 
 
-def arrange(nodes: Sequence[Node]) -> list[Node]:
+def arrange(nodes: Sequence[NodeStatus]) -> list[NodeStatus]:
     """Return each master followed by its replicas, and those by their own replicas.
 
     The masters are in the order of their slots, or of their addresses.
     """
-    followers: dict[Address | None, list[Node]] = {}
+    followers: dict[Address | None, list[NodeStatus]] = {}
     addresses = {node.address for node in nodes}
     for node in sorted(nodes, key=_rank):
         master = node.master if node.master in addresses else None
         followers.setdefault(master, []).append(node)
-    found: list[Node] = []
+    found: list[NodeStatus] = []
 
     def visit(address: Address | None) -> None:
         for node in followers.pop(address, ()):
@@ -164,7 +164,7 @@ def arrange(nodes: Sequence[Node]) -> list[Node]:
     return found
 
 
-def _rank(node: Node) -> tuple[bool, int, Address]:
+def _rank(node: NodeStatus) -> tuple[bool, int, Address]:
     """Sort by the first slot. Masters without slots and other nodes come last."""
     first = (node.slots & -node.slots).bit_length()
     return first == 0, first, node.address

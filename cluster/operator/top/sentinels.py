@@ -22,7 +22,7 @@ from sentrio.cluster.operator.top.monitoring import (
     read_masters,
     read_peers,
 )
-from sentrio.cluster.operator.top.probes import Probe
+from sentrio.cluster.operator.top.probes import ServerProbe
 from sentrio.cluster.operator.top.survey import Event, Failover
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word, parse_pairs
@@ -136,7 +136,7 @@ class Sentinels:
             self._on_event(event)
 
 
-class SentinelProbe(Probe):
+class SentinelProbe(ServerProbe):
     """Asks a sentinel for its masters, and for the other sentinels of one of them."""
 
     def __init__(

@@ -37,7 +37,7 @@ class Level(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class NodeStatus:
     """A node or a sentinel, and its last figures.
 
     ``master`` is the address of the master that a replica follows. A failed master that was
@@ -103,27 +103,27 @@ class Survey:
     ``failovers`` and ``events`` have the latest first.
     """
 
-    nodes: tuple[Node, ...]
-    sentinels: tuple[Node, ...] = ()
+    nodes: tuple[NodeStatus, ...]
+    sentinels: tuple[NodeStatus, ...] = ()
     failovers: tuple[Failover, ...] = ()
     events: tuple[Event, ...] = ()
     is_cluster: bool = False
 
     @property
-    def masters(self) -> list[Node]:
+    def masters(self) -> list[NodeStatus]:
         """The masters that answer or have slots."""
         return [n for n in self.nodes if n.role is Role.MASTER and (n.answers or n.slots)]
 
-    def replicas_of(self, address: Address) -> list[Node]:
+    def replicas_of(self, address: Address) -> list[NodeStatus]:
         """Return the replicas of a master."""
         return [n for n in self.nodes if n.role is Role.REPLICA and n.master == address]
 
-    def all(self) -> Iterator[Node]:
+    def all(self) -> Iterator[NodeStatus]:
         """Yield all nodes, then all sentinels."""
         yield from self.nodes
         yield from self.sentinels
 
-    def find(self, address: Address) -> Node | None:
+    def find(self, address: Address) -> NodeStatus | None:
         """Return the node or sentinel at an address."""
         return next((node for node in self.all() if node.address == address), None)
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from rich.text import Text
 
-from sentrio.cluster.operator.top.survey import Failover, Level, Node, Role, Survey
+from sentrio.cluster.operator.top.survey import Failover, Level, NodeStatus, Role, Survey
 from sentrio.node.protocol.slots import SLOTS
 
 STYLES: Final = {Level.GOOD: "green", Level.PASSING: "yellow", Level.BAD: "bold red"}
@@ -30,10 +30,10 @@ class Column:
 
     name: str
     width: int
-    draw: Callable[[Node, int], Text]
+    draw: Callable[[NodeStatus, int], Text]
     is_number: bool = False
 
-    def cell(self, node: Node) -> Text:
+    def cell(self, node: NodeStatus) -> Text:
         """Return a node's cell, padded to the width."""
         text = self.draw(node, self.width)
         text.truncate(self.width, overflow="ellipsis")
@@ -81,19 +81,19 @@ def choose_columns(survey: Survey, width: int) -> list[Column]:
     return chosen
 
 
-def _name(node: Node) -> str:
+def _name(node: NodeStatus) -> str:
     return f"{'└ ' if node.master is not None else ''}{node.address}"
 
 
-def _draw_role(node: Node, _: int) -> Text:
+def _draw_role(node: NodeStatus, _: int) -> Text:
     return Text(node.role.value, style="dim")
 
 
-def _draw_slots_or_role(node: Node, width: int) -> Text:
+def _draw_slots_or_role(node: NodeStatus, width: int) -> Text:
     return (_draw_role if node.role is Role.SENTINEL else _draw_slots)(node, width)
 
 
-def _draw_slots(node: Node, width: int) -> Text:
+def _draw_slots(node: NodeStatus, width: int) -> Text:
     """Draw which part of all slots a master has. Half a column is the smallest step."""
     if node.role is Role.SENTINEL:
         return Text(count(node.monitored, "master") if node.answers else "", "dim")
@@ -117,35 +117,35 @@ def _covers(slots: int, part: int, parts: int) -> bool:
     return 2 * (slots >> first & mask).bit_count() >= end - first
 
 
-def _draw_number(node: Node, text: str) -> Text:
+def _draw_number(node: NodeStatus, text: str) -> Text:
     """Return a figure of a node that answers. Other figures would be out of date."""
     return Text(text if node.answers and node.role is not Role.SENTINEL else "")
 
 
-def _draw_keys(node: Node, width: int) -> Text:
+def _draw_keys(node: NodeStatus, width: int) -> Text:
     return _draw_number(node, format_count(node.keys, width))
 
 
-def _draw_memory(node: Node, width: int) -> Text:
+def _draw_memory(node: NodeStatus, width: int) -> Text:
     used = format_bytes(node.memory)
     if node.memory_limit and width > 2 * len(used) + 1:
         used = f"{used} / {format_bytes(node.memory_limit)}"
     return _draw_number(node, used)
 
 
-def _draw_ops(node: Node, width: int) -> Text:
+def _draw_ops(node: NodeStatus, width: int) -> Text:
     return _draw_number(node, format_count(node.ops, width))
 
 
-def _draw_clients(node: Node, width: int) -> Text:
+def _draw_clients(node: NodeStatus, width: int) -> Text:
     return _draw_number(node, format_count(node.clients, width))
 
 
-def _draw_lag(node: Node, _: int) -> Text:
+def _draw_lag(node: NodeStatus, _: int) -> Text:
     return _draw_number(node, "" if node.lag is None else format_bytes(node.lag))
 
 
-def draw_state(node: Node) -> Text:
+def draw_state(node: NodeStatus) -> Text:
     """Return the state, with how long it has lasted."""
     text = Text(node.state, STYLES[node.level])
     if node.detail:
@@ -217,7 +217,7 @@ def draw_header(columns: Sequence[Column]) -> Text:
     return Text(" " * GAP, "dim").join(column.title for column in columns)
 
 
-def draw_row(columns: Sequence[Column], node: Node) -> Text:
+def draw_row(columns: Sequence[Column], node: NodeStatus) -> Text:
     """Return the line of a node."""
     return Text(" " * GAP).join(column.cell(node) for column in columns)
 

@@ -29,8 +29,8 @@ from sentrio.cluster.machine.state import (
     MASTER,
     PFAIL,
     REPLICA,
-    Link,
-    Node,
+    ClusterLink,
+    ClusterNode,
     State,
     slot_bitmap,
     slot_bits,
@@ -84,7 +84,7 @@ class Fake:
         self.flags = 0  # other than its role
         self.reachable = True
         self.responsive = True
-        self.link: Link | None = None  # the connection that it has opened to the machine
+        self.link: ClusterLink | None = None  # the connection that it has opened to the machine
 
 
 class Stage(Outside):
@@ -111,9 +111,9 @@ class Stage(Outside):
         self.is_linked = True  # the replication link is up
         self.is_withholding = False  # this master has restarted without a replica's data
         self.keys: set[int] = set()  # slots that have keys here
-        self._ends: dict[Link, Fake] = {}
-        self._opening: list[Link] = []
-        self._pongs: list[Link] = []
+        self._ends: dict[ClusterLink, Fake] = {}
+        self._opening: list[ClusterLink] = []
+        self._pongs: list[ClusterLink] = []
         self.disk = self._form(masters, replicas)
         self.machine: Machine
         self.restart()
@@ -198,7 +198,7 @@ class Stage(Outside):
         """Deliver a packet from a node. ``fields`` replace the values that the node would send."""
         fake = self.fakes[sender]
         if fake.link is None:
-            link = fake.link = Link(None, True, self.now)
+            link = fake.link = ClusterLink(None, True, self.now)
             link.peer, link.local = fake.ip, OWN_IP
             self._ends[link] = fake
             self.machine.link_opened(link, self.now)
@@ -225,7 +225,7 @@ class Stage(Outside):
             setattr(packet, field, value)
         return packet
 
-    def _deliver(self, link: Link, packet: Packet) -> None:
+    def _deliver(self, link: ClusterLink, packet: Packet) -> None:
         self.machine.receive(link, decode(encode(packet)), self.now)
 
     def describe(self, about: str, flags: int = MASTER, age: int = 0) -> Gossip:
@@ -300,7 +300,7 @@ class Stage(Outside):
             self.machine.settle(self.now)
         self._save()
 
-    def _find_end(self, link: Link) -> Fake | None:
+    def _find_end(self, link: ClusterLink) -> Fake | None:
         """Return the node that accepts the connection, if there is one."""
         node = link.node
         assert node is not None
@@ -320,13 +320,13 @@ class Stage(Outside):
 
     # The outside of the machine.
 
-    def open_link(self, node: Node) -> Link:
-        link = Link(node, False, self.now)
+    def open_link(self, node: ClusterNode) -> ClusterLink:
+        link = ClusterLink(node, False, self.now)
         self._opening.append(link)
         self.connected.append(node.ip)
         return link
 
-    def send(self, link: Link, data: bytes) -> None:
+    def send(self, link: ClusterLink, data: bytes) -> None:
         self._save()
         fake = self._ends[link]
         packet = decode(data)
@@ -336,7 +336,7 @@ class Stage(Outside):
             if packet.type in (PING, MEET):
                 self._pongs.append(link)
 
-    def close_link(self, link: Link) -> None:
+    def close_link(self, link: ClusterLink) -> None:
         if link in self._opening:
             self._opening.remove(link)
         fake = self._ends.pop(link, None)
@@ -345,7 +345,7 @@ class Stage(Outside):
             if fake.link is link:
                 fake.link = None
 
-    def follow(self, master: Node) -> None:
+    def follow(self, master: ClusterNode) -> None:
         self.following = master.ip
         self.actions.append(f"follow {master.name[0]}")
 
@@ -353,7 +353,7 @@ class Stage(Outside):
         self.following = ""
         self.actions.append("promote")
 
-    def is_following(self, master: Node) -> bool:
+    def is_following(self, master: ClusterNode) -> bool:
         return self.following != "" and (self.receives_stream or self.following == master.ip)
 
     def replication_offset(self) -> int:
@@ -419,7 +419,7 @@ class Stage(Outside):
         """Return the letters of the nodes that packets of a type were sent to, in order."""
         return "".join(sorted(sent.to for sent in self.sent if sent.packet.type == type))
 
-    def node(self, letter: str) -> Node:
+    def node(self, letter: str) -> ClusterNode:
         """Return the machine's record of a node."""
         return self.machine.state.nodes[full_name(letter)]
 

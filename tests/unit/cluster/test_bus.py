@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.machine.state import MASTER, Node
+from sentrio.cluster.machine.state import MASTER, ClusterNode
 from sentrio.cluster.mode.bus import Bus, BusLink
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
@@ -67,7 +67,7 @@ class Scene:
         self.bus.serve(machine)
         listener = socket.create_server(("127.0.0.1", 0))
         self.bus.listeners.append(SystemNetwork().wrap_listener(listener))
-        self.node = Node("b" * 40, MASTER, 1)
+        self.node = ClusterNode("b" * 40, MASTER, 1)
         self.node.ip, self.node.port = "127.0.0.1", 1
 
 

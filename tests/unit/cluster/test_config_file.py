@@ -15,7 +15,7 @@ from sentrio.cluster.machine.state import (
     MASTER,
     MYSELF,
     PFAIL,
-    Node,
+    ClusterNode,
     State,
     draw_name,
     slot_bits,
@@ -33,9 +33,9 @@ ANNOUNCED = "ipv6=2001:db8::1;tls-port=1;for=10.0.0.0/8,host,2"
 def make_state(seed: int) -> State:
     """Make a random state with everything that the file can hold."""
     draw = random.Random(seed)
-    state = State(Node(draw_name(draw), MYSELF | MASTER, NOW))
+    state = State(ClusterNode(draw_name(draw), MYSELF | MASTER, NOW))
     for _ in range(draw.randrange(1, 8)):
-        state.add(Node(draw_name(draw), MASTER, NOW))
+        state.add(ClusterNode(draw_name(draw), MASTER, NOW))
     nodes = list(state.nodes.values())
     for i, node in enumerate(nodes):
         node.ip, node.port, node.bus_port = f"10.0.0.{i}", 7000 + i, 17000 + i
@@ -76,7 +76,7 @@ def test_a_node_that_has_no_line_is_not_referred_to() -> None:
     """A node in a handshake has a provisional name, which commands and packets may have used."""
     state = make_state(1)
     myself, replica = state.myself, state.masters()[-1]
-    stranger = Node("f" * 40, HANDSHAKE, NOW)
+    stranger = ClusterNode("f" * 40, HANDSHAKE, NOW)
     state.add(stranger)
     state.set_master(replica, stranger)
     state.migrating, state.importing = {1: stranger, 2: replica}, {3: stranger}

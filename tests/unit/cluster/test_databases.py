@@ -12,7 +12,7 @@ import trio.testing
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.slot_contents import PORTION
 from tests.inprocess import LocalClient
-from tests.unit.cluster.test_routing import AGAIN, MINE, OTHER, ClusterNode, moved
+from tests.unit.cluster.test_routing import AGAIN, MINE, OTHER, LocalNode, moved
 from tests.wire import NULL_ARRAY, NULL_BULK, OK, QUEUED, Error
 
 SLOT = key_slot(MINE.encode())
@@ -20,14 +20,14 @@ ASK = Error(b"ASK %d 10.0.0.2:7002" % SLOT)
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ClusterNode]:
-    local = ClusterNode(tmp_path, "--cluster-databases", "3")
+def node(tmp_path: Path) -> Iterator[LocalNode]:
+    local = LocalNode(tmp_path, "--cluster-databases", "3")
     yield local
     local.close()
 
 
 @pytest.fixture
-def client(node: ClusterNode) -> LocalClient:
+def client(node: LocalNode) -> LocalClient:
     return node.connect()
 
 
@@ -53,7 +53,7 @@ def test_keys_move_between_databases(client: LocalClient) -> None:
     assert client("SWAPDB", 0, 1) == Error(b"ERR SWAPDB is not allowed in cluster mode")
 
 
-def test_clients_ask_for_slots_of_their_database(node: ClusterNode, client: LocalClient) -> None:
+def test_clients_ask_for_slots_of_their_database(node: LocalNode, client: LocalClient) -> None:
     client("SELECT", 1)
     client("SET", MINE, "1")
     assert client("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 1
@@ -79,7 +79,7 @@ def test_keys_of_any_database_keep_the_slots_here(client: LocalClient) -> None:
         assert words in reply.text
 
 
-def test_an_open_slot_is_open_in_each_database(node: ClusterNode, client: LocalClient) -> None:
+def test_an_open_slot_is_open_in_each_database(node: LocalNode, client: LocalClient) -> None:
     both = f"{{{MINE}}}both"
     client("SET", both, "1")
     client("SELECT", 1)
@@ -117,7 +117,7 @@ def test_keys_of_an_imported_slot_stay_in_their_database(client: LocalClient) ->
 
 
 def test_slots_are_listed_and_deleted_in_all_databases(
-    node: ClusterNode, client: LocalClient
+    node: LocalNode, client: LocalClient
 ) -> None:
     fill(client, PORTION + 1)
     contents = node.cluster.contents
@@ -143,7 +143,7 @@ def test_slots_are_listed_and_deleted_in_all_databases(
     assert node.keyspace.count == 0
 
 
-def test_a_listed_slot_may_change(node: ClusterNode, client: LocalClient) -> None:
+def test_a_listed_slot_may_change(node: LocalNode, client: LocalClient) -> None:
     """Keys that exist all the time are listed, whatever is deleted and added meanwhile."""
     fill(client, 3 * PORTION)
     lasting = {f"{{{MINE}}}{n}".encode() for n in range(0, 3 * PORTION, 7)}
@@ -161,7 +161,7 @@ def test_a_listed_slot_may_change(node: ClusterNode, client: LocalClient) -> Non
     assert lasting <= found
 
 
-async def delete_lost_slots(node: ClusterNode) -> None:
+async def delete_lost_slots(node: LocalNode) -> None:
     """Run the task that deletes the keys of lost slots until it has nothing to do."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(node.cluster._delete_stranded)
@@ -169,7 +169,7 @@ async def delete_lost_slots(node: ClusterNode) -> None:
         nursery.cancel_scope.cancel()
 
 
-def test_lost_slots_are_emptied_in_all_databases(node: ClusterNode, client: LocalClient) -> None:
+def test_lost_slots_are_emptied_in_all_databases(node: LocalNode, client: LocalClient) -> None:
     fill(client)
     node.state.move(1 << SLOT, node.other)
     node.cluster.delete_keys(1 << SLOT)
@@ -179,7 +179,7 @@ def test_lost_slots_are_emptied_in_all_databases(node: ClusterNode, client: Loca
 
 @pytest.mark.parametrize("count", [1, PORTION])
 def test_an_import_key_by_key_begins_without_outdated_keys(
-    node: ClusterNode, client: LocalClient, count: int
+    node: LocalNode, client: LocalClient, count: int
 ) -> None:
     fill(client, count)
     node.state.move(1 << SLOT, node.other)
@@ -198,7 +198,7 @@ def test_an_import_key_by_key_begins_without_outdated_keys(
     assert node.keyspace.count == 1
 
 
-def test_a_replica_keeps_its_masters_data(node: ClusterNode, client: LocalClient) -> None:
+def test_a_replica_keeps_its_masters_data(node: LocalNode, client: LocalClient) -> None:
     """A master that loses its last slots becomes a replica of their new owner."""
     fill(client)
     node.state.unassign_all(node.state.myself)
@@ -210,7 +210,7 @@ def test_a_replica_keeps_its_masters_data(node: ClusterNode, client: LocalClient
 
 
 def test_one_database_as_in_redis(tmp_path: Path) -> None:
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     client = node.connect()
     assert client("SELECT", 0) == OK
     assert client("SELECT", 1) == Error(b"ERR SELECT is not allowed in cluster mode")
@@ -230,7 +230,7 @@ def test_setslot_takes_valkeys_timeout(client: LocalClient) -> None:
     assert client(*migrating, "x") == Error(b"ERR timeout is not an integer or out of range")
 
 
-def test_clients_wait_in_their_database(node: ClusterNode, client: LocalClient) -> None:
+def test_clients_wait_in_their_database(node: LocalNode, client: LocalClient) -> None:
     waiting = node.connect()
     waiting("SELECT", 2)
     waiting.send("BLPOP", MINE, 0)
@@ -244,7 +244,7 @@ def test_clients_wait_in_their_database(node: ClusterNode, client: LocalClient) 
     assert waiting.read() == moved(MINE)
 
 
-def test_watched_keys_of_another_database(node: ClusterNode, client: LocalClient) -> None:
+def test_watched_keys_of_another_database(node: LocalNode, client: LocalClient) -> None:
     other = node.connect()
     other("SELECT", 1)
     client("WATCH", MINE)

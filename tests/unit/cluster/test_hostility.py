@@ -11,12 +11,12 @@ import pytest
 
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.message import Gossip, Malformed, Packet, decode, encode
-from sentrio.cluster.machine.state import MASTER, REPLICA, Link, Node, slot_bitmap
+from sentrio.cluster.machine.state import MASTER, REPLICA, ClusterLink, ClusterNode, slot_bitmap
 from sentrio.cluster.mode.bus import BusLink
 from sentrio.cluster.mode.config_file import format_state, parse_state
 from sentrio.node.engine.component import find_component
 from sentrio.node.replication.replication import Replication
-from tests.unit.cluster.test_routing import ClusterNode
+from tests.unit.cluster.test_routing import LocalNode
 
 PACKETS: Final = 500
 PAUSES: Final = (0, 0, 0, 10, 100, 100, 3000, 20_000)
@@ -32,13 +32,13 @@ T = TypeVar("T")
 class RandomSender:
     """Sends random packets with valid and invalid values to a node."""
 
-    def __init__(self, seed: int, node: ClusterNode) -> None:
+    def __init__(self, seed: int, node: LocalNode) -> None:
         self.draw = random.Random(seed)
         self.state = node.state
         self.machine = node.cluster.machine
-        self.links: list[Link] = []
+        self.links: list[ClusterLink] = []
 
-    def open_link(self, node: Node) -> BusLink:
+    def open_link(self, node: ClusterNode) -> BusLink:
         """Open a link without a connection. Looking up the address must not raise UnicodeError."""
         node.ip.encode("idna")
         link = BusLink(node, False, self.machine.now)
@@ -94,10 +94,10 @@ class RandomSender:
             data[draw.randrange(8, len(data))] = draw.randrange(256)
         return bytes(data)
 
-    def link(self) -> Link:
+    def link(self) -> ClusterLink:
         """Draw an existing link, or open a new inbound one."""
         if self.draw.random() < 0.2 or not self.links:
-            link: Link = BusLink(None, True, self.machine.now)
+            link: ClusterLink = BusLink(None, True, self.machine.now)
             link.peer, link.local = "10.0.0.8", "10.0.0.9"
             self.links.append(link)
         else:
@@ -108,15 +108,15 @@ class RandomSender:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ClusterNode]:
-    local = ClusterNode(tmp_path)
+def node(tmp_path: Path) -> Iterator[LocalNode]:
+    local = LocalNode(tmp_path)
     yield local
     local.close()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_any_packets(seed: int, node: ClusterNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_any_packets(seed: int, node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
     sender = RandomSender(seed, node)
     machine, state = sender.machine, sender.state
     monkeypatch.setattr(node.cluster.bus, "open", sender.open_link)

@@ -7,14 +7,14 @@ from pathlib import Path
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.node.engine.component import find_component
-from tests.unit.cluster.test_routing import OTHER, THEIRS, ClusterNode
+from tests.unit.cluster.test_routing import OTHER, THEIRS, LocalNode
 
 SLOT = key_slot(THEIRS.encode())
 
 
 def test_a_source_that_sends_keys_is_not_silent(tmp_path: Path) -> None:
     """It sends no messages among the keys of a snapshot."""
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     component = find_component(node.engine.components, SlotMigration)
     source = node.connect()
     source.send(

@@ -18,7 +18,7 @@ from sentrio.cluster.machine.state import MASTER, slot_bitmap
 from sentrio.node.engine.component import find_component
 from sentrio.node.replication.replication import Replication
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage
-from tests.unit.cluster.test_routing import ClusterNode
+from tests.unit.cluster.test_routing import LocalNode
 from tests.wire import OK
 
 LIMIT = 5_000
@@ -72,7 +72,7 @@ def test_the_offset_counts_only_while_the_link_is_up() -> None:
 
 @pytest.mark.parametrize("past", ["new node", "other shard", "same shard"])
 def test_only_a_replica_with_data_of_its_shard_can_be_forced(tmp_path: Path, past: str) -> None:
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     node.other.shard = "f" * 40 if past == "other shard" else node.state.myself.shard
     if past != "new node":
         find_component(node.engine.components, Replication).history.serve(1000)
@@ -201,7 +201,7 @@ def test_a_second_request_need_not_wait_for_the_end_of_the_first_election() -> N
 
 @pytest.mark.parametrize("alive", [True, False])
 def test_takeover_asks_nobody(tmp_path: Path, alive: bool) -> None:
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     node.cluster.machine.replicate(node.other, node.cluster.now())
     node.other.config_epoch = 7
     if not alive:

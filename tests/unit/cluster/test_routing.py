@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.machine.state import FAIL, MASTER, MIGRATE_TO, PFAIL, Node
+from sentrio.cluster.machine.state import FAIL, MASTER, MIGRATE_TO, PFAIL, ClusterNode
 from sentrio.cluster.mode.component import Cluster
 from sentrio.cluster.mode.routing import EACH, FIRST, NO_KEYS, PAIRS, SPECIFIED, find_kind
 from sentrio.node.engine.component import find_component
@@ -26,7 +26,7 @@ FOREIGN = (
 AGAIN = Error(b"TRYAGAIN Multiple keys request during rehashing of slot")
 
 
-class ClusterNode(LocalServer):
+class LocalNode(LocalServer):
     """A master that owns the slots below 8192, and knows another one that owns the others."""
 
     def __init__(self, folder: Path, *directives: str) -> None:
@@ -34,7 +34,7 @@ class ClusterNode(LocalServer):
         super().__init__("--cluster-enabled", "yes", "--cluster-config-file", path, *directives)
         self.cluster = find_component(self.engine.components, Cluster)
         state = self.state = self.cluster.state
-        other = self.other = Node(OTHER, MASTER, self.cluster.now())
+        other = self.other = ClusterNode(OTHER, MASTER, self.cluster.now())
         other.ip, other.port, other.bus_port, other.hostname = (
             "10.0.0.2",
             7002,
@@ -52,14 +52,14 @@ class ClusterNode(LocalServer):
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ClusterNode]:
-    local = ClusterNode(tmp_path)
+def node(tmp_path: Path) -> Iterator[LocalNode]:
+    local = LocalNode(tmp_path)
     yield local
     local.close()
 
 
 @pytest.fixture
-def client(node: ClusterNode) -> LocalClient:
+def client(node: LocalNode) -> LocalClient:
     return node.connect()
 
 
@@ -77,7 +77,7 @@ def moved(name: str, host: str = "10.0.0.2") -> Error:
 
 
 def test_links_that_debugging_does_not_find(tmp_path: Path) -> None:
-    node = ClusterNode(tmp_path, "--enable-debug-command", "yes")
+    node = LocalNode(tmp_path, "--enable-debug-command", "yes")
     client = node.connect()
     cut = ("DEBUG", "CLUSTERLINK", "KILL")
     assert client(*cut, "to", "x") == Error(b"ERR Unknown node x")
@@ -119,7 +119,7 @@ def test_transactions(client: LocalClient) -> None:
     assert client("EXEC") == Error(b"ERR EXEC without MULTI")
 
 
-def test_a_slot_on_its_way_out(node: ClusterNode, client: LocalClient) -> None:
+def test_a_slot_on_its_way_out(node: LocalNode, client: LocalClient) -> None:
     tagged = [f"{{{MINE}}}{i}" for i in range(3)]
     client("SET", tagged[0], "here")
     slot = key_slot(MINE.encode())
@@ -137,7 +137,7 @@ def test_a_slot_on_its_way_out(node: ClusterNode, client: LocalClient) -> None:
     assert client("GET", tagged[0]) == moved(MINE)
 
 
-def test_a_slot_on_its_way_in(node: ClusterNode, client: LocalClient) -> None:
+def test_a_slot_on_its_way_in(node: LocalNode, client: LocalClient) -> None:
     slot = key_slot(THEIRS.encode())
     first, second = f"{{{THEIRS}}}1", f"{{{THEIRS}}}2"
     assert client("CLUSTER", "SETSLOT", slot, "IMPORTING", OTHER) == OK
@@ -159,7 +159,7 @@ def test_a_slot_on_its_way_in(node: ClusterNode, client: LocalClient) -> None:
     assert node.state.myself.config_epoch == node.state.current_epoch > 0
 
 
-def test_a_cluster_that_is_down(node: ClusterNode, client: LocalClient) -> None:
+def test_a_cluster_that_is_down(node: LocalNode, client: LocalClient) -> None:
     node.state.unassign(8191)
     node.state.up = False
     lost = next(f"{i}" for i in range(100_000) if key_slot(f"{i}".encode()) == 8191)
@@ -176,7 +176,7 @@ def test_a_cluster_that_is_down(node: ClusterNode, client: LocalClient) -> None:
     assert client("SPUBLISH", MINE, "message") == DOWN
 
 
-def test_replicas(node: ClusterNode, client: LocalClient) -> None:
+def test_replicas(node: LocalNode, client: LocalClient) -> None:
     state = node.state
     state.unassign_all(state.myself)
     for slot in range(8192):
@@ -193,9 +193,7 @@ def test_replicas(node: ClusterNode, client: LocalClient) -> None:
     assert client("GET", MINE) == moved(MINE)
 
 
-def test_clients_that_wait_are_sent_after_their_slot(
-    node: ClusterNode, client: LocalClient
-) -> None:
+def test_clients_that_wait_are_sent_after_their_slot(node: LocalNode, client: LocalClient) -> None:
     waiting = node.connect()
     waiting.send("BLPOP", MINE, 0)
     slot = key_slot(MINE.encode())
@@ -206,7 +204,7 @@ def test_clients_that_wait_are_sent_after_their_slot(
 
 @pytest.mark.parametrize("reads", ["yes", "no"])
 def test_nobody_waits_in_a_cluster_that_is_down(
-    node: ClusterNode, client: LocalClient, reads: str
+    node: LocalNode, client: LocalClient, reads: str
 ) -> None:
     """Even if reads are allowed: no write could serve the blocked client."""
     client("CONFIG", "SET", "cluster-allow-reads-when-down", reads)
@@ -218,7 +216,7 @@ def test_nobody_waits_in_a_cluster_that_is_down(
     assert waiting.read() == DOWN
 
 
-def test_shard_channels_end_with_their_slot(node: ClusterNode, client: LocalClient) -> None:
+def test_shard_channels_end_with_their_slot(node: LocalNode, client: LocalClient) -> None:
     listener = node.connect()
     listener.send("SSUBSCRIBE", MINE)
     assert listener.read() == [b"ssubscribe", MINE.encode(), 1]
@@ -265,7 +263,7 @@ def test_no_cluster() -> None:
         assert local.info("cluster")["cluster_enabled"] == "0"
 
 
-def test_failing_owners_and_health(node: ClusterNode) -> None:
+def test_failing_owners_and_health(node: LocalNode) -> None:
     machine = node.cluster.machine
     node.other.flags |= FAIL | MIGRATE_TO
     machine.now = node.cluster.now() + 10_000
@@ -288,7 +286,7 @@ def test_failing_owners_and_health(node: ClusterNode) -> None:
     ],
 )
 def test_what_is_usual_is_decided_without_looking_up_positions(
-    node: ClusterNode, name: str, kind: int
+    node: LocalNode, name: str, kind: int
 ) -> None:
     assert find_kind(node.engine.table.commands[name.encode()]) == kind
 
@@ -303,7 +301,7 @@ def test_what_is_usual_is_decided_without_looking_up_positions(
     ],
 )
 def test_cluster_info_counts_the_slots_of_nodes_that_fail(
-    node: ClusterNode, client: LocalClient, flags: int, ok: int, suspect: int, failed: int
+    node: LocalNode, client: LocalClient, flags: int, ok: int, suspect: int, failed: int
 ) -> None:
     node.other.flags |= flags
     text = client("CLUSTER", "INFO")
@@ -318,7 +316,7 @@ def test_cluster_info_counts_the_slots_of_nodes_that_fail(
 # Networks.
 
 
-def test_each_client_is_redirected_to_an_address_of_its_network(node: ClusterNode) -> None:
+def test_each_client_is_redirected_to_an_address_of_its_network(node: LocalNode) -> None:
     """Also by EXEC, by a script, and while it is blocked."""
     announced = parse_addresses("for=10.0.0.0/8,10.0.0.2,7002;for=0.0.0.0/0,out.example,9002,9003")
     node.state.set_client_addresses(node.other, announced)
@@ -350,7 +348,7 @@ def test_each_client_is_redirected_to_an_address_of_its_network(node: ClusterNod
     assert far("GET", THEIRS) == Error(b"MOVED %d out.example:9003" % slot)
 
 
-def test_what_a_node_announces_can_be_changed(node: ClusterNode, client: LocalClient) -> None:
+def test_what_a_node_announces_can_be_changed(node: LocalNode, client: LocalClient) -> None:
     name = "cluster-announce-for"
     for value, address in {
         "0.0.0.0/0 out.example 9001": " out.example:9001@",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.machine.state import MASTER, Node
+from sentrio.cluster.machine.state import MASTER, ClusterNode
 from sentrio.cluster.mode.bus import BusLink
 from sentrio.cluster.mode.component import Cluster
 from sentrio.node.engine.component import find_component
@@ -31,7 +31,7 @@ class CountingFiles(Files):
         super().fsync(descriptor)
 
 
-class ClusterNode(LocalServer):
+class SavingNode(LocalServer):
     """A master with all slots that knows another one."""
 
     def __init__(self, folder: Path) -> None:
@@ -43,7 +43,7 @@ class ClusterNode(LocalServer):
         )
         self.cluster = find_component(self.engine.components, Cluster)
         state = self.cluster.state
-        state.add(Node(OTHER, MASTER, self.cluster.now()))
+        state.add(ClusterNode(OTHER, MASTER, self.cluster.now()))
         for slot in range(16384):
             state.assign(slot, state.myself)
 
@@ -60,14 +60,14 @@ class ClusterNode(LocalServer):
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ClusterNode]:
-    local = ClusterNode(tmp_path)
+def node(tmp_path: Path) -> Iterator[SavingNode]:
+    local = SavingNode(tmp_path)
     yield local
     local.close()
 
 
 def test_a_slot_is_in_the_file_before_the_answer_and_on_disk_before_any_packet(
-    node: ClusterNode,
+    node: SavingNode,
 ) -> None:
     assert node.call("CLUSTER", "SETSLOT", 5, "MIGRATING", OTHER) == 0
     assert f"[5->-{OTHER}]" in Path(f"{node.path}.notes").read_text()
@@ -83,7 +83,7 @@ def test_a_slot_is_in_the_file_before_the_answer_and_on_disk_before_any_packet(
     assert f"[5->-{OTHER}]" in node.path.read_text()
 
 
-def test_a_slot_that_is_taken_over_is_on_disk_where_it_brings_an_epoch(node: ClusterNode) -> None:
+def test_a_slot_that_is_taken_over_is_on_disk_where_it_brings_an_epoch(node: SavingNode) -> None:
     state = node.cluster.state
     other = state.find(OTHER)
     assert other is not None
@@ -95,7 +95,7 @@ def test_a_slot_that_is_taken_over_is_on_disk_where_it_brings_an_epoch(node: Clu
 
 
 def test_keys_are_imported_once_the_disk_says_that_the_slot_has_no_outdated_ones(
-    node: ClusterNode,
+    node: SavingNode,
 ) -> None:
     """A restart would delete the imported keys, too."""
     state = node.cluster.state
@@ -111,7 +111,7 @@ def test_keys_are_imported_once_the_disk_says_that_the_slot_has_no_outdated_ones
     assert node.call("CLUSTER", "ADDSLOTS", 6) > 0
 
 
-def test_everything_else_is_on_disk_before_the_answer(node: ClusterNode) -> None:
+def test_everything_else_is_on_disk_before_the_answer(node: SavingNode) -> None:
     assert node.call("CLUSTER", "FORGET", OTHER) > 0
     assert node.call("CLUSTER", "RESET", "HARD") > 0
     assert node.call("CLUSTER", "SET-CONFIG-EPOCH", 5) > 0

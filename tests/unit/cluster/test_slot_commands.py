@@ -16,21 +16,21 @@ from sentrio.cluster.mode.slot_contents import PORTION
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.guards import STAGE_MIGRATION
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
-from tests.unit.cluster.test_routing import MINE, ClusterNode, moved
+from tests.unit.cluster.test_routing import MINE, LocalNode, moved
 from tests.wire import NULL_ARRAY, NULL_BULK, OK, Error
 
 SLOT = key_slot(MINE.encode())
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ClusterNode]:
-    local = ClusterNode(tmp_path, "--cluster-databases", "2")
+def node(tmp_path: Path) -> Iterator[LocalNode]:
+    local = LocalNode(tmp_path, "--cluster-databases", "2")
     yield local
     local.close()
 
 
 @pytest.fixture
-def client(node: ClusterNode) -> LocalClient:
+def client(node: LocalNode) -> LocalClient:
     return node.connect()
 
 
@@ -109,12 +109,12 @@ def test_one_slot(client: LocalClient) -> None:
         ("0-{1}-0 TYPE x", "unknown type name 'x'"),
     ],
 )
-def test_errors_of_a_scan(node: ClusterNode, client: LocalClient, words: str, error: str) -> None:
+def test_errors_of_a_scan(node: LocalNode, client: LocalClient, words: str, error: str) -> None:
     node.state.move((1 << 16384) - 1, node.state.myself)
     assert client("CLUSTERSCAN", *words.split()) == Error(f"ERR {error}".encode())
 
 
-def test_a_replica_is_scanned_by_readers(node: ClusterNode, client: LocalClient) -> None:
+def test_a_replica_is_scanned_by_readers(node: LocalNode, client: LocalClient) -> None:
     client("SET", MINE, "1")
     node.state.unassign_all(node.state.myself)
     node.state.move((1 << 8192) - 1, node.other)
@@ -124,9 +124,7 @@ def test_a_replica_is_scanned_by_readers(node: ClusterNode, client: LocalClient)
     assert scan(client, begin(0)) == (b"0", [MINE.encode()])
 
 
-def test_a_replica_ignores_the_setslot_of_its_master(
-    node: ClusterNode, client: LocalClient
-) -> None:
+def test_a_replica_ignores_the_setslot_of_its_master(node: LocalNode, client: LocalClient) -> None:
     """Valkey replicates it. An error would mark the replica as diverged."""
     node.state.set_master(node.state.myself, node.other)
     client.session.from_master = True
@@ -146,7 +144,7 @@ def test_a_replica_outside_the_cluster_ignores_what_changes_no_data(words: str) 
         assert isinstance(server.connect()("CLUSTER", *words.split()), Error)
 
 
-def test_a_slot_is_flushed_in_all_databases(node: ClusterNode, client: LocalClient) -> None:
+def test_a_slot_is_flushed_in_all_databases(node: LocalNode, client: LocalClient) -> None:
     other = next(n for n in map(str, range(100)) if SLOT != key_slot(n.encode()) < 8192)
     client("SET", other, "1")
     for db in (1, 0):
@@ -168,9 +166,7 @@ def test_a_slot_is_flushed_in_all_databases(node: ClusterNode, client: LocalClie
     assert client("CLUSTER", "FLUSHSLOT", 16384) == Error(b"ERR Invalid or out of range slot")
 
 
-def test_a_slot_that_is_being_imported_is_not_flushed(
-    node: ClusterNode, client: LocalClient
-) -> None:
+def test_a_slot_that_is_being_imported_is_not_flushed(node: LocalNode, client: LocalClient) -> None:
     """Its keys are still those of its owner, and clients see none of them here."""
     client("SET", MINE, "1")
     node.cluster.concealed.add(1 << SLOT)
@@ -180,7 +176,7 @@ def test_a_slot_that_is_being_imported_is_not_flushed(
 
 
 def test_a_large_slot_is_flushed_while_others_are_served(
-    node: ClusterNode, client: LocalClient
+    node: LocalNode, client: LocalClient
 ) -> None:
     """Requests for its keys wait. So no client sees a part of them, and no new key is deleted."""
     component = find_component(node.engine.components, SlotCommands)

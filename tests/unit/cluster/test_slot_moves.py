@@ -16,13 +16,13 @@ from sentrio.cluster.machine.slot_moves import (
     GRANT_MS,
     GRANTED,
     SUCCESS,
+    MoveRefused,
     MovesOutside,
     NotYet,
-    Refused,
     SlotMove,
 )
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.machine.state import Node, slot_bits
+from sentrio.cluster.machine.state import ClusterNode, slot_bits
 from sentrio.cluster.mode.bus import BusLink
 from sentrio.cluster.mode.config_file import parse_state
 from sentrio.node.engine.component import find_component
@@ -30,7 +30,7 @@ from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.services.memory.eviction import IN_VAIN, MAX_MISSES, Eviction
 from tests.inprocess import LocalClient
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage, full_name
-from tests.unit.cluster.test_routing import MINE, MINE_TOO, OTHER, ClusterNode, moved
+from tests.unit.cluster.test_routing import MINE, MINE_TOO, OTHER, LocalNode, moved
 from tests.wire import OK, Error
 
 LAST = SLOTS - 1  # a slot of the last master
@@ -45,7 +45,7 @@ class Connections(MovesOutside):
         self.actions: list[str] = []
         self.old = 0
 
-    def connect(self, move: SlotMove, target: Node) -> None:
+    def connect(self, move: SlotMove, target: ClusterNode) -> None:
         self.actions.append(f"connect {target.name[0]}")
 
     def disconnect(self, move: SlotMove) -> None:
@@ -286,7 +286,7 @@ def test_refused_imports(slot: int, source: str, text: str) -> None:
     begin(stage)
     moves = stage.machine.slot_moves
     moves.establish("d" * 40, [(1, 1)], full_name("a"), stage.now)
-    with pytest.raises(Refused, match=text):
+    with pytest.raises(MoveRefused, match=text):
         moves.establish(NAME, [(slot, slot)], full_name(source), stage.now)
 
 
@@ -297,7 +297,7 @@ def test_a_master_that_was_cut_off_imports_nothing() -> None:
     for name in "ab":
         stage.machine.failures.hear_of_failure(stage.node("a"), stage.node(name).name)
     stage.machine.failures.update_cluster_state()
-    with pytest.raises(Refused, match="cut off"):
+    with pytest.raises(MoveRefused, match="cut off"):
         stage.machine.slot_moves.establish("0" * 40, [(0, 0)], stage.node("a").name, stage.now)
 
 
@@ -308,7 +308,7 @@ def test_a_master_that_may_have_lost_its_data_moves_no_slots(has_objected: bool)
     outside = begin(stage)
     stage.is_withholding = has_objected
     stage.machine.state.awaits_replicas = not has_objected
-    with pytest.raises(Refused, match="target has restarted"):
+    with pytest.raises(MoveRefused, match="target has restarted"):
         stage.machine.slot_moves.establish(NAME, [(0, 0)], full_name("a"), stage.now)
     moves = stage.machine.slot_moves
     move = moves.export([(LAST, LAST)], stage.node("b"), stage.now)
@@ -344,7 +344,7 @@ def test_a_hand_over_waits_for_no_timer(tmp_path: Path) -> None:
 
     No task of the node runs here, and no time passes.
     """
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     bus = node.cluster.bus
     link = node.other.link = BusLink(node.other, False, node.cluster.now())
     link.open = True
@@ -365,7 +365,7 @@ def test_a_hand_over_waits_for_no_timer(tmp_path: Path) -> None:
 
 
 def test_a_master_that_may_have_lost_its_data_keeps_its_slots(tmp_path: Path) -> None:
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     state = node.cluster.state
     state.awaits_replicas = True
     state.importing[LAST] = node.other
@@ -390,7 +390,7 @@ def establish(client: LocalClient, *slots: int) -> None:
 
 
 def test_who_may_send_messages(tmp_path: Path) -> None:
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     client = node.connect()
     assert client("CLUSTER", "SYNCSLOTS", "X") == Error(b"ERR syntax error")
     client.send("CLUSTER", "SYNCSLOTS", "CAPA")
@@ -402,7 +402,7 @@ def test_who_may_send_messages(tmp_path: Path) -> None:
 
 
 def test_old_keys_do_not_mix_with_those_that_arrive(tmp_path: Path) -> None:
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     client, source = node.connect(), node.connect()
     slot = client("CLUSTER", "KEYSLOT", MINE)
     assert isinstance(slot, int)
@@ -429,7 +429,7 @@ def test_old_keys_do_not_mix_with_those_that_arrive(tmp_path: Path) -> None:
 
 def test_keys_that_arrive_are_no_hope_for_eviction(tmp_path: Path) -> None:
     """They cannot be evicted. The node would accept writes, and look for a victim without end."""
-    node = ClusterNode(tmp_path)
+    node = LocalNode(tmp_path)
     client = node.connect()
     client("SET", MINE, "arriving", "EX", 1000)
     client("SET", MINE_TOO, "without a deadline")

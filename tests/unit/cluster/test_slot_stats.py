@@ -13,7 +13,7 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from tests.inprocess import LocalClient
-from tests.unit.cluster.test_routing import MINE, OTHER, ClusterNode
+from tests.unit.cluster.test_routing import MINE, OTHER, LocalNode
 from tests.wire import NULL_BULK, OK, Error, Map, Reply
 
 KEY = MINE
@@ -24,14 +24,14 @@ GET_SIZE = len(b"*2\r\n$3\r\nGET\r\n$4\r\nkey2\r\n")
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ClusterNode]:
-    local = ClusterNode(tmp_path, "--cluster-slot-stats-enabled", "yes")
+def node(tmp_path: Path) -> Iterator[LocalNode]:
+    local = LocalNode(tmp_path, "--cluster-slot-stats-enabled", "yes")
     yield local
     local.close()
 
 
 @pytest.fixture
-def client(node: ClusterNode) -> LocalClient:
+def client(node: LocalNode) -> LocalClient:
     return node.connect()
 
 
@@ -51,7 +51,7 @@ def traffic(client: LocalClient) -> tuple[Reply, Reply]:
     return found[b"network-bytes-in"], found[b"network-bytes-out"]
 
 
-def test_requests_and_replies(node: ClusterNode, client: LocalClient) -> None:
+def test_requests_and_replies(node: LocalNode, client: LocalClient) -> None:
     assert KEY == "key2"
     client("SET", KEY, "value")
     client("GET", KEY)
@@ -88,7 +88,7 @@ def test_scripts(client: LocalClient) -> None:
     assert traffic(client) == (size, len(b"$5\r\nvalue\r\n"))
 
 
-def test_blocked_clients(node: ClusterNode, client: LocalClient) -> None:
+def test_blocked_clients(node: LocalNode, client: LocalClient) -> None:
     waiting = node.connect()
     waiting.send("BLPOP", KEY, 0)
     assert traffic(client) == (0, 0)
@@ -99,7 +99,7 @@ def test_blocked_clients(node: ClusterNode, client: LocalClient) -> None:
     assert traffic(client) == (len(requests + b"$5\r\nvalue\r\n"), len(replies))
 
 
-def test_messages(node: ClusterNode, client: LocalClient) -> None:
+def test_messages(node: LocalNode, client: LocalClient) -> None:
     listeners = [node.connect(), node.connect(3)]
     for listener in listeners:
         listener("SSUBSCRIBE", KEY)
@@ -110,7 +110,7 @@ def test_messages(node: ClusterNode, client: LocalClient) -> None:
     assert traffic(client) == (len(request), len(b":2\r\n") + 2 * len(message))
 
 
-def test_what_is_measured(node: ClusterNode, client: LocalClient) -> None:
+def test_what_is_measured(node: LocalNode, client: LocalClient) -> None:
     """Nothing is measured, and costs time, that is not enabled."""
     engine = node.engine
     assert engine.observers.slow_ns < 0
@@ -158,7 +158,7 @@ def test_order(client: LocalClient) -> None:
     assert len(order()) == 8192
 
 
-def test_slots_that_change_their_owner(node: ClusterNode, client: LocalClient) -> None:
+def test_slots_that_change_their_owner(node: LocalNode, client: LocalClient) -> None:
     client("SET", KEY, "value")
     client("CLUSTER", "DELSLOTS", SLOT)
     client("CLUSTER", "ADDSLOTS", SLOT)
@@ -169,7 +169,7 @@ def test_slots_that_change_their_owner(node: ClusterNode, client: LocalClient) -
     assert client("CLUSTER", "SLOT-STATS", "SLOTSRANGE", SLOT, SLOT) == []
 
 
-def test_maps_in_resp3(node: ClusterNode) -> None:
+def test_maps_in_resp3(node: LocalNode) -> None:
     client = node.connect(3)
     assert client("GET", KEY) != NULL_BULK
     reply = client("CLUSTER", "SLOT-STATS", "ORDERBY", "network-bytes-in", "LIMIT", 1)

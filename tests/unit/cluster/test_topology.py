@@ -13,11 +13,11 @@ from sentrio.cluster.machine.state import (
     MASTER,
     MYSELF,
     PFAIL,
-    Node,
+    ClusterNode,
     State,
     draw_name,
 )
-from sentrio.cluster.mode.commands.topology import MOST_AUDIENCES, Topology
+from sentrio.cluster.mode.commands.topology import MOST_AUDIENCES, TopologyEncoder
 from sentrio.cluster.mode.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP, ENDPOINT_UNKNOWN
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_network, parse_routes
 from sentrio.node.protocol.slots import SLOTS
@@ -32,18 +32,18 @@ class Drawn:
 
     def __init__(self, draw: random.Random) -> None:
         self.draw = draw
-        self.state = State(Node(draw_name(draw), MYSELF | MASTER, 0))
+        self.state = State(ClusterNode(draw_name(draw), MYSELF | MASTER, 0))
         self.offset = 0
         self.endpoint = ENDPOINT_IP
         for _ in range(5):
             self.add()
-        self.topology = Topology(self.state, lambda: self.offset)
+        self.topology = TopologyEncoder(self.state, lambda: self.offset)
 
-    def node(self) -> Node:
+    def node(self) -> ClusterNode:
         return self.draw.choice(list(self.state.nodes.values()))
 
     def add(self) -> None:
-        node = Node(draw_name(self.draw), MASTER | self.draw.choice([0, HANDSHAKE]), 0)
+        node = ClusterNode(draw_name(self.draw), MASTER | self.draw.choice([0, HANDSHAKE]), 0)
         node.move_to((f"10.0.0.{self.draw.randrange(9)}", 7000, 17000, 0))
         self.state.add(node)
 

@@ -23,7 +23,7 @@ from sentrio.node.config import make_config
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.rdb.writer import RdbWriter
-from sentrio.node.replication.link import Link
+from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.replication import Replication
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
@@ -127,7 +127,7 @@ class Replica:
         parts = self.engine.components
         self.replication = next(part for part in parts if isinstance(part, Replication))
         link = self.replication.link
-        assert isinstance(link, Link)
+        assert isinstance(link, MasterLink)
         self.link = link
         self.client = LocalClient(self.engine)
 

@@ -7,7 +7,13 @@ from random import Random
 
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.machine.machine import Half, Machine, Request, Settings
-from sentrio.sentinel.machine.state import Address, Link, Master, MonitoredCluster, State
+from sentrio.sentinel.machine.state import (
+    InstanceAddress,
+    InstanceLink,
+    Master,
+    MonitoredCluster,
+    State,
+)
 from tests.unit.sentinel.clusters import Told, node_id
 from tests.unit.sentinel.stage import IP, ME, START, Stage, master_info, replica_info, run_id
 
@@ -63,7 +69,7 @@ class ClusterStage(Stage):
             state = State(ME)
             state.port = 26379
             self.machine = Machine(state, Settings(), self, Random(1))
-            address = Address(IP, self.port(entry))
+            address = InstanceAddress(IP, self.port(entry))
             self.machine.monitor_cluster("shop", address, 2, self.now)
             options = self.cluster.options
             options.down_after, options.failover_timeout = 1000, 20_000
@@ -172,7 +178,7 @@ class ClusterStage(Stage):
 
     # Outside.
 
-    def send(self, link: Link, request: Request) -> None:
+    def send(self, link: InstanceLink, request: Request) -> None:
         words = [word.decode() for word in request.argv]
         if words[0] != "CLUSTER":
             super().send(link, request)

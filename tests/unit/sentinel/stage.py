@@ -20,9 +20,9 @@ from sentrio.sentinel.machine.machine import (
     Settings,
 )
 from sentrio.sentinel.machine.state import (
-    Address,
     Instance,
-    Link,
+    InstanceAddress,
+    InstanceLink,
     MonitoredCluster,
     Peer,
     Replica,
@@ -84,21 +84,23 @@ class Stage(Outside):
         self.sent: list[tuple[int, str]] = []  # all but PING, INFO and hellos
         self.hellos: list[tuple[int, str]] = []
         self.count: dict[str, int] = {}
-        self.asked: list[tuple[Link, Request]] = []  # requests to other sentinels
+        self.asked: list[tuple[InstanceLink, Request]] = []  # requests to other sentinels
         self.opened: list[tuple[int, Half]] = []
         self.closed: list[tuple[int, Half]] = []
         self.names: dict[str, str] = {}
         self.crashed = False
         self.echo = True  # whether the sentinel receives its own hellos
-        self._due: list[tuple[Link, Half]] = []
-        self._answers: list[tuple[Link, Request, Reply]] = []
-        self._echoes: list[tuple[Link, bytes]] = []
+        self._due: list[tuple[InstanceLink, Half]] = []
+        self._answers: list[tuple[InstanceLink, Request, Reply]] = []
+        self._echoes: list[tuple[InstanceLink, bytes]] = []
         for port in replicas:
             self.infos[port] = replica_info(port)
         state = State(ME)
         state.port = 26379
         self.machine = Machine(state, Settings(), self, Random(seed))
-        self.master = self.machine.monitor("mymaster", Address(IP, MASTER), quorum, self.now)
+        self.master = self.machine.monitor(
+            "mymaster", InstanceAddress(IP, MASTER), quorum, self.now
+        )
         self.master.options.down_after = 1000
         self.master.options.failover_timeout = 20_000
         self.machine.changed(self.master, self.now)
@@ -208,17 +210,17 @@ class Stage(Outside):
 
     # Outside.
 
-    def open(self, link: Link, half: Half) -> None:
+    def open(self, link: InstanceLink, half: Half) -> None:
         self.opened.append((link.address.port, half))
         self._due.append((link, half))
 
-    def close(self, link: Link, half: Half) -> None:
+    def close(self, link: InstanceLink, half: Half) -> None:
         self.closed.append((link.address.port, half))
         self._due = [due for due in self._due if due != (link, half)]
         if half == "commands":
             self._answers = [answer for answer in self._answers if answer[0] is not link]
 
-    def send(self, link: Link, request: Request) -> None:
+    def send(self, link: InstanceLink, request: Request) -> None:
         port = link.address.port
         words = [word.decode() for word in request.argv]
         self.count[words[0]] = self.count.get(words[0], 0) + 1
@@ -240,10 +242,10 @@ class Stage(Outside):
         if port not in self.silent:
             self._answers.append((link, request, reply))
 
-    def subscribe(self, link: Link, argv: Sequence[bytes]) -> None:
+    def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         self.sent.append((link.address.port, "~" + b" ".join(argv).decode()))
 
-    def local_ip(self, link: Link) -> str:
+    def local_ip(self, link: InstanceLink) -> str:
         return "10.0.0.9"
 
     def resolve(self, host: str) -> str:

@@ -7,8 +7,8 @@ import pytest
 from sentrio.node.config.settings import Statement
 from sentrio.node.protocol.words import split_words
 from sentrio.sentinel.config_file import Reader, format_state
-from sentrio.sentinel.machine.machine import Refused
-from sentrio.sentinel.machine.state import FAILOVER_IN_PROGRESS, S_DOWN, Address, State
+from sentrio.sentinel.machine.machine import CommandRefused
+from sentrio.sentinel.machine.state import FAILOVER_IN_PROGRESS, S_DOWN, InstanceAddress, State
 from tests.unit.sentinel.cluster_stage import ClusterStage, shard_name
 from tests.unit.sentinel.clusters import Told, node_id, slot_range
 from tests.unit.sentinel.stage import IP
@@ -221,7 +221,7 @@ def test_a_failover_on_request_begins_with_a_handover() -> None:
     assert stage.count_sent("c", TAKEOVER) == 0
     stage.run(3000)
     assert stage.count_sent("c", TAKEOVER) == 1
-    with pytest.raises(Refused, match="INPROG"):
+    with pytest.raises(CommandRefused, match="INPROG"):
         stage.machine.force_failover(shard_name("a"), stage.now)
 
 
@@ -395,12 +395,12 @@ def test_several_clusters_and_masters() -> None:
     stage = ClusterStage(FIRST)
     machine = stage.machine
     for name in ("shop", shard_name("a")):
-        with pytest.raises(Refused, match="Duplicate master name"):
-            machine.monitor(name, Address(IP, 1), 1, stage.now)
-        with pytest.raises(Refused):
-            machine.monitor_cluster(name, Address(IP, 1), 1, stage.now)
-    machine.monitor("plain", Address(IP, 7001), 1, stage.now)
-    machine.monitor_cluster("other", Address(IP, stage.port("b")), 1, stage.now)
+        with pytest.raises(CommandRefused, match="Duplicate master name"):
+            machine.monitor(name, InstanceAddress(IP, 1), 1, stage.now)
+        with pytest.raises(CommandRefused):
+            machine.monitor_cluster(name, InstanceAddress(IP, 1), 1, stage.now)
+    machine.monitor("plain", InstanceAddress(IP, 7001), 1, stage.now)
+    machine.monitor_cluster("other", InstanceAddress(IP, stage.port("b")), 1, stage.now)
     stage.run(3000)
     assert len(machine.state.masters) == 5
     machine.remove("shop", stage.now)
@@ -445,7 +445,7 @@ def test_nobody_takes_over_in_tilt() -> None:
 def test_credentials_are_those_of_the_cluster() -> None:
     stage = ClusterStage(FIRST, peers=0)
     stage.machine.remove("shop", stage.now)
-    cluster = stage.machine.monitor_cluster("shop", Address(IP, 7000), 2, stage.now)
+    cluster = stage.machine.monitor_cluster("shop", InstanceAddress(IP, 7000), 2, stage.now)
     cluster.options.auth_user, cluster.options.auth_pass = "ada", "secret"
     cluster.options.renamed_commands["CLUSTER"] = "KLUSTER"
     stage.machine.cluster_monitor.changed(cluster, credentials=True)
@@ -503,7 +503,7 @@ def test_a_node_that_is_back_at_its_place_is_pinged_at_once() -> None:
 
 def test_what_a_node_says_instead_is_logged_once() -> None:
     stage = ClusterStage(FIRST)
-    stage.machine.monitor_cluster("other", Address(IP, 7000), 2, stage.now)
+    stage.machine.monitor_cluster("other", InstanceAddress(IP, 7000), 2, stage.now)
     stage.views["a"] = []  # its reply is empty
     stage.run(20_000)
     assert len([text for text in stage.logged if "CLUSTER NODES failed at" in text]) == 2

@@ -15,7 +15,7 @@ from sentrio.sentinel.machine.machine import is_ip
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     RECONF_SLAVES,
-    Address,
+    InstanceAddress,
     State,
 )
 from sentrio.sentinel.machine.translation import parse_translations
@@ -113,7 +113,7 @@ def test_comments_and_foreign_lines_stay_where_they_are(tmp_path: Path) -> None:
     shop.options.auth_pass = ""
     del shop.replicas["127.0.0.1:36381"]
     state.current_epoch = 7
-    state.add_master("other", Address("10.0.0.2", 1), 3, NOW)
+    state.add_master("other", InstanceAddress("10.0.0.2", 1), 3, NOW)
     with path.open("a") as text:
         text.write("# added by hand\nsentinel of-the-future x y\n")
     file = ConfigFile(config, SYSTEM_FILES)
@@ -152,7 +152,7 @@ def make_state(seed: int) -> State:
     state.sentinel_pass = draw.choice(["", 'a "b" c', "\u00e9", "#x"])
     for number in range(draw.randrange(4)):
         name = draw.choice(["m", "a b", "m#"]) + str(number)
-        master = state.add_master(name, Address(f"10.0.0.{number}", 6379), number + 1, NOW)
+        master = state.add_master(name, InstanceAddress(f"10.0.0.{number}", 6379), number + 1, NOW)
         master.options.down_after = draw.choice([30000, 500])
         master.options.failover_timeout = draw.choice([180000, 7])
         master.options.parallel_syncs = draw.choice([1, 5])
@@ -163,8 +163,10 @@ def make_state(seed: int) -> State:
         master.config_epoch = draw.randrange(9)
         master.leader_epoch = draw.randrange(9)
         for port in range(draw.randrange(3)):
-            state.add_replica(master, Address(f"10.0.1.{number}", 7000 + port), NOW)
-            state.add_peer(master, f"{draw.getrandbits(160):040x}", Address("::1", 8000), NOW)
+            state.add_replica(master, InstanceAddress(f"10.0.1.{number}", 7000 + port), NOW)
+            state.add_peer(
+                master, f"{draw.getrandbits(160):040x}", InstanceAddress("::1", 8000), NOW
+            )
         if draw.random() < 0.5:
             master.options.renamed_commands["CONFIG"] = draw.choice(["X", "a b"])
     state.current_epoch = draw.choice([9, 2**64 - 1])

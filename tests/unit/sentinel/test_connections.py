@@ -15,7 +15,7 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import CONNECT_SECONDS
 from sentrio.sentinel.connections import Connections
 from sentrio.sentinel.machine.machine import Half, Request
-from sentrio.sentinel.machine.state import Address, Link, Master
+from sentrio.sentinel.machine.state import InstanceAddress, InstanceLink, Master
 from tests.inprocess import FakeClock
 
 Stream = trio.StapledStream[Any, Any]
@@ -54,20 +54,20 @@ class Recorder:
         self.told: list[tuple[Any, ...]] = []
         self.broken = False
 
-    def opened(self, link: Link, half: Half, now: int) -> None:
+    def opened(self, link: InstanceLink, half: Half, now: int) -> None:
         if self.broken:
             raise RuntimeError("a bug")
         self.told.append(("opened", half))
 
-    def lost(self, link: Link, half: Half, reason: str, now: int) -> None:
+    def lost(self, link: InstanceLink, half: Half, reason: str, now: int) -> None:
         self.told.append(("lost", half, reason))
 
-    def answered(self, link: Link, request: Request, reply: Reply, now: int) -> None:
+    def answered(self, link: InstanceLink, request: Request, reply: Reply, now: int) -> None:
         if self.broken:
             raise RuntimeError("a bug")
         self.told.append(("answered", request.argv[0], reply))
 
-    def heard(self, link: Link, channel: bytes, payload: bytes, now: int) -> None:
+    def heard(self, link: InstanceLink, channel: bytes, payload: bytes, now: int) -> None:
         self.told.append(("heard", channel, payload))
 
 
@@ -84,8 +84,8 @@ class Scene:
         )
         machine: Any = self.machine
         self.connections.serve(machine)
-        address = Address("127.0.0.1", 1)
-        self.link = Link(address, 1, listens=True)
+        address = InstanceAddress("127.0.0.1", 1)
+        self.link = InstanceLink(address, 1, listens=True)
         self.instance = Master("m", address, self.link, 1, 1)
 
     def settle(self) -> None:

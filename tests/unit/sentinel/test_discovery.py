@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sentrio.sentinel.machine.state import Address
+from sentrio.sentinel.machine.state import InstanceAddress
 from tests.unit.sentinel.stage import IP, MASTER, ME, Stage, run_id
 
 
@@ -21,7 +21,7 @@ def test_a_sentinel_that_moved_keeps_its_name() -> None:
 
 def test_it_moves_for_all_masters() -> None:
     stage = Stage(peers=1)
-    other = stage.machine.monitor("other", Address(IP, 1500), 2, stage.now)
+    other = stage.machine.monitor("other", InstanceAddress(IP, 1500), 2, stage.now)
     stage.machine.hear_published(
         f"{IP},2000,{run_id(2000)},0,other,{IP},1500,0".encode(), stage.now
     )
@@ -128,5 +128,5 @@ def test_a_master_that_is_monitored_again_has_no_vote_in_old_epochs() -> None:
     )
     stage.machine.remove("mymaster", stage.now)
     assert stage.events[-1] == f"-monitor master mymaster {IP} 1000"
-    stage.machine.monitor("mymaster", Address(IP, MASTER), 2, stage.now)
+    stage.machine.monitor("mymaster", InstanceAddress(IP, MASTER), 2, stage.now)
     assert stage.machine.is_master_down(IP, MASTER, 3, run_id(2001), stage.now)[1] == "*"

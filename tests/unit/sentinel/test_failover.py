@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.protocol.resp import Error
-from sentrio.sentinel.machine.machine import Refused, Request
+from sentrio.sentinel.machine.machine import CommandRefused, Request
 from sentrio.sentinel.machine.selection import select_replica
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
@@ -365,7 +365,7 @@ def test_a_failover_by_hand_asks_nobody() -> None:
     stage.machine.force_failover("mymaster", stage.now)
     assert "+elected-leader" in stage.names_of_events()
     assert not stage.asked
-    with pytest.raises(Refused, match="INPROG Failover already in progress"):
+    with pytest.raises(CommandRefused, match="INPROG Failover already in progress"):
         stage.machine.force_failover("mymaster", stage.now)
     stage.run(100)
     assert stage.take_sent(1001)[:6] == NO_ONE
@@ -375,7 +375,7 @@ def test_a_failover_by_hand_asks_nobody() -> None:
 
 def test_a_failover_by_hand_needs_a_replica() -> None:
     stage = Stage(peers=0)
-    with pytest.raises(Refused, match="NOGOODSLAVE No suitable replica to promote"):
+    with pytest.raises(CommandRefused, match="NOGOODSLAVE No suitable replica to promote"):
         stage.machine.force_failover("mymaster", stage.now)
 
 
@@ -388,7 +388,7 @@ def test_an_old_master_that_is_not_a_replica_yet_lacks_what_has_been_written_sin
     settings = stage.machine.settings
     assert select_replica(stage.master, settings, stage.now) is stage.replica(1002)
     del stage.master.replicas[stage.replica(1002).name]
-    with pytest.raises(Refused, match="NOGOODSLAVE No suitable replica to promote"):
+    with pytest.raises(CommandRefused, match="NOGOODSLAVE No suitable replica to promote"):
         stage.machine.force_failover("mymaster", stage.now)
     # If the master is down, it may be selected: a leader that crashed may have promoted it.
     stage.kill(MASTER)

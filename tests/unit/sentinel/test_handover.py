@@ -7,8 +7,8 @@ import pytest
 from sentrio.node.protocol.resp import Error
 from sentrio.sentinel.machine.handover import CATCH_UP_TIMEOUT, SWAP_TIMEOUT
 from sentrio.sentinel.machine.information import read_information
-from sentrio.sentinel.machine.machine import Refused, Request
-from sentrio.sentinel.machine.state import Link
+from sentrio.sentinel.machine.machine import CommandRefused, Request
+from sentrio.sentinel.machine.state import InstanceLink
 from tests.unit.sentinel.stage import IP, MASTER, Stage, master_info, replica_info
 
 FAILOVER = f"FAILOVER TO {IP} 1001 TIMEOUT {CATCH_UP_TIMEOUT}"
@@ -51,7 +51,7 @@ def test_the_links_stay_until_the_new_master_has_rewritten_its_file(
     stage = begin()
     send = stage.send
 
-    def hold_back(link: Link, request: Request) -> None:
+    def hold_back(link: InstanceLink, request: Request) -> None:
         if request.argv[0] == b"MULTI":
             stage.silent.add(1001)
         send(link, request)
@@ -93,9 +93,9 @@ def test_a_master_that_restarts_after_the_swap_is_not_kept(monkeypatch: pytest.M
     stage.infos[1001] = master_info(1001)
     report(stage, "no-failover")
     send = stage.send
-    delayed: list[tuple[Link, Request]] = []
+    delayed: list[tuple[InstanceLink, Request]] = []
 
-    def delay(link: Link, request: Request) -> None:
+    def delay(link: InstanceLink, request: Request) -> None:
         if link.address.port == 1001:
             delayed.append((link, request))
         else:
@@ -113,7 +113,7 @@ def test_a_master_that_restarts_after_the_swap_is_not_kept(monkeypatch: pytest.M
 
 def test_an_old_master_cannot_coordinate_but_is_demoted_at_once() -> None:
     stage = Stage(1001)
-    with pytest.raises(Refused, match="NOGOODPRIMARY"):
+    with pytest.raises(CommandRefused, match="NOGOODPRIMARY"):
         stage.machine.force_failover("mymaster", stage.now, coordinated=True)
     stage.machine.force_failover("mymaster", stage.now)
     stage.run(100)

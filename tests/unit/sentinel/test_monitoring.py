@@ -6,7 +6,7 @@ import pytest
 
 from sentrio.node.protocol.resp import Error
 from sentrio.sentinel.machine.machine import HELLO_CHANNEL
-from sentrio.sentinel.machine.state import S_DOWN, SCRIPT_KILL_SENT, Address
+from sentrio.sentinel.machine.state import S_DOWN, SCRIPT_KILL_SENT, InstanceAddress
 from tests.unit.sentinel.stage import IP, MASTER, ME, Stage, master_info, replica_info, run_id
 
 
@@ -75,7 +75,7 @@ def test_commands_are_called_what_they_are_called_there() -> None:
     assert "INFO" not in stage.count
     stage.take_sent(1001)
     stage.machine.failover.promotion_of(stage.master).point(
-        stage.replica(1001), Address(IP, MASTER)
+        stage.replica(1001), InstanceAddress(IP, MASTER)
     )
     assert stage.take_sent(1001) == [
         "MULTI",
@@ -234,7 +234,7 @@ def test_a_name_is_resolved_again_before_each_attempt() -> None:
     stage = Stage(peers=0, quorum=9)
     stage.machine.state.resolve_hostnames = True
     stage.names["db.example"] = ""
-    address = Address("db.example", 1500, "")
+    address = InstanceAddress("db.example", 1500, "")
     named = stage.machine.monitor("named", address, 1, stage.now)
     stage.up.add(1500)
     stage.run(2000)
@@ -249,7 +249,7 @@ def test_a_name_is_resolved_again_before_each_attempt() -> None:
 
 def test_one_link_for_all_records_of_a_sentinel() -> None:
     stage = Stage(peers=1)
-    other = stage.machine.monitor("other", Address(IP, 1500), 2, stage.now)
+    other = stage.machine.monitor("other", InstanceAddress(IP, 1500), 2, stage.now)
     stage.up.add(1500)
     stage.infos[1500] = master_info(1500)
     stage.machine.hear_published(

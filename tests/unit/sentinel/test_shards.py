@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from sentrio.sentinel.machine.shards import Registry
-from sentrio.sentinel.machine.topology import Topology, merge
+from sentrio.sentinel.machine.topology import MergedTopology, merge
 from tests.unit.sentinel.clusters import Told, node_id, views
 
 A, B, C, D, E, F = (node_id(letter) for letter in "abcdef")
@@ -27,10 +27,10 @@ def name(letter: str) -> str:
 def follow(
     registry: Registry,
     told: Sequence[Told],
-    before: Topology | None = None,
+    before: MergedTopology | None = None,
     speakers: str = "",
     ids: dict[str, str] | None = None,
-) -> Topology:
+) -> MergedTopology:
     """Update a registry from a topology. By default the nodes have no shard IDs."""
     topology = merge(views(told, speakers), before)
     found = dict.fromkeys(topology.nodes, "") if ids is None else ids

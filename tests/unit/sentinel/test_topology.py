@@ -10,8 +10,8 @@ import pytest
 from sentrio.node.client.topology import NotClusterNodes
 from sentrio.node.protocol.slots import ALL_SLOTS, find_ranges
 from sentrio.sentinel.machine.topology import (
+    MergedTopology,
     ReceivedView,
-    Topology,
     compare,
     count_agreeing,
     find_outdated,
@@ -263,7 +263,7 @@ def test_differences() -> None:
     assert not found.repointed
     assert found
     assert not compare(after, after)
-    assert compare(Topology(), after).added == sorted(after.nodes)
+    assert compare(MergedTopology(), after).added == sorted(after.nodes)
     assert compare(after, before).removed == [E]
     other = merge(views([*THREE[:3], Told("d", 2, master="b")]))
     assert compare(before, other).repointed == [D]

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.telemetry.http import LARGEST_HEAD, OK, Answer, Conversation, Refused
+from sentrio.node.telemetry.http import LARGEST_HEAD, OK, Answer, Conversation, HttpError
 
 GET = b"GET /metrics?x=1 HTTP/1.1\r\nHost: a\r\n\r\n"
 
@@ -85,7 +85,7 @@ def test_connection_that_ends(request_head: bytes) -> None:
 def test_refusals(data: bytes, status: int) -> None:
     conversation = Conversation()
     conversation.receive(data)
-    with pytest.raises(Refused) as raised:
+    with pytest.raises(HttpError) as raised:
         conversation.next_path()
     found, headers, body = read_response(conversation.answer(raised.value.answer, last=True))
     assert found == status
@@ -102,6 +102,6 @@ def test_nothing_breaks_it(data: bytes) -> None:
     try:
         while conversation.next_path() is not None:
             conversation.answer(Answer(OK, b""))
-    except Refused as refused:
+    except HttpError as refused:
         conversation.answer(refused.answer, last=True)
     assert conversation.over

@@ -60,7 +60,7 @@ class NotRunning(Refused):
     """The folder has a cluster, but it is not running."""
 
 
-class Link:
+class ControlConnection:
     """One end of a connection."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
@@ -163,7 +163,7 @@ def remove(folder: Path) -> None:
     path.unlink(missing_ok=True)
 
 
-def connect(folder: Path) -> Link:
+def connect(folder: Path) -> ControlConnection:
     """Connect to the cluster in a folder. Raises NotRunning."""
     client = socket.socket(socket.AF_UNIX)
     try:
@@ -180,10 +180,10 @@ def connect(folder: Path) -> Link:
     return wrap(client)
 
 
-def wrap(connected: socket.socket) -> Link:
+def wrap(connected: socket.socket) -> ControlConnection:
     """Return a link for a connected socket."""
     connected.setblocking(False)
-    return Link(trio.SocketStream(trio.socket.from_stdlib_socket(connected)))
+    return ControlConnection(trio.SocketStream(trio.socket.from_stdlib_socket(connected)))
 
 
 async def ask(folder: Path, *words: str, tell: Tell = ignore) -> Any:
@@ -226,13 +226,15 @@ class Control:
             try:
                 while True:
                     client, _ = await listener.accept()
-                    nursery.start_soon(self.serve, Link(trio.SocketStream(client)))
+                    nursery.start_soon(self.serve, ControlConnection(trio.SocketStream(client)))
             except (trio.ClosedResourceError, OSError):
                 # The second, if the socket was closed while this task was not waiting for it.
                 if listener.fileno() >= 0:
                     raise
 
-    async def serve(self, link: Link, on_loss: Callable[[], None] = lambda: None) -> None:
+    async def serve(
+        self, link: ControlConnection, on_loss: Callable[[], None] = lambda: None
+    ) -> None:
         """Serve one client until it closes its side.
 
         ``on_loss`` is called if a request is in progress then.
@@ -259,7 +261,9 @@ class Control:
                 on_loss()
         await link.close()
 
-    async def _answer(self, link: Link, words: Sequence[str], finish: Callable[[], None]) -> None:
+    async def _answer(
+        self, link: ControlConnection, words: Sequence[str], finish: Callable[[], None]
+    ) -> None:
         """Execute a request, and send its result after all events that happened meanwhile.
 
         ``finish`` is called before the result is sent, since the client may leave as soon as it has
@@ -285,7 +289,9 @@ class Control:
             self._unanswered -= 1
             self._drained.set()
 
-    async def _forward(self, link: Link, events: trio.MemoryReceiveChannel[str]) -> None:
+    async def _forward(
+        self, link: ControlConnection, events: trio.MemoryReceiveChannel[str]
+    ) -> None:
         async for event in events:
             await link.send(json.dumps({"event": event}))
 

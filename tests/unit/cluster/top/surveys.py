@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from dataclasses import replace
 
-from sentrio.cluster.operator.top.survey import Failover, Node, Role, Survey
+from sentrio.cluster.operator.top.survey import Failover, NodeStatus, Role, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
@@ -28,7 +28,7 @@ def make_cluster() -> Survey:
     nodes = []
     for n in range(3):
         count = THIRD if n < 2 else SLOTS - 2 * THIRD
-        master = Node(
+        master = NodeStatus(
             at(7000 + n),
             Role.MASTER,
             slots=slots(n * THIRD, count),
@@ -40,7 +40,7 @@ def make_cluster() -> Survey:
         )
         replica = replace(master, address=at(7003 + n), role=Role.REPLICA, slots=0, lag=0)
         nodes += [master, replace(replica, master=master.address)]
-    sentinels = [Node(at(27000 + n), Role.SENTINEL, monitored=3) for n in range(3)]
+    sentinels = [NodeStatus(at(27000 + n), Role.SENTINEL, monitored=3) for n in range(3)]
     return Survey(tuple(nodes), tuple(sentinels), is_cluster=True)
 
 

@@ -17,7 +17,7 @@ from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.control import (
     LONGEST_PATH,
     Control,
-    Link,
+    ControlConnection,
     NotRunning,
     ask,
     connect,
@@ -112,7 +112,7 @@ async def test_a_client_that_leaves_as_soon_as_it_has_its_answer() -> None:
     """Before the server has learned that the answer was sent."""
     left = trio.Event()
 
-    class SlowLink(Link):
+    class SlowLink(ControlConnection):
         async def send(self, line: str) -> None:
             await super().send(line)
             await left.wait()
@@ -135,7 +135,7 @@ async def test_a_client_that_leaves_as_soon_as_it_has_its_answer() -> None:
 async def test_a_supervisor_that_ends_without_an_answer() -> None:
     ours, theirs = socket.socketpair()
     theirs.close()
-    link: Link = wrap(ours)
+    link: ControlConnection = wrap(ours)
     with pytest.raises(Failed, match=r"up\.log"):
         await link.ask("status")
     await link.close()

@@ -15,7 +15,7 @@ from sentrio.cluster.router.dispatcher import RETRY_NS, Dispatcher
 from sentrio.cluster.router.encoded import read_text, write_text
 from sentrio.cluster.router.guard import Client, Guard
 from sentrio.cluster.router.logins import Logins
-from sentrio.cluster.router.probe import Denied
+from sentrio.cluster.router.probe import LoginDenied
 from sentrio.cluster.router.scripting import RemoteRunner
 from sentrio.cluster.router.splitting import ROUTER_SECTION, URGENT, Splitting
 from sentrio.cluster.router.subscriptions import Subscriptions
@@ -51,7 +51,7 @@ LOCAL: Final = frozenset(
 )
 
 
-class Relay(Component):
+class Router(Component):
     """Serves the clients of a router."""
 
     def __init__(self, server: Server, entries: Iterable[Address]) -> None:
@@ -216,7 +216,7 @@ class Relay(Component):
                 if not refusal and upstream.process is UNKNOWN:
                     await _serve_urgent(stream, upstream)
                     refusal = encode_error(BUSY.text)
-        except Denied:
+        except LoginDenied:
             refusal = NO_ACCESS
         except (Unreachable, OSError, NotReplies, trio.BrokenResourceError, trio.TooSlowError):
             close()

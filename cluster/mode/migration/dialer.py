@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.slot_moves import LOST
-from sentrio.cluster.machine.state import Node
+from sentrio.cluster.machine.state import ClusterNode
 from sentrio.node.client.codec import Reply, ReplyReader, encode_requests, raise_if_error
 from sentrio.node.client.connection import read_reply
 from sentrio.node.client.errors import ErrorReply, InvalidReply
@@ -26,7 +26,7 @@ class Rejected(Exception):
     """The other node has replied with an error, or cannot be reached. The text says which."""
 
 
-class Contact:
+class MigrationDialer:
     """Opens connections, as replication does: with its address, its port, its user and its TLS."""
 
     def __init__(self, server: Server, cluster: Cluster) -> None:
@@ -39,7 +39,7 @@ class Contact:
         """The ID of this node."""
         return self._cluster.state.myself.name
 
-    async def ask(self, node: Node, request: bytes, role: str) -> trio.abc.Stream:
+    async def ask(self, node: ClusterNode, request: bytes, role: str) -> trio.abc.Stream:
         """Connect, log in and send a request. Return the connection after a positive reply.
 
         ``role`` is what the node is called in errors: the target or the source. Raises Rejected.
@@ -83,7 +83,7 @@ def find_login(config: Config) -> list[bytes]:
     return [user, password] if user else [password]
 
 
-async def _check_identity(stream: trio.abc.Stream, node: Node, role: str) -> None:
+async def _check_identity(stream: trio.abc.Stream, node: ClusterNode, role: str) -> None:
     """Raise Rejected if another node answers. One that refuses to tell its ID is believed."""
     name = await _exchange(stream, encode_requests([IDENTIFY]))
     if isinstance(name, str) and name != node.name:
