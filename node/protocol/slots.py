@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 SLOTS: Final = 16384
-ALL_SLOTS: Final = (1 << SLOTS) - 1
+ALL_SLOTS: Final = int.from_bytes(b"\xff" * (SLOTS // 8))
 
 _ONES: Final = re.compile("1+")
 
