@@ -6,7 +6,6 @@ disabled.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
@@ -17,14 +16,14 @@ from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.node.config import ConfigFileError
-from sentrio.node.engine.component import Component, find_component
-from sentrio.node.services.diagnostics.debugging import Debugging
+from sentrio.node.engine.component import Component
 
 if TYPE_CHECKING:
+    from sentrio.node.composition import NodeComponents
     from sentrio.node.server.server import Server
 
 
-def install_cluster(server: Server, components: Sequence[Component]) -> list[Component]:
+def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
     """Make the components of cluster mode. Raises ConfigFileError if the file cannot be used."""
     config = server.config
     if config.text("cluster"):
@@ -37,19 +36,19 @@ def install_cluster(server: Server, components: Sequence[Component]) -> list[Com
         from sentrio.cluster.mode.composition import install_mode
 
         if not config.integer("router-port"):
-            return install_mode(server, components)
+            return install_mode(server, node)
         from sentrio.cluster.router.port import install_router
 
-        return install_mode(server, components, install_router)
+        return install_mode(server, node, install_router)
     if config.integer("router-port"):
         raise ConfigFileError("router-port needs a node of a cluster: cluster-enabled yes")
     engine = server.engine
-    BusDebugging(find_component(components, Debugging), None)
+    BusDebugging(node.debugging, None)
     return [
         ClusterCommands(engine, None),
         ClusterInquiries(engine, None, None),
         SlotCommands(engine, None),
-        SlotStatsCommand(engine, None),
+        SlotStatsCommand(engine, None, node),
         SlotMoveCommands(engine, None, None),
         SlotImportCommands(engine, None, None),
     ]

@@ -6,13 +6,14 @@ composition of their own.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from sentrio.node.config import Config
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import Component, find_component
+from sentrio.node.engine.component import Component
 from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.migration.migration import Migration
 from sentrio.node.persistence import dump
@@ -20,7 +21,9 @@ from sentrio.node.persistence.aof import AppendOnlyFile
 from sentrio.node.persistence.child import Child
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.snapshots import Snapshots
+from sentrio.node.replication.history import History
 from sentrio.node.replication.replication import Replication
+from sentrio.node.replication.role import Role
 from sentrio.node.scripting.functions import Functions
 from sentrio.node.scripting.scripts import Scripts
 from sentrio.node.server.server import Server
@@ -69,32 +72,19 @@ DATA_TYPES: Final[Sequence[DataType]] = (
 )
 # The commands for keys of any type.
 KEY_GROUPS: Final[Sequence[Group]] = (commands.GROUP, dump.GROUP, expiry_commands.GROUP, sort.GROUP)
-COMPONENTS: Final[Sequence[Callable[[Server], Component]]] = (
-    Information,
-    Expiration,
-    Reclamation,
-    Eviction,
-    Connections,
-    AccessControl,
-    Clients,
-    Tracking,
-    ClientLimits,
-    PubSub,
-    Transactions,
-    Monitor,
-    Pause,
-    Configuration,
-    Introspection,
-    Memory,
-    SlowLog,
-    HotKeys,
-    Latency,
-    Debugging,
-    ServerCommands,
-    Migration,
-    Telemetry,
-    Scripts,
-)
+
+
+class NodeComponents(NamedTuple):
+    """The components of a data node that an extension, such as cluster mode, builds on."""
+
+    child: Child
+    debugging: Debugging
+    migration: Migration
+    pause: Pause
+    pubsub: PubSub
+    replication: Replication
+    telemetry: Telemetry
+    tracking: Tracking
 
 
 def list_data_groups(types: Sequence[DataType]) -> list[Group]:
@@ -107,60 +97,100 @@ def compose(
     log: Log,
     clock: Clock,
     network: Network,
-    extend: Callable[[Server, Sequence[Component]], Sequence[Component]] | None = None,
+    extend: Callable[[Server, NodeComponents], Sequence[Component]] | None = None,
     files: Files = SYSTEM_FILES,
     make_child: Callable[[Server], Child] = Child,
     seed: int | None = None,
+    exit_process: Callable[[int], object] = os._exit,
     types: Sequence[DataType] = DATA_TYPES,
 ) -> Server:
-    """Return a server with everything that a data node has.
+    """Return a server with everything that a data node has. Raises ConfigFileError.
 
-    ``extend`` receives the server and its components, and returns further components, which are
-    added after them.
+    ``extend`` returns further components, which are installed last. ``exit_process`` is called with
+    an exit code when no pending reply may be sent, because a write could not be made durable.
     """
 
     def build(server: Server) -> list[Component]:
         for group in (*list_data_groups(types), modules.GROUP):
             server.engine.table.install(group)
-        components = [make(server) for make in COMPONENTS]
-        components += [make(server.engine) for each in types for make in each.components]
-        functions = Functions(server, find_component(components, Scripts))
-        find_component(components, Memory).figures.measure_scripts = functions.measure
-        components.append(functions)
-        components += _make_durable(server, components, make_child(server))
-        if extend is not None:
-            components += extend(server, components)
-        return components
+        components, node = _make_components(server, types, make_child(server), exit_process)
+        return components if extend is None else [*components, *extend(server, node)]
 
     return Server(config, log, clock, network, build, files, seed, types)
 
 
-def _make_durable(server: Server, components: Sequence[Component], child: Child) -> list[Component]:
-    """Return the components of persistence and replication, and connect them with ``components``.
+def _make_components(
+    server: Server, types: Sequence[DataType], child: Child, exit_process: Callable[[int], object]
+) -> tuple[list[Component], NodeComponents]:
+    """Make each component after those that it uses.
 
-    Persistence and replication depend on each other, so they cannot be built one by one as
-    ``COMPONENTS`` are.
+    The list is in the order of installation, which is also that of the periodic work and of the
+    fields within a section of INFO.
     """
+    mode = "cluster" if server.config.boolean("cluster-enabled") else "standalone"
+    random = server.engine.keyspace.random
+    role = Role()
+    history = History(lambda: b"%040x" % random.getrandbits(160))
+
+    housekeeping = [Expiration(server), Reclamation(server), Eviction(server)]
+    connections = Connections(server, mode, lambda: b"replica" if role.is_replica else b"master")
+    tracking = Tracking(server)
+    pubsub = PubSub(server)
+    pause = Pause(server)
+    slow_log = SlowLog(server)
+    latency = Latency(server)
+    debugging = Debugging(server)
+    migration = Migration(server)
+    telemetry = Telemetry(server, slow_log, latency)
+    scripts = Scripts(server)
+    functions = Functions(server, scripts)
+
     snapshots = Snapshots(server, child)
     loading = Loading(server, snapshots)
-    log = AppendOnlyFile(server, child, loading)
-    server.shutdown_hooks += [snapshots.stop_child, log.finish, snapshots.save_finally]
-    pause = find_component(components, Pause)
-    pubsub = find_component(components, PubSub)
-    replication = Replication(server, child, snapshots, loading, log, pause, pubsub)
-    for component in components:
-        if isinstance(component, Debugging):
-            component.add(b"aof-flush-sleep", 3, 3, log.delay_flushes)
-            component.add(b"change-repl-id", 2, 2, replication.change_id)
-            component.add(b"loadaof", 2, sys.maxsize, log.load_again)
-            component.add(b"object", 3, 4, dump.describe_object)
-            component.add(b"reload", 2, sys.maxsize, loading.reload)
-    connections = find_component(components, Connections)
-    connections.get_role = lambda: b"replica" if replication.is_replica else b"master"
-    find_component(components, Information).figures.count_replicated = lambda: (
-        replication.link.input_bytes,
-        replication.master_side.output_bytes,
-    )
+    aof = AppendOnlyFile(server, child, loading, history, exit_process)
+    server.shutdown_hooks += [snapshots.stop_child, aof.finish, snapshots.save_finally]
+    child.after_fork.append(telemetry.abandon)
+    replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)
+
+    debugging.add(b"aof-flush-sleep", 3, 3, aof.delay_flushes)
+    debugging.add(b"change-repl-id", 2, 2, replication.change_id)
+    debugging.add(b"loadaof", 2, sys.maxsize, aof.load_again)
+    debugging.add(b"object", 3, 4, dump.describe_object)
+    debugging.add(b"reload", 2, sys.maxsize, loading.reload)
+
+    components = [
+        Information(server, mode, count_replicated=replication.count_bytes),
+        *housekeeping,
+        connections,
+        AccessControl(server, connections),
+        Clients(server),
+        tracking,
+        ClientLimits(server),
+        pubsub,
+        Transactions(server),
+        Monitor(server),
+        pause,
+        Configuration(server),
+        Introspection(server),
+        Memory(server, functions.measure),
+        slow_log,
+        HotKeys(server),
+        latency,
+        debugging,
+        ServerCommands(server),
+        migration,
+        telemetry,
+        scripts,
+        *(make(server.engine) for data_type in types for make in data_type.components),
+        functions,
+        child,
+        snapshots,
+        loading,
+        aof,
+        replication,
+        *replication.parts,
+    ]
     replication.begin()
-    child.after_fork.append(find_component(components, Telemetry).abandon)
-    return [child, snapshots, loading, log, replication, *replication.parts]
+    return components, NodeComponents(
+        child, debugging, migration, pause, pubsub, replication, telemetry, tracking
+    )

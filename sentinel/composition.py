@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.component import Component, find_component
+from sentrio.node.engine.component import Component
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
 from sentrio.node.services.admin.introspection import Introspection
@@ -33,18 +32,6 @@ if TYPE_CHECKING:
 
 PORT: Final = 26379
 
-COMPONENTS: Final[Sequence[Callable[[Server], Component]]] = (
-    Information,
-    Connections,
-    Clients,
-    Tracking,
-    ClientLimits,
-    PubSub,
-    Pause,
-    Introspection,
-    ServerCommands,
-    Telemetry,
-)
 # The commands that a sentinel serves. All others of its components are removed.
 COMMANDS: Final = frozenset(
     (
@@ -93,25 +80,31 @@ def compose(
     """Build a sentinel from its config file. Raises ConfigFileError or CannotStart."""
 
     def build(server: Server) -> list[Component]:
-        components = [make(server) for make in COMPONENTS]
-        connections = find_component(components, Connections)
-        connections.mode = b"sentinel"
-        connections.get_role = lambda: b""
-        information = find_component(components, Information)
-        information.figures.mode = "sentinel"
-        information.offered = SECTIONS
-        watcher = Watcher(server, components)
-        machine = watcher.machine
-        find_component(components, Telemetry).sources.append(lambda: tell_masters(machine))
+        connections = Connections(server, "sentinel", lambda: b"")  # a sentinel has no role
+        pubsub = PubSub(server)
+        telemetry = Telemetry(server)
+        information = Information(server, "sentinel", offered=SECTIONS)
+        watcher = Watcher(server, pubsub)
+        telemetry.sources.append(lambda: tell_masters(watcher.machine))
         commands = SentinelCommands(watcher)
         return [
-            *components,
+            information,
+            connections,
+            Clients(server),
+            Tracking(server),
+            ClientLimits(server),
+            pubsub,
+            Pause(server),
+            Introspection(server),
+            ServerCommands(server),
+            telemetry,
             watcher,
             commands,
             ClusterCommands(watcher, commands),
             Options(watcher),
             Restriction(server.engine),
-            AccessControl(server),  # after the restriction: rules name commands that exist
+            # After the restriction: rules name commands that exist.
+            AccessControl(server, connections),
         ]
 
     return Server(config, log, clock, network, build, files, seed)

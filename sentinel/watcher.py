@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.config.syntax import encode
-from sentrio.node.engine.component import Component, find_component
+from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.server.barriers import BARRIER_STATE_FILE
 from sentrio.node.server.process import CannotStart
@@ -60,12 +60,12 @@ class Watcher(Component, Outside):
     Raises CannotStart if there is no config file, or if it is not writable.
     """
 
-    def __init__(self, server: Server, components: Sequence[Component]) -> None:
+    def __init__(self, server: Server, pubsub: PubSub) -> None:
         super().__init__(server.engine)
         self._config = server.config
         self._log = server.log
         self._clock = server.clock
-        self._pubsub = find_component(components, PubSub)
+        self._pubsub = pubsub
         # The difference between the machine's time and the monotonic clock. It never changes, so
         # the machine's time does not follow steps of the wall clock.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000

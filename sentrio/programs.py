@@ -67,8 +67,8 @@ class Program:
 
     ``name`` is its subcommand and ``title`` its name in --version. ``role`` is its initial role in
     the log. ``adjust`` sets defaults that differ from a node's. ``examine`` checks configuration
-    statements (see `Config.examine`). ``compose`` builds the server. ``mode`` returns the mode for
-    the banner and the process title.
+    statements (see `Config.statement_checks`). ``compose`` builds the server. ``mode`` returns the
+    mode for the banner and the process title.
     """
 
     def __init__(
@@ -206,7 +206,7 @@ def read_configuration(
     The rules are redis-server's: a first argument without a leading `-` is the config file, and `-`
     as the first or last option stands for standard input. Raises ConfigFileError.
     """
-    config.examine = examine
+    config.statement_checks.append(examine)
     rest = list(arguments)
     if rest and not rest[0].startswith("-"):
         config.file = str(Path(rest.pop(0)).absolute())
@@ -272,7 +272,7 @@ def serve(
     log.notice("monotonic clock: POSIX clock_gettime")
     config.adopt("maxclients", process.allow_clients(config.integer("maxclients"), log))
     server = program.compose(config, log, clock, SystemNetwork(), choose_files(os.environ))
-    server.replace_process = restarts.replace
+    server.on_crash_request.append(restarts.replace)
     started()
     introduce(server, program.mode(config))
     config.on_change("maxclients", lambda: allow_more_clients(config, log))
@@ -305,7 +305,7 @@ def serve(
         pid_file.remove()
         process.remove_socket(config.text("unixsocket"), log)
         if server.restart_delay is not None:
-            server.replace_process(server.restart_delay)
+            restarts.replace(server.restart_delay)
         log.warning("Sentrio is now ready to exit, bye bye...")
     return code
 

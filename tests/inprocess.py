@@ -7,6 +7,7 @@ with it, too.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from typing import Final
 
 import hiredis
@@ -45,6 +46,10 @@ class FakeClock(Clock):
     def monotonic_ns(self) -> int:
         """Return nanoseconds since some time before the test."""
         return self.ns
+
+    def sleep(self, seconds: float, /) -> None:
+        """Advance the time at once."""
+        self.ns += round(seconds * 1e9)
 
 
 class LocalClient(Client):
@@ -95,7 +100,12 @@ class LocalServer:
     """
 
     def __init__(
-        self, *directives: str, seed: int = 0, files: Files = SYSTEM_FILES, file: bytes = b""
+        self,
+        *directives: str,
+        seed: int = 0,
+        files: Files = SYSTEM_FILES,
+        file: bytes = b"",
+        exit_process: Callable[[int], object] = os._exit,
     ) -> None:
         self.config = make_config()
         self.config.read_text(file, "file")
@@ -103,15 +113,17 @@ class LocalServer:
         self.clock = FakeClock()
         log = Log(self.clock, path=os.devnull)
         self.server = compose(
-            self.config, log, self.clock, SystemNetwork(), install_cluster, files=files
+            self.config,
+            log,
+            self.clock,
+            SystemNetwork(),
+            install_cluster,
+            files=files,
+            exit_process=exit_process,
         )
-        self.server.sleep = self._sleep
         self.engine = self.server.engine
         self.keyspace = self.engine.keyspace
         self.keyspace.random.seed(seed)
-
-    def _sleep(self, seconds: float) -> None:
-        self.clock.ns += round(seconds * 1e9)
 
     def __enter__(self) -> LocalServer:
         return self
@@ -130,7 +142,7 @@ class LocalServer:
 
     def advance(self, seconds: float) -> None:
         """Let time pass: end waits that have timed out, and do the periodic work once."""
-        self._sleep(seconds)
+        self.clock.sleep(seconds)
         self.engine.refresh()
         self.engine.blocking.expire(self.engine.ended_ns)
         for component in self.engine.components:

@@ -18,6 +18,7 @@ import trio
 
 from sentrio import programs
 from sentrio.cluster.composition import install_cluster
+from sentrio.node.composition import NodeComponents
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
@@ -94,7 +95,7 @@ def longest_run(client: Client) -> tuple[float, str]:
     return microseconds / 1000, name.decode()
 
 
-def extend(server: Server, components: Sequence[Component]) -> list[Component]:
+def extend(server: Server, components: NodeComponents) -> list[Component]:
     """Return the components that a node installs, and the meter."""
     return [*install_cluster(server, components), Meter(server)]
 

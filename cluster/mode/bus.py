@@ -62,9 +62,16 @@ class Bus:
     """
 
     def __init__(
-        self, network: Connector, log: Log, now: Callable[[], int], settled: Callable[[], None]
+        self,
+        network: Connector,
+        secure: Callable[[trio.SocketStream], Awaitable[trio.abc.Stream]],
+        log: Log,
+        now: Callable[[], int],
+        settled: Callable[[], None],
     ) -> None:
         self._network = network
+        # Returns the stream of a node that has connected, encrypted if necessary. Raises OSError.
+        self._secure = secure
         self._log = log
         self._now = now
         self._settled = settled
@@ -75,8 +82,6 @@ class Bus:
         self.limit = 0  # cluster-link-sendbuf-limit: queued bytes for a link; 0: unlimited
         self.limit_exceeded = 0  # how many links were closed because of it
         self.source_address = ""  # bind-source-addr
-        # Returns the stream of a node that has connected, encrypted if necessary. Raises OSError.
-        self.admit: Callable[[trio.SocketStream], Awaitable[trio.abc.Stream]] = _admit_plain
         self.barrier: SaveBarrier[tuple[BusLink, bytes]] = SaveBarrier(self._queue)
 
     @property
@@ -199,7 +204,7 @@ class Bus:
             with link.scope:
                 try:
                     with trio.fail_after(HANDSHAKE_SECONDS):
-                        encrypted = await self.admit(stream)
+                        encrypted = await self._secure(stream)
                 except (OSError, trio.TooSlowError) as error:
                     self._log.verbose(f"Error accepting cluster node connection: {error}")
                 else:
@@ -291,10 +296,6 @@ async def _receive(stream: trio.abc.Stream) -> bytes:
         return await receive_when_ready(stream, READ_SIZE)
     except (trio.BrokenResourceError, trio.ClosedResourceError):
         return b""
-
-
-async def _admit_plain(stream: trio.SocketStream) -> trio.abc.Stream:
-    return stream
 
 
 def _host_of(address: object) -> str:

@@ -6,7 +6,7 @@ bus, replication and the keys of a slot, and has its state saved (:mod:`.saving`
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -25,22 +25,21 @@ from sentrio.cluster.machine.state import (
 )
 from sentrio.cluster.mode.bus import Bus
 from sentrio.cluster.mode.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
+from sentrio.cluster.mode.routing import Redirector
 from sentrio.cluster.mode.saving import Saver
 from sentrio.cluster.mode.slot_contents import SlotContents
 from sentrio.cluster.mode.slot_keys import ConcealedSlots, SlotIndex
 from sentrio.node.config import ConfigFileError
-from sentrio.node.engine.component import Component, find_component
+from sentrio.node.engine.component import Component
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
-from sentrio.node.replication.replication import Replication
 from sentrio.node.server.barriers import BARRIER_STATE_FILE
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
-from sentrio.node.services.clients.pause import BY_FAILOVER, PAUSE_WRITE, Pause
-from sentrio.node.services.pubsub import PubSub
-from sentrio.node.services.tracking.commands import Tracking
+from sentrio.node.services.clients.pause import BY_FAILOVER, PAUSE_WRITE
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
+    from sentrio.node.composition import NodeComponents
     from sentrio.node.server.server import Server
 
 TICK_NS: Final = 1_000_000_000 // TICKS_PER_SECOND
@@ -80,18 +79,17 @@ class Cluster(Component, Outside):
     It is made before the data is loaded, from the cluster configuration file.
     """
 
-    def __init__(self, server: Server, components: Sequence[Component]) -> None:
+    def __init__(self, server: Server, node: NodeComponents) -> None:
         super().__init__(server.engine)
         self._server = server
         self._config = server.config
         self._log = server.log
         self._clock = server.clock
-        self._replication = find_component(components, Replication)
+        self._replication = node.replication
         self._replication.role.clustered = True
-        self._pause = find_component(components, Pause)
-        self._pubsub = find_component(components, PubSub)
-        self._invalidations = find_component(components, Tracking).invalidations
-        self._invalidations.is_foreign = self._is_foreign
+        self._pause = node.pause
+        self._pubsub = node.pubsub
+        self._invalidations = node.tracking.invalidations
         self.concealed = ConcealedSlots()
         for db in self.engine.keyspace.databases:
             db.index_keys(SlotIndex(self.concealed, self._select_foreign))
@@ -102,18 +100,16 @@ class Cluster(Component, Outside):
         self._next_tick_ns = 0
         self._doomed = 0  # lost slots, as bits, whose keys have still to be deleted
         self._doomed_there = trio.Event()
-        # Redirects blocked clients whose keys are in slots that have moved. The redirector sets it.
-        self.redirect_waiting: Callable[[], None] = _do_nothing
         # Called with slots, as bits, whose owner has changed.
-        self.on_slots_moved: Callable[[int], None] = _ignore_slots
+        self.on_slots_moved: list[Callable[[int], None]] = []
         settings = Settings()
         self.file = ConfigFile(
             self._config.path("cluster-config-file"), server.files, self._log.warning
         )
         self._config.keep_in_place("cluster-config-file")
         state = self._load()
-        self.bus = Bus(server.tls.to_nodes, self._log, self.now, self.settle)
-        self.bus.admit = server.tls.admit_node
+        self.redirector = Redirector(self.engine, state)
+        self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
         self.machine = Machine(state, settings, self, self.engine.keyspace.random)
         self.bus.serve(self.machine)
         self.saver = Saver(
@@ -121,14 +117,12 @@ class Cluster(Component, Outside):
         )
         self._config.on_change(DIRECTIVES, self._configure)
         self._configure()
-        self._pubsub.propagate = self._propagate
         server.listen_hooks.append(self._listen)
         server.hub.barriers.add(BARRIER_STATE_FILE, self.saver.save_before_replies)
         server.shutdown_hooks.insert(0, self._refuse_unsafe_shutdown)
         server.shutdown_hooks.append(lambda _: self.saver.save_at_end())
         server.loaded_hooks.append(self._check_data)
-        self._replication.restart.on_change = self._reconsider
-        self._replication.link.get_own_id = lambda: state.myself.name
+        self._replication.restart.on_change.append(self._reconsider)
         if state.myself.master is not None and state.myself.master.has_address:
             self.follow(state.myself.master)
 
@@ -280,7 +274,7 @@ class Cluster(Component, Outside):
         self.machine.tick(self.now())
         self.settle()
         self.saver.tick()
-        self.redirect_waiting()
+        self.redirector.redirect_waiting()
 
     def keep_alive(self, now_ns: int) -> None:
         self.tick(now_ns)
@@ -356,7 +350,7 @@ class Cluster(Component, Outside):
         return master.client_port(secure) or master.client_port(not secure)
 
     def leave_shard(self) -> None:
-        self._replication.link.lacks_data = True
+        self._replication.history.lacks_data = True
 
     def promote(self) -> None:
         self._replication.promote()
@@ -384,10 +378,10 @@ class Cluster(Component, Outside):
         return self._replication.link.safeguard.is_refusing
 
     def has_diverged(self) -> bool:
-        return self._replication.link.failures > 0
+        return self._replication.history.failures > 0
 
     def lacks_data(self) -> bool:
-        return self._replication.link.lacks_data
+        return self._replication.history.lacks_data
 
     def is_connected_to_master(self) -> bool:
         return self._replication.link.connected
@@ -434,12 +428,7 @@ class Cluster(Component, Outside):
         else:
             self._log.debug(text)
 
-    # Published messages.
-
-    def _propagate(self, argv: list[bytes]) -> None:
-        """Send a message that a client has published here to the other nodes."""
-        sharded = argv[0].lower() == b"spublish"
-        self.machine.gossip.publish(argv[1], argv[2], sharded)
+    # Slots of other shards.
 
     def _leave_slots(self) -> None:
         """Tell clients that slots have moved to another shard.
@@ -448,14 +437,15 @@ class Cluster(Component, Outside):
         """
         moved = self.state.moved
         self.state.moved = 0
-        self.on_slots_moved(moved)
+        for notify in self.on_slots_moved:
+            notify(moved)
         shard = self.state.shard_of(self.machine.myself)
         for channel in list(self._pubsub.shard_channels):
             slot = key_slot(channel)
             if moved & 1 << slot and self.state.owners[slot] not in shard:
                 self._pubsub.end_shard_channel(channel)
         self._invalidations.note_lost_slots()
-        self.redirect_waiting()
+        self.redirector.redirect_waiting()
 
     def _select_foreign(self, slots: int) -> int:
         """Return those slots, as bits, that another shard owns and this node does not import.
@@ -472,21 +462,7 @@ class Cluster(Component, Outside):
                 owned |= slot_bits(node.slots)
         return rest & owned
 
-    def _is_foreign(self, key: bytes) -> bool:
-        """Return whether the slot of a key belongs to another shard."""
-        owner = self.state.owners[key_slot(key)]
-        myself = self.machine.myself
-        return owner is not myself and owner is not myself.master
-
 
 def _identity(node: ClusterNode) -> tuple[object, ...]:
     """Return what this node announces to others and keeps in its file."""
     return (node.address, node.hostname, node.human_name, node.client_addresses.text)
-
-
-def _do_nothing() -> None:
-    return None
-
-
-def _ignore_slots(slots: int) -> None:
-    return None

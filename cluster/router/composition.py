@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.directives import refuse_ignored
@@ -11,7 +11,7 @@ from sentrio.cluster.router.router import Router
 from sentrio.node.client.address import parse_address
 from sentrio.node.composition import DATA_TYPES, list_data_groups
 from sentrio.node.config import ConfigFileError
-from sentrio.node.engine.component import Component, find_component
+from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.migration import migration
 from sentrio.node.persistence import aof, snapshots
@@ -39,24 +39,10 @@ from sentrio.node.telemetry.telemetry import Telemetry
 if TYPE_CHECKING:
     from sentrio.node.config import Config
     from sentrio.node.engine.command import Group
-    from sentrio.node.server.connection import Connection
     from sentrio.node.system.clock import Clock
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Network
 
-COMPONENTS: Final[Sequence[Callable[[Server], Component]]] = (
-    Information,
-    Connections,
-    Clients,
-    Tracking,
-    ClientLimits,
-    Transactions,
-    Monitor,
-    Pause,
-    Introspection,
-    ServerCommands,
-    Telemetry,
-)
 # Commands that the nodes execute. The router has their declarations only.
 REMOTE: Final[Sequence[Group]] = (
     *list_data_groups(DATA_TYPES),
@@ -93,24 +79,30 @@ def compose(
     refuse_ignored(config)
 
     def build(server: Server) -> list[Component]:
-        components = [make(server) for make in COMPONENTS]
+        connections = Connections(server, "standalone", lambda: b"master")
+        components = [
+            Information(server, "standalone"),
+            connections,
+            Clients(server),
+            Tracking(server),
+            ClientLimits(server),
+            Transactions(server),
+            Monitor(server),
+            Pause(server),
+            Introspection(server),
+            ServerCommands(server),
+            Telemetry(server),
+        ]
         entries = [parse_address(each) for each in config.text("cluster").split(",") if each]
         if not entries:
             raise ConfigFileError("A router needs the addresses of nodes: --cluster HOST:PORT,...")
         router = Router(server, entries)
-        door = router.logins.door = Door(router.dispatcher, find_component(components, Connections))
+        door = router.logins.door = Door(router.dispatcher, connections)
         router.directory.on_lock = door.follow_nodes
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, router)
-        greet = server.hub.on_accept
-        assert greet is not None
-
-        def accept(connection: Connection) -> bool:
-            router.receive(connection)
-            return greet(connection)
-
-        server.hub.on_accept = accept
+        server.hub.on_accept.append(router.receive)
         return [*components, router]
 
     return Server(config, log, clock, network, build, files, seed)

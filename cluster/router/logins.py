@@ -122,7 +122,7 @@ class Logins:
         """
         self._is_node = True
         self._guard.prove = _allow
-        users.on_login = _note_login
+        users.on_login.append(_note_login)
 
     def _log_in(
         self, client: Client, command: Command, argv: list[bytes], user: bytes, password: bytes

@@ -39,15 +39,12 @@ def install_router(server: Server, state: State, route: Guard) -> Router:
 
     router.directory.on_master = meet
     router.directory.get_host_id = lambda: state.myself.name
-    greet = server.hub.on_accept
-    assert greet is not None
 
-    def accept(connection: Connection) -> bool:
+    def accept(connection: Connection) -> None:
         if connection.session.socket.local_address.endswith(suffix):
             router.receive(connection)
-        return greet(connection)
 
-    server.hub.on_accept = accept
+    server.hub.on_accept.append(accept)
     server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
     return router
 

@@ -33,9 +33,9 @@ class Users:
         self.commands: Mapping[bytes, Command] = {}
         self.all_channels = False  # new users may use all channels (acl-pubsub-default)
         # Called when a user lacks a right, with the context: b"toplevel", b"multi" or b"lua".
-        self.on_denial: Callable[[Session, Denial, bytes], None] = _ignore_denial
+        self.on_denial: list[Callable[[Session, Denial, bytes], None]] = []
         # Called when a client has logged in with a password, with the user's name and the password.
-        self.on_login: Callable[[Session, bytes, bytes], None] = _ignore_login
+        self.on_login: list[Callable[[Session, bytes, bytes], None]] = []
 
     def check(
         self, session: Session, command: Command, argv: list[bytes], context: bytes
@@ -43,7 +43,8 @@ class Users:
         """Return what the client's user lacks for a request, after reporting it, or None."""
         denial = session.user.check(command, argv, session.db.index)
         if denial is not None:
-            self.on_denial(session, denial, context)
+            for notify in self.on_denial:
+                notify(session, denial, context)
         return denial
 
     def find(self, name: bytes) -> User | None:
@@ -150,14 +151,6 @@ class UsersFileError(Exception):
     def __init__(self, text: bytes) -> None:
         super().__init__(text.decode(errors="replace"))
         self.text = text
-
-
-def _ignore_denial(session: Session, denial: Denial, context: bytes) -> None:
-    return None
-
-
-def _ignore_login(session: Session, name: bytes, password: bytes) -> None:
-    return None
 
 
 def has_bad_name(name: bytes) -> bool:

@@ -63,7 +63,7 @@ class _Draft:
                 self.places.setdefault(directive.name, []).append(len(self.lines))
             elif name not in STATEMENTS:
                 line = b"# ??? " + line
-            elif name == "user" and config.describe_users is not None:
+            elif name == "user" and config.user_sources:
                 self.places.setdefault(name, []).append(len(self.lines))
             elif words and (subject := about(words)):
                 self.places.setdefault(subject, []).append(len(self.lines))
@@ -106,8 +106,8 @@ def describe(config: Config, everything: bool = False) -> list[Line]:
         if directive.name != "replicaof" or not config.boolean("cluster-enabled")
         for line, force in directive.lines(config.value(directive.name))
     ]
-    if config.describe_users is not None:
-        lines += [("user", line, force) for line, force in config.describe_users()]
+    for describe_users in config.user_sources:
+        lines += [("user", line, force) for line, force in describe_users()]
     return lines
 
 

@@ -113,7 +113,7 @@ class Config:
         self.file = ""
         self._early_warnings: list[str] = []
         self._warn: Callable[[str], None] = warn or self._early_warnings.append
-        self.examine: Callable[[Statement], None] = _admit
+        self.statement_checks: list[Callable[[Statement], None]] = []
         self.loaded: set[str] = set()
         self._directory = directory or str(Path.cwd())
         self._directives: dict[str, Directive] = {}
@@ -125,9 +125,9 @@ class Config:
         self._statements: list[Statement] = []
         # By directive: where its last line is, and how many statements were read before it.
         self._places: dict[str, tuple[str, int]] = {}
-        # Returns the `user` lines for CONFIG REWRITE, and whether to add each if the file has none.
-        # None: those of the file stay.
-        self.describe_users: Callable[[], Sequence[tuple[bytes, bool]]] | None = None
+        # They return the `user` lines for CONFIG REWRITE, and whether to add each if the file has
+        # none. Without a source, those of the file stay.
+        self.user_sources: list[Callable[[], Sequence[tuple[bytes, bool]]]] = []
 
     @property
     def warn(self) -> Callable[[str], None]:
@@ -484,7 +484,8 @@ class Config:
             or (name in ("user", "loadmodule") and words)
             or name == "sentinel"
         ):
-            self.examine(statement)
+            for check in self.statement_checks:
+                check(statement)
             self._statements.append(statement)
         elif "." in name:
             if len(words) != 1:
@@ -515,7 +516,3 @@ def expand(directory: str, pattern: str) -> list[str]:
 
 def _refusal(name: str, reason: str) -> str:
     return f"CONFIG SET failed (possibly related to argument '{name}') - {reason}"
-
-
-def _admit(statement: Statement) -> None:
-    return None

@@ -111,7 +111,7 @@ class Blocking:
         self._alarms: SortedList[tuple[int, int, Wait]] = SortedList()
         self._serial = 0  # that of the last wait
         # Called when a new wait has the earliest deadline, or the earliest alarm.
-        self.on_deadline_change: Callable[[], None] | None = None
+        self.on_deadline_change: list[Callable[[], None]] = []
         self._serving = False  # :meth:`serve` is running, which may be called recursively
 
     def wait(
@@ -136,8 +136,9 @@ class Blocking:
         self.waits[wait] = None
         if deadline:
             self._deadlines.add((deadline, wait.serial, wait))
-            if self._deadlines[0][2] is wait and self.on_deadline_change is not None:
-                self.on_deadline_change()
+            if self._deadlines[0][2] is wait:
+                for notify in self.on_deadline_change:
+                    notify()
         return wait
 
     def wait_for_keys(
@@ -181,8 +182,9 @@ class Blocking:
         self._silence(wait)
         wait.alarm = self.engine.clock.monotonic_ns() + delay_ms * 1_000_000
         self._alarms.add((wait.alarm, wait.serial, wait))
-        if self._alarms[0][2] is wait and self.on_deadline_change is not None:
-            self.on_deadline_change()
+        if self._alarms[0][2] is wait:
+            for notify in self.on_deadline_change:
+                notify()
 
     def _silence(self, wait: Wait) -> None:
         if wait.alarm:

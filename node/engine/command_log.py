@@ -28,18 +28,29 @@ _EXEC = encode_request([b"EXEC"])
 class CommandLog:
     """Encodes commands for its readers. Without readers, nothing is encoded."""
 
-    __slots__ = ("readers", "message_readers", "selected", "get_unwritten", "get_backlog")
+    __slots__ = ("readers", "message_readers", "selected", "file_buffers", "backlogs")
 
     def __init__(self) -> None:
         self.readers: list[Reader] = []  # functions that take the encoded commands
-        # Returns how many bytes have not been written to the append-only file yet.
-        self.get_unwritten: Callable[[], int] = _nothing
-        # Returns the size of the replication backlog in bytes, and how many more bytes are kept
-        # because a replica that lags behind still needs them.
-        self.get_backlog: Callable[[], tuple[int, int]] = _nothing_kept
         self.message_readers: list[Reader] = []  # the subset of `readers` that also gets messages
         # The database that the log has last selected. -1: the next command needs a SELECT.
         self.selected = -1
+        # Readers that keep what they get add a function that measures it, see the methods below.
+        self.file_buffers: list[Callable[[], int]] = []
+        self.backlogs: list[Callable[[], tuple[int, int]]] = []
+
+    def measure_unwritten(self) -> int:
+        """Return how many bytes have not been written to the append-only file yet."""
+        return sum(measure() for measure in self.file_buffers)
+
+    def measure_backlog(self) -> tuple[int, int]:
+        """Return the bytes of the replication backlog, and those beyond it for slow replicas."""
+        within = beyond = 0
+        for measure in self.backlogs:
+            size, excess = measure()
+            within += size
+            beyond += excess
+        return within, beyond
 
     def attach(self, reader: Reader, *, messages: bool = False) -> None:
         """Pass all further changes to ``reader``, starting with a SELECT.
@@ -116,11 +127,3 @@ class CommandLog:
         if unit:
             parts.append(_EXEC)
         return b"".join(parts)
-
-
-def _nothing() -> int:
-    return 0
-
-
-def _nothing_kept() -> tuple[int, int]:
-    return 0, 0

@@ -16,7 +16,7 @@ The engine does no I/O. The owner of a connection passes requests in, and takes 
 from __future__ import annotations
 
 import traceback
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
@@ -78,6 +78,9 @@ from sentrio.node.protocol.resp import (
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log
 
+if TYPE_CHECKING:
+    from sentrio.node.engine.cluster_view import ClusterView
+
 _BITS: Final = bytes([n.bit_length() for n in range(256)])
 
 REFRESH_NS: Final = 1_000_000  # the greatest age of the time that commands see
@@ -120,6 +123,7 @@ class Engine:
         # Components and their commands. They do not change once the server runs.
         self.components: list[Component] = []  # in the order of installation
         self.table = CommandTable()
+        self.cluster: ClusterView | None = None  # None unless the server is a node of a cluster
 
         # Sessions and their users.
         self.users = Users()

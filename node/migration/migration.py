@@ -274,10 +274,6 @@ class Job:
         self.wait = None
 
 
-def _take_as_given(ctx: Session, host: str, port: int) -> tuple[str, int]:
-    return (host, port)
-
-
 class Migration(Component):
     """The MIGRATE command and the migrations in progress.
 
@@ -290,8 +286,6 @@ class Migration(Component):
         self._hub = server.hub
         self._log = server.log
         self.asking = server.config.boolean("cluster-enabled")
-        # Returns where this server reaches the target that a client names by a host and a port.
-        self.find_target: Callable[[Session, str, int], tuple[str, int]] = _take_as_given
         self._nursery: trio.Nursery | None = None
         self._jobs: dict[Job, None] = {}
         # Migrations that end after the current pause of clients.
@@ -353,7 +347,8 @@ class Migration(Component):
     def migrate(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK when all existing keys are at the target, or NOKEY if none exists."""
         order = Order(argv)
-        order.host, order.port = self.find_target(ctx, order.host, order.port)
+        if self.engine.cluster is not None:
+            order.host, order.port = self.engine.cluster.find_address(ctx, order.host, order.port)
         names = find_present(ctx.db, order.names)
         if not names:
             return NO_KEY

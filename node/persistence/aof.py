@@ -38,6 +38,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof_folder import AofFolder
 from sentrio.node.persistence.aof_loader import AofLoader
 from sentrio.node.persistence.aof_manifest import Manifest, temporary_incremental_name
+from sentrio.node.persistence.aof_position import ReplicationPosition
 from sentrio.node.persistence.aof_rewriter import encode_timestamp, write_base
 from sentrio.node.persistence.aof_writer import ALWAYS, POLICIES, SECOND_NS, AofWriter
 from sentrio.node.persistence.child import KIND_REWRITE, Child, Exit
@@ -74,7 +75,14 @@ IMPOSSIBLE: Final = (
 class AppendOnlyFile(Component):
     """The server's append-only file: loads, writes and rewrites it."""
 
-    def __init__(self, server: Server, child: Child, loading: Loading) -> None:
+    def __init__(
+        self,
+        server: Server,
+        child: Child,
+        loading: Loading,
+        position: ReplicationPosition,
+        end: Callable[[int], object],
+    ) -> None:
         super().__init__(server.engine)
         self._server = server
         self._config = server.config
@@ -96,17 +104,18 @@ class AppendOnlyFile(Component):
             server.clock,
             server.log,
             lambda: child.running,
-            self._report_stall,
-            self._end,
+            self.engine.observers.report_stall,
+            end,
+            position,
+            on_change=self._guard_writes,
+            on_recovery=self.schedule,
         )
-        self.engine.command_log.get_unwritten = self._measure_buffer
-        self.writer.on_change = self._guard_writes
-        self.writer.on_recovery = self.schedule
+        self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
         # Called with the replication ID and offset of the log that was loaded at start, if it
         # names them.
-        self.on_position: Callable[[bytes, int, int], None] = _ignore_position
+        self.on_position: list[Callable[[bytes, int, int], None]] = []
         # Exits the process at once, so that no pending reply is sent.
-        self.end: Callable[[int], object] = os._exit
+        self.end = end
         self.scheduled = False  # a rewrite starts as soon as no child is running
         self.rewrites = 0  # started since CONFIG RESETSTAT
         self.failures = 0  # rewrites that failed since the last success
@@ -142,15 +151,6 @@ class AppendOnlyFile(Component):
         if self.state != OFF:
             self._server.hub.gathers = self.writer.policy == ALWAYS
         self._follow(self._append_with_time if config.boolean("aof-timestamp-enabled") else reader)
-
-    def _report_stall(self, event: bytes, taken: int) -> None:
-        self.engine.observers.report_stall(event, taken)
-
-    def _measure_buffer(self) -> int:
-        return self.writer.buffered
-
-    def _end(self, code: int) -> None:
-        self.end(code)
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -216,7 +216,8 @@ class AppendOnlyFile(Component):
                 truncate = self._config.boolean("aof-load-truncated")
                 await loader.load(manifest, sizes, truncate)
                 if loader.position is not None:
-                    self.on_position(*loader.position)
+                    for notify in self.on_position:
+                        notify(*loader.position)
                 self.base_size = sizes[manifest.base.name] if manifest.base is not None else 0
             taken = (self._clock.monotonic_ns() - started) / 1e9
             self._log.notice(f"DB loaded from append only file: {taken:.3f} seconds")
@@ -515,7 +516,8 @@ class AppendOnlyFile(Component):
         """Disable the log; its files stay on disk."""
         waiting = self.state == WAITING
         self.state = OFF
-        self.writer.on_progress()  # clients blocked in WAITAOF get an error
+        for notify in self.writer.on_progress:  # clients blocked in WAITAOF get an error
+            notify()
         self.writer.flush(force=True)
         self._detach()
         self.writer.close()
@@ -577,7 +579,7 @@ class AppendOnlyFile(Component):
 
     def _sleep(self) -> None:
         if self.writer.buffered:
-            self._server.sleep(self._delay)
+            self._server.clock.sleep(self._delay)
 
     # Periodic work.
 
@@ -702,10 +704,6 @@ class AppendOnlyFile(Component):
     def reset_statistics(self) -> None:
         self.writer.delayed = 0
         self.rewrites = 0
-
-
-def _ignore_position(id: bytes, offset: int, failures: int) -> None:
-    return None
 
 
 def _ignore_progress(written: int) -> None:

@@ -14,8 +14,7 @@ A server that has never had a master or a replica writes none.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 _LINE: Final = re.compile(rb"#REPL:([0-9a-f]{40}):([0-9]{1,18})(?::([0-9]{1,18}))?\r?")
 
@@ -26,20 +25,29 @@ def parse_position(line: bytes) -> tuple[bytes, int, int] | None:
     return None if found is None else (found[1], int(found[2]), int(found[3] or 0))
 
 
-def _get_no_id() -> bytes:
-    return b""
+class ReplicationPosition(Protocol):
+    """Where the server's data are in the history of replication, at this moment."""
+
+    @property
+    def counted_id(self) -> bytes:
+        """The replication ID, or b"" while the data have no position that a file may name."""
+
+    @property
+    def offset(self) -> int:
+        """The replication offset."""
+
+    @property
+    def failures(self) -> int:
+        """How many commands of the master have failed here."""
 
 
 class Annotations:
     """Decides when the open file needs an annotation."""
 
-    __slots__ = ("get_id", "get_failures", "_id", "_offset", "_failures")
+    __slots__ = ("_position", "_id", "_offset", "_failures")
 
-    def __init__(self) -> None:
-        # Returns the replication ID, or b"" while changes do not advance the offset.
-        self.get_id: Callable[[], bytes] = _get_no_id
-        # Returns how many commands of the master have failed here.
-        self.get_failures: Callable[[], int] = int
+    def __init__(self, position: ReplicationPosition) -> None:
+        self._position = position
         # The position that a reader of the file would compute. The ID is empty if there is none.
         self._id = b""
         self._offset = 0
@@ -48,8 +56,8 @@ class Annotations:
     @property
     def is_outdated(self) -> bool:
         """Return whether the file does not name the current history and number of failures."""
-        history = self.get_id()
-        return history != b"" and (history != self._id or self.get_failures() != self._failures)
+        history = self._position.counted_id
+        return history != b"" and (history != self._id or self._position.failures != self._failures)
 
     def reset(self) -> None:
         """Forget what the file says: it is a new one, or a write has failed."""
@@ -57,13 +65,13 @@ class Annotations:
 
     def follow(self, size: int, offset: int) -> bytes:
         """Return the line, if any, to write after ``size`` bytes that end at ``offset``."""
-        history = self.get_id()
+        history = self._position.counted_id
         is_implied = history == self._id and offset == self._offset + size
         self._id = history
         self._offset = offset
         if not history:
             return b""
-        failures = self.get_failures()
+        failures = self._position.failures
         if is_implied and failures == self._failures:
             return b""
         self._failures = failures

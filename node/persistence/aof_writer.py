@@ -29,7 +29,7 @@ from typing import Final
 
 import trio
 
-from sentrio.node.persistence.aof_position import Annotations
+from sentrio.node.persistence.aof_position import Annotations, ReplicationPosition
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import Files
 from sentrio.node.system.log import Log
@@ -63,6 +63,9 @@ class AofWriter:
     busy          returns whether a child is writing to disk, too
     report_stall  (latency event, nanoseconds): called when writing or syncing blocked the server
     end           exits the process at once with an exit code; a test's may return
+    position      of the data in the history of replication
+    on_change     called when `error` may have changed
+    on_recovery   called when a sync succeeds after one that failed: a rewrite is needed then
     """
 
     __slots__ = (
@@ -75,10 +78,10 @@ class AofWriter:
         "delayed",
         "write_error",
         "sync_error",
-        "on_change",
-        "on_recovery",
+        "_on_change",
+        "_on_recovery",
         "on_progress",
-        "get_offset",
+        "_position",
         "annotations",
         "permanent",
         "descriptor",
@@ -111,6 +114,9 @@ class AofWriter:
         busy: Callable[[], bool],
         report_stall: Callable[[bytes, int], None],
         end: Callable[[int], object],
+        position: ReplicationPosition,
+        on_change: Callable[[], None],
+        on_recovery: Callable[[], None],
     ) -> None:
         # Changes not written yet. The command log appends to this very list, so it is never
         # replaced.
@@ -128,15 +134,9 @@ class AofWriter:
         self.delayed = 0  # writes that stopped waiting for a sync (aof_delayed_fsync)
         self.write_error = ""  # why the last write failed; empty after a success
         self.sync_error = ""  # why the last sync failed; empty after a success
-        # Called when `error` may have changed.
-        self.on_change: Callable[[], None] = _do_nothing
-        # Called when a sync succeeds after one that failed: a rewrite is needed then.
-        self.on_recovery: Callable[[], None] = _do_nothing
         # Called when `permanent` has grown, and when the log ends.
-        self.on_progress: Callable[[], None] = _do_nothing
-        # Returns the current replication offset.
-        self.get_offset: Callable[[], int] = _tell_nothing
-        self.annotations = Annotations()
+        self.on_progress: list[Callable[[], None]] = []
+        self.annotations = Annotations(position)
         # Bytes synced since the server started, across all files. Never exceeds `_written`.
         self.permanent = 0
         self.descriptor = -1  # the open file; -1: none
@@ -146,6 +146,9 @@ class AofWriter:
         self._busy = busy
         self._report_stall = report_stall
         self._end = end
+        self._position = position
+        self._on_change = on_change
+        self._on_recovery = on_recovery
         # Monotonic times, in nanoseconds.
         self._last_sync_ns = 0
         self._postponed_ns = 0  # since when writes have been postponed for a sync; 0: they are not
@@ -195,7 +198,7 @@ class AofWriter:
     def permanent_offset(self) -> int:
         """The replication offset up to which all changes are permanent."""
         if not self.buffer and self.permanent == self._written:
-            return self.get_offset()
+            return self._position.offset
         return self._permanent_offset
 
     @property
@@ -235,21 +238,23 @@ class AofWriter:
 
     def mark(self) -> Point:
         """Return the current position."""
-        return Point(self._written, self.get_offset(), self._era)
+        return Point(self._written, self._position.offset, self._era)
 
     def settle(self, point: Point) -> None:
         """Confirm everything up to ``point``: the log now has a base that includes it."""
         if point.era == self._era:
             self._trusted = True
             self._confirm(point)
-        self.on_progress()
+        for notify in self.on_progress:
+            notify()
 
     def _confirm(self, point: Point) -> None:
         """Mark everything up to ``point`` as permanent, unless a sync has failed since."""
         if point.era == self._era and self._trusted and point.written >= self.permanent:
             self.permanent = point.written
             self._permanent_offset = point.offset
-            self.on_progress()
+            for notify in self.on_progress:
+                notify()
 
     def forget_errors(self) -> None:
         """Clear errors of the previous log when a new one begins."""
@@ -259,7 +264,7 @@ class AofWriter:
         if self.write_error:
             self._log.warning("AOF reopen, just ignore the last error.")
             self.write_error = ""
-        self.on_change()
+        self._on_change()
 
     def _retire(self) -> None:
         """Detach the open file, to be synced and closed by the worker if it runs."""
@@ -299,7 +304,7 @@ class AofWriter:
 
     def annotate(self) -> None:
         """Make the next flush record the replication offset, even if no change is buffered."""
-        if self.is_open and not self.buffer and self.annotations.get_id():
+        if self.is_open and not self.buffer and self._position.counted_id:
             self.buffer.append(b"")
 
     def flush(self, force: bool = False) -> None:
@@ -329,7 +334,7 @@ class AofWriter:
         if self.write_error and now < self._retry_ns and not force:
             return
         data = buffer[0] if len(buffer) == 1 else b"".join(buffer)
-        annotation = self.annotations.follow(len(data), self.get_offset())
+        annotation = self.annotations.follow(len(data), self._position.offset)
         if annotation:
             data += annotation
         size = len(data)
@@ -356,7 +361,7 @@ class AofWriter:
         if self.write_error:
             self._log.warning("AOF write error looks solved, Redis can write again.")
             self.write_error = ""
-            self.on_change()
+            self._on_change()
         self._sync(ended)
 
     def _report_write(self, taken: int) -> None:
@@ -401,7 +406,7 @@ class AofWriter:
             )
             self._end(1)
         self.write_error = text
-        self.on_change()
+        self._on_change()
         self._retry_ns = now + SECOND_NS
         # If the partial write could not be cut off, only the rest is still to be written.
         self.offset += written
@@ -475,15 +480,15 @@ class AofWriter:
         self.synced = -1
         self._era += 1
         self._trusted = False
-        self.on_change()
+        self._on_change()
 
     def _succeed_sync(self, point: Point) -> None:
         self._confirm(point)
         if self.sync_error:
             self.sync_error = ""
             self._log.warning("AOF fsync error looks solved, Redis can write again.")
-            self.on_change()
-            self.on_recovery()
+            self._on_change()
+            self._on_recovery()
 
     async def work(self) -> None:
         """Run the worker task, which syncs and closes files in threads.
@@ -524,11 +529,3 @@ class AofWriter:
 
 def _describe(error: OSError) -> str:
     return error.strerror or str(error)
-
-
-def _do_nothing() -> None:
-    return None
-
-
-def _tell_nothing() -> int:
-    return 0

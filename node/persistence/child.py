@@ -89,7 +89,7 @@ class Child(Component):
         self._started_ns = 0
         self._pipe = -1  # the parent's end for reading; in the child, its end for writing
         self._text = b""  # an incomplete line from the pipe
-        self._done: Callable[[Exit], None] = _ignore_exit  # called with the exit status
+        self._done: Callable[[Exit], None] | None = None  # gets the running child's exit status
         # Used only in the child.
         self._parent = 0
         self._report_ns = 0  # when the next report is due
@@ -194,6 +194,7 @@ class Child(Component):
         code = os.WEXITSTATUS(status) if os.WIFEXITED(status) else 0
         end = Exit(pid, code, stopped, self.cow_peak, self.seconds)
         done = self._done
+        assert done is not None
         self.kind = ""
         self.pid = 0
         self.cow = 0
@@ -201,7 +202,7 @@ class Child(Component):
         self.processed = 0
         self.total = 0
         self._pipe = -1
-        self._done = _ignore_exit
+        self._done = None
         done(end)
 
     def _listen(self) -> None:
@@ -316,7 +317,3 @@ def private_dirty() -> int:
         if line.startswith("Private_Dirty:"):
             return int(line.split()[1]) * 1024
     return 0
-
-
-def _ignore_exit(end: Exit) -> None:
-    return None

@@ -26,10 +26,6 @@ STEP: Final = 32
 """Keys between two reports of progress."""
 
 
-def _ignore_key(db: int, key: bytes) -> None:
-    return None
-
-
 class Unloadable(Exception):
     """Well-formed records that cannot be inserted into this keyspace; the text says why."""
 
@@ -120,14 +116,15 @@ class Intake:
 
     ``now`` is in Unix milliseconds. Keys that expired before it are skipped, unless
     ``keep_expired``: then a later part of the log, or this server's master, deletes them.
-    ``replace`` allows keys that already exist.
+    ``replace`` allows keys that already exist. ``on_skip`` is called with the database and the name
+    of each skipped key.
     """
 
     __slots__ = (
         "loaded",
         "expired",
         "began",
-        "on_skip",
+        "_on_skip",
         "_keyspace",
         "_now",
         "_keep_expired",
@@ -145,12 +142,12 @@ class Intake:
         keep_expired: bool = False,
         replace: bool = False,
         sizes: dict[int, int] | None = None,
+        on_skip: Callable[[int, bytes], None] | None = None,
     ) -> None:
         self.loaded = 0  # keys inserted
         self.expired = 0  # keys skipped because they had expired
         self.began = False  # the head of the file, which precedes the keys, has been read
-        # Called with the database and name of each skipped key.
-        self.on_skip: Callable[[int, bytes], None] = _ignore_key
+        self._on_skip = on_skip
         self._keyspace = keyspace
         self._now = now
         self._keep_expired = keep_expired
@@ -204,7 +201,8 @@ class Intake:
             deadline = record.deadline
             if deadline is not None and deadline < self._now and not self._keep_expired:
                 self.expired += 1
-                self.on_skip(record.db, record.key)
+                if self._on_skip is not None:
+                    self._on_skip(record.db, record.key)
                 continue
             key = record.key
             db = databases[record.db]

@@ -46,10 +46,6 @@ BAD_OPTIONS: Final = b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOS
 RELOAD_FAILED: Final = b"ERR Error trying to load the RDB dump, check server logs."
 
 
-def _ignore_head(aux: dict[bytes, bytes]) -> None:
-    return None
-
-
 # Loads the data and returns True, or returns False to leave that to the next source. A source also
 # returns True if it decides that the server starts empty.
 Source = Callable[[], Awaitable[bool]]
@@ -70,7 +66,7 @@ class Loading(Component):
         self.sources: list[Source] = [self._load_snapshot]
         # Called with the auxiliary fields of the snapshot loaded at start, before any key is
         # inserted.
-        self.on_header: Callable[[dict[bytes, bytes]], None] = _ignore_head
+        self.on_header: list[Callable[[dict[bytes, bytes]], None]] = []
         # Keys of the last snapshot that were skipped as expired, and that were inserted.
         self.expired = 0
         self.loaded = 0
@@ -81,7 +77,7 @@ class Loading(Component):
         self._turn_ns = 0  # monotonic time at which other tasks run next
         self.alone = False  # no other task may run until everything is loaded
         self._progress_ns = 0  # monotonic time of the next log line about progress
-        server.load = self.load
+        server.loaders.append(self.load)
 
     # At start.
 
@@ -170,8 +166,7 @@ class Loading(Component):
             raise self._failure() from None
         try:
             self.begin(self._files.size_of(descriptor))
-            reader, intake = self.open_reader()
-            intake.on_skip = self._log_expiry
+            reader, intake = self.open_reader(on_skip=self._log_expiry)
             await self.read(descriptor, reader, intake, self.on_header)
         except (RdbError, Unloadable, OSError) as error:
             self.complain(path, error)
@@ -200,13 +195,13 @@ class Loading(Component):
         descriptor: int,
         reader: RdbReader,
         intake: Intake,
-        head_read: Callable[[dict[bytes, bytes]], None] = _ignore_head,
+        on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
     ) -> None:
         """Load the whole file. Raises RdbError, Unloadable and OSError."""
         config = self._config
         done = 0
         while data := self._files.read(descriptor, PORTION):
-            records = self.feed(reader, intake, data, head_read)
+            records = self.feed(reader, intake, data, on_header)
             if config.integer("key-load-delay") > 0:
                 reader.take_simple = None
                 for record in records:
@@ -226,6 +221,7 @@ class Loading(Component):
         keep_expired: bool = False,
         replace: bool = False,
         keyspace: Keyspace | None = None,
+        on_skip: Callable[[int, bytes], None] | None = None,
     ) -> tuple[RdbReader, Intake]:
         """Return a parser for an RDB file, and an intake that inserts its records.
 
@@ -245,6 +241,7 @@ class Loading(Component):
             keep_expired=keep_expired or bool(own.expiry_inhibitors & REPLICA_ROLE),
             replace=replace,
             sizes=reader.sizes,
+            on_skip=on_skip,
         )
         return reader, intake
 
@@ -253,17 +250,18 @@ class Loading(Component):
         reader: RdbReader,
         intake: Intake,
         data: bytes,
-        head_read: Callable[[dict[bytes, bytes]], None] = _ignore_head,
+        on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
     ) -> list[Record]:
         """Read the next bytes of a file. Return the keys that are left to insert.
 
-        Once the head has been read, its contents are logged, and passed to ``head_read``.
+        Once the head has been read, its contents are logged, and passed to ``on_header``.
         """
         records = reader.feed(data)
         if not intake.began and (records or reader.finished):
             intake.began = True
             self.tell_origin(reader)
-            head_read(reader.aux)
+            for notify in on_header:
+                notify(reader.aux)
         reader.take_simple = intake.take_simple if intake.began else None
         return records
 

@@ -22,7 +22,7 @@ class Progress:
 
     def __init__(self, server: Server, child: Child | None) -> None:
         self._child = child
-        self._sleep = server.sleep
+        self._sleep = server.clock.sleep
         self._delay = server.config.integer("rdb-key-save-delay") / 1e6
         self._before = 0
 

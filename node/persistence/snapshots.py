@@ -80,8 +80,8 @@ class Snapshots(Component):
         self.saves = 0  # saves started, for INFO
         # BGSAVE SCHEDULE: a save starts as soon as no child is running.
         self.scheduled = False
-        # Returns the auxiliary fields that name the replication ID and offset of the data.
-        self.get_lineage: Callable[[], dict[bytes, bytes]] = _tell_nothing
+        # They return auxiliary fields that name the replication ID and offset of the data.
+        self.lineage_sources: list[Callable[[], dict[bytes, bytes]]] = []
         # Values of the keyspace's change counter: in the last snapshot, and when the child was
         # forked.
         self._saved_dirty = 0
@@ -318,7 +318,10 @@ class Snapshots(Component):
         origin = describe_origin(keyspace, self._clock.wall(), base=False)
         # Without keys that are being imported, the data match no offset.
         settled = settled and not keyspace.is_concealing
-        lineage = self.get_lineage() if settled else {}
+        lineage: dict[bytes, bytes] = {}
+        if settled:
+            for describe in self.lineage_sources:
+                lineage.update(describe())
         version = find_version(keyspace, valkey) if data else VERSION_WRITTEN
         writer.begin({**origin, **lineage}, version)
         if functions:
@@ -445,10 +448,6 @@ class Snapshots(Component):
             ("rdb_saves", self.saves),
             ("rdb_last_cow_size", self.last_cow),
         ]
-
-
-def _tell_nothing() -> dict[bytes, bytes]:
-    return {}
 
 
 class _ErasureObserver(KeyspaceObserver):

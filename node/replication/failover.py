@@ -34,8 +34,7 @@ from sentrio.node.replication.master_side import DIVERGED
 from sentrio.node.services.clients.pause import BY_FAILOVER, FOREVER, PAUSE_WRITE, Pause
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
+    from sentrio.node.replication.control import ReplicationControl
     from sentrio.node.replication.history import History
     from sentrio.node.replication.master_side import MasterSide
     from sentrio.node.replication.role import Role
@@ -50,14 +49,6 @@ IN_PROGRESS: Final = "failover-in-progress"
 REJECTED: Final = "Failover target rejected psync request"
 UNWRITABLE: Final = "Write error to failover target"
 DENIED: Final = f"{REJECTED} for lack of its password. Set masterauth on this server, too."
-
-
-def _ignore_target(host: str, port: int) -> None:
-    return None
-
-
-def _ignore() -> None:
-    return None
 
 
 class Request:
@@ -89,19 +80,22 @@ class Failover(Component):
     """The failover in progress, if any."""
 
     def __init__(
-        self, server: Server, role: Role, history: History, master_side: MasterSide, pause: Pause
+        self,
+        server: Server,
+        role: Role,
+        history: History,
+        master_side: MasterSide,
+        pause: Pause,
+        control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
         # NONE, WAITING or IN_PROGRESS.
         self.state = NONE
-        # Called to become a replica of the target.
-        self.on_hand_over: Callable[[str, int], None] = _ignore_target
-        # Called to become a master again.
-        self.on_abort: Callable[[], None] = _ignore
         self._role = role
         self._history = history
         self._master_side = master_side
         self._pause = pause
+        self._control = control
         self._log = server.log
         # The replica's address. None: the first that is in sync, which is then set here.
         self._target: tuple[str, int] | None = None
@@ -210,7 +204,7 @@ class Failover(Component):
         """Become a replica of the target, and ask it to take over."""
         assert self._target is not None
         self.state = IN_PROGRESS
-        self.on_hand_over(*self._target)
+        self._control.follow(*self._target)
 
     def succeed(self) -> None:
         """End the failover, since the target has become the master."""
@@ -220,7 +214,7 @@ class Failover(Component):
         """End the failover, and remain or become the master."""
         self._log.warning(f"FAILOVER to {self._describe_target()} aborted: {reason}")
         if self.state == IN_PROGRESS:
-            self.on_abort()
+            self._control.promote()
         self._clear()
 
     def _clear(self) -> None:

@@ -51,7 +51,7 @@ class Feed:
         # history if `_filling_end` is its offset.
         self._filling_start = 0
         self._filling_end = -1
-        engine.command_log.get_backlog = self.measure
+        engine.command_log.backlogs.append(self.measure)
 
     def follow_log(self) -> None:
         """Attach to the command log on a master that has a backlog; otherwise detach."""

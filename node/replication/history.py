@@ -51,6 +51,8 @@ class History:
         "second_end",
         "backlog",
         "loaded",
+        "lacks_data",
+        "failures",
         "_former",
         "_offset",
         "_draw_id",
@@ -70,9 +72,20 @@ class History:
         self.backlog: Backlog | None = None
         # The position of the data that were loaded at start; None: no file has named one.
         self.loaded: Position | None = None
+        # This replica has none of its master's data: it has yet to get them, or has deleted them
+        # for a full resync. Its promotion would lose everything.
+        self.lacks_data = False
+        # Commands of the master that have failed since the last full resync, here or on the replica
+        # that the data were copied from. If there are any, the data probably differ.
+        self.failures = 0
         self._former: list[bytes] = []  # the last IDs that `id` has had before, the latest first
         # The offset while there is no backlog. With one, the backlog's end is the offset.
         self._offset = 0
+
+    @property
+    def counted_id(self) -> bytes:
+        """The replication ID, or b"" while the data have no position that a file may name."""
+        return b"" if self.backlog is None or self.lacks_data else self.id
 
     @property
     def offset(self) -> int:

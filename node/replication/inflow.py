@@ -44,15 +44,16 @@ class Inflow:
     """The stream of one connection, on its way from the socket to the data.
 
     ``hear`` is called with the size of each portion received, and ``feed`` with the bytes by which
-    the history has grown.
+    the history has grown. ``on_halt`` is called when the hub stops reading because of a pause or a
+    failure, not because of :meth:`end`. ``on_getack`` sends an acknowledgement, given the socket.
     """
 
     __slots__ = (
         "busy",
         "asked",
         "failure",
-        "on_halt",
-        "on_getack",
+        "_on_halt",
+        "_on_getack",
         "_hub",
         "_engine",
         "_execution",
@@ -78,6 +79,8 @@ class Inflow:
         sock: socket.socket | None,
         hear: Callable[[int], None],
         feed: Callable[[bytes], None],
+        on_halt: Callable[[], None],
+        on_getack: Callable[[socket.socket | None], None],
     ) -> None:
         # A portion is being executed.
         self.busy = False
@@ -86,10 +89,6 @@ class Inflow:
         # Why the hub stopped reading: OSError, EOFError, StreamError, Halted, or any other
         # exception if there is a bug. None: no failure.
         self.failure: Exception | None = None
-        # Called when the hub stops reading because of a pause or a failure, not because of end().
-        self.on_halt: Callable[[], None] = _do_nothing
-        # Sends an acknowledgement; given the socket.
-        self.on_getack: Callable[[socket.socket | None], None] = _answer_nothing
         self._hub = hub
         self._engine = hub.engine
         self._execution = execution
@@ -99,6 +98,8 @@ class Inflow:
         self._receive: Callable[[int], bytes] = _receive_nothing if sock is None else sock.recv
         self._hear = hear
         self._feed = feed
+        self._on_halt = on_halt
+        self._on_getack = on_getack
         self._listening = False  # the hub reads the socket
         self._ended = False  # nothing may be executed any more
         self._resting = False  # the hub was told to delay the next read
@@ -166,7 +167,7 @@ class Inflow:
             return False
         if self.must_wait:
             self._stop()
-            self.on_halt()
+            self._on_halt()
             return False
         size = self.read_size
         try:
@@ -191,7 +192,7 @@ class Inflow:
     def _fail(self, error: Exception) -> bool:
         self.failure = error
         self._stop()
-        self.on_halt()
+        self._on_halt()
         return False
 
     def take(self, data: bytes) -> None:
@@ -213,15 +214,7 @@ class Inflow:
         if self.asked:
             self.asked = False
             self._asked_ns = self._engine.ended_ns
-            self.on_getack(self._sock)
-
-
-def _do_nothing() -> None:
-    return None
-
-
-def _answer_nothing(sock: socket.socket | None) -> None:
-    return None
+            self._on_getack(self._sock)
 
 
 def _receive_nothing(size: int) -> bytes:

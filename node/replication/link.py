@@ -64,8 +64,6 @@ from sentrio.node.system.network import CONNECT_SECONDS, describe_failure, resum
 from sentrio.node.system.scheduling import Scheduling
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.persistence.child import Child
     from sentrio.node.persistence.loading import Loading
@@ -134,7 +132,6 @@ class MasterLink:
         self.host = ""
         self.port = 0
         self.node_id = ""  # the master's ID in the cluster; empty outside of one
-        self.get_own_id: Callable[[], str] = str  # returns this server's ID there
         self.safeguard = safeguard
         # NONE if and only if `host` is empty.
         self.state = NONE
@@ -145,9 +142,6 @@ class MasterLink:
         # The data matches the ID and offset of the history, so that a partial resync may be
         # requested.
         self.resumable = False
-        # This replica has none of its master's data: it has yet to get them, or has deleted them
-        # for a full resync. Its promotion would lose everything.
-        self.lacks_data = False
         self.input_bytes = 0  # bytes received from masters since CONFIG RESETSTAT
         self._server = server
         self._engine = server.engine
@@ -160,9 +154,6 @@ class MasterLink:
         self._log_file = log_file
         self._loader = loader
         self._child = child
-        # Commands of the master that have failed since the last full resync, here or on the replica
-        # that the data were copied from. If there are any, the data probably differ.
-        self.failures = 0
         # The stream's selected database at the current offset, while `session` is None.
         self._selected = 0
         self._dirty = 0  # the keyspace's count of changes after the last portion of the stream
@@ -172,7 +163,7 @@ class MasterLink:
         self._execution: Execution | None = None
         self._inflow: Inflow | None = None
         self._scheduling = Scheduling()
-        self._report = Report(self, log_file)
+        self._report = Report(self, history, log_file)
         # Set when the task should check whether an attempt is due.
         self._wake = trio.Event()
         self._scope = trio.CancelScope()  # covers the whole current connection
@@ -250,10 +241,10 @@ class MasterLink:
             fields.append(("master_lacks_history", 1))
         # Sentinels never promote a replica of priority 0. They recognize one that has never been
         # connected by the fields above.
-        is_unfit = self.failures or (self.lacks_data and self.down_since)
+        is_unfit = self._history.failures or (self._history.lacks_data and self.down_since)
         return [
             *fields,
-            ("slave_failed_commands", self.failures),
+            ("slave_failed_commands", self._history.failures),
             ("slave_priority", 0 if is_unfit else config.integer("replica-priority")),
             ("slave_read_only", int(config.boolean("replica-read-only"))),
             ("replica_announced", int(config.boolean("replica-announced"))),
@@ -289,13 +280,13 @@ class MasterLink:
         """Disconnect from the master, and have none from now on."""
         self._end()
         self._abandon_data()
-        self.lacks_data = False
+        self._history.lacks_data = False
         self.host = ""
         self.port = 0
         self.node_id = ""
         self.state = NONE
         self.down_since = 0
-        self.failures = 0
+        self._history.failures = 0
         self.restart_log_file()
 
     def acknowledge(self) -> None:
@@ -511,7 +502,7 @@ class MasterLink:
         history = self._history
         failover = self._failover
         about = self._introduce()
-        if self.failures and choose_reaction(self._config) == RESYNC:
+        if self._history.failures and choose_reaction(self._config) == RESYNC:
             self._forget_history()
         if self.resumable:
             history.open_backlog(self._config.integer("repl-backlog-size"))
@@ -573,7 +564,7 @@ class MasterLink:
             config.octets("masteruser"),
             config.octets("masterauth"),
             self.node_id.encode(),
-            self.get_own_id().encode(),
+            b"" if self._engine.cluster is None else self._engine.cluster.node_id.encode(),
             self.safeguard.make_claim(),
         )
 
@@ -594,7 +585,7 @@ class MasterLink:
             assert isinstance(outcome, Continue)
             self._continue(outcome.id)
             log.notice("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.")
-        self.lacks_data = False
+        self._history.lacks_data = False
         session = self._open_session(stream)
         execution = self._execution = Execution(
             self._engine, session, self._log_file.end, self._count_failure
@@ -619,9 +610,9 @@ class MasterLink:
             sock,
             self._hear,
             self._pass_on,
+            on_halt=self._stir,
+            on_getack=self._report.answer,
         )
-        inflow.on_halt = self._stir
-        inflow.on_getack = self._report.answer
         try:
             while True:
                 while inflow.must_wait:
@@ -699,17 +690,17 @@ class MasterLink:
         self._selected = transfer.stream_db
         self.safeguard.protect(Position(outcome.id, outcome.offset))
         self.resumable = bool(outcome.id)
-        self.failures = transfer.failures
+        self._history.failures = transfer.failures
         return transfer.rest
 
     def _count_failure(self) -> None:
-        self.failures += 1
+        self._history.failures += 1
 
     def _abandon_data(self) -> None:
         """Note that the data will no longer be a copy of the master's."""
         self._forget_history()
         self.safeguard.release()
-        self.lacks_data = True
+        self._history.lacks_data = True
 
     def _forget_history(self) -> None:
         """Rule out a partial resync: the data will no longer match the history."""

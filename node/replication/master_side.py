@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, cut_word, integer
@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.persistence.child import Child
     from sentrio.node.persistence.snapshots import Snapshots
+    from sentrio.node.replication.control import ReplicationControl
     from sentrio.node.replication.history import History
     from sentrio.node.replication.restart import Restart
     from sentrio.node.replication.role import Role
@@ -79,10 +80,6 @@ DIVERGED: Final = (
 NEEDS_MARK: Final = b"ERR Filtered replica requires EOF capability"
 
 
-def _ignore() -> None:
-    return None
-
-
 class MasterSide(Component):
     """Serves the replicas of this server, whether it is a master or a replica itself."""
 
@@ -96,16 +93,9 @@ class MasterSide(Component):
         snapshots: Snapshots,
         pause: Pause,
         restart: Restart,
+        control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
-        # Called when this server's master requests an acknowledgement.
-        self.on_getack: Callable[[], None] = _ignore
-        # Called when this server's master hands its role over to it.
-        self.on_takeover: Callable[[], None] = _ignore
-        # Returns whether this server receives its master's stream.
-        self.is_connected: Callable[[], bool] = bool
-        # Returns whether commands of its master have failed on this server.
-        self.has_diverged: Callable[[], bool] = bool
         self._role = role
         self._history = history
         self._config = server.config
@@ -113,6 +103,7 @@ class MasterSide(Component):
         self._hub = server.hub
         self._pause = pause
         self._restart = restart
+        self._control = control
         self._feed = Feed(self.engine, role, history)
         self._synchronizer = Synchronizer(server, role, history, self._feed, child, snapshots)
         # A component of its own, to be installed beside this one.
@@ -215,7 +206,7 @@ class MasterSide(Component):
                 return NO_REPLY
             if option == b"getack":
                 if ctx.from_master:
-                    self.on_getack()
+                    self._control.acknowledge()
                 return NO_REPLY
             self._configure_replica(ctx, option, args.previous(), args.take())
         return OK
@@ -348,15 +339,15 @@ class MasterSide(Component):
             raise ReplyError(b"ERR PSYNC FAILOVER can't be sent to a master.")
         if id.lower() != self._history.id:
             raise ReplyError(b"ERR PSYNC FAILOVER replid must match my replid.")
-        if self.has_diverged():
+        if self._history.failures:
             raise ReplyError(DIVERGED)
-        self.on_takeover()
+        self._control.promote()
         who = describe(ctx, self._hub).decode(errors="replace")
         self._log.notice(f"MASTER MODE enabled (failover request from '{who}')")
 
     def _check_request(self, ctx: Session) -> None:
         """Refuse a PSYNC or SYNC that cannot be served now. Raises ReplyError."""
-        if self._role.is_replica and not self.is_connected():
+        if self._role.is_replica and not self._control.is_connected:
             raise ReplyError(NO_LINK)
         if ctx.out or ctx.out_size:
             raise ReplyError(PENDING_OUTPUT)

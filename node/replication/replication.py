@@ -56,6 +56,8 @@ class Replication(Component):
     def __init__(
         self,
         server: Server,
+        role: Role,
+        history: History,
         child: Child,
         snapshots: Snapshots,
         loading: Loading,
@@ -68,17 +70,17 @@ class Replication(Component):
         self._config = server.config
         self._log = server.log
         self._log_file = log_file
-        self.role = role = Role()
-        self.history = history = History(self._draw_id)  # shared by all parts below
+        self.role = role
+        self.history = history  # shared by all parts below
         supervision = Supervision(server, role, pubsub)
         # Withholds a restarted master's data while a replica has more.
-        self.restart = restart = Restart(server, role, history, supervision)
+        self.restart = restart = Restart(server, role, history, supervision, self)
         # Serves this server's replicas, on a master and on a replica.
         self.master_side = master_side = MasterSide(
-            server, role, history, log_file, child, snapshots, pause, restart
+            server, role, history, log_file, child, snapshots, pause, restart, self
         )
         # FAILOVER on a master.
-        self.failover = failover = Failover(server, role, history, master_side, pause)
+        self.failover = failover = Failover(server, role, history, master_side, pause, self)
         safeguard = Safeguard(supervision, server.clock, server.log)
         # Idle on a master.
         self.link = MasterLink(
@@ -95,29 +97,10 @@ class Replication(Component):
             restart,
         )
         role.on_change.insert(0, master_side.role_changed)
-        master_side.on_getack = self.link.acknowledge
-        master_side.on_takeover = self.promote
-        master_side.is_connected = restart.is_connected = lambda: self.link.connected
-        master_side.has_diverged = lambda: self.link.failures > 0
-        failover.on_hand_over = self.follow
-        failover.on_abort = self.promote
-        snapshots.get_lineage = self._describe_lineage
-        loading.on_header = self._take_lineage
-        log_file.on_position = self._take_position
-        log_file.writer.annotations.get_id = self._get_counted_id
-        log_file.writer.annotations.get_failures = lambda: self.link.failures
-        log_file.writer.get_offset = self._get_offset
-        log_file.writer.on_progress = self._attend_log
-
-    def _draw_id(self) -> bytes:
-        return b"%040x" % self.engine.keyspace.random.getrandbits(160)
-
-    def _get_offset(self) -> int:
-        return self.history.offset
-
-    def _get_counted_id(self) -> bytes:
-        """Return the replication ID, or b"" while the data have no position that files may name."""
-        return b"" if self.history.backlog is None or self.link.lacks_data else self.history.id
+        snapshots.lineage_sources.append(self._describe_lineage)
+        loading.on_header.append(self._take_lineage)
+        log_file.on_position.append(self._take_position)
+        log_file.writer.on_progress.append(self._attend_log)
 
     def _attend_log(self) -> None:
         """React to progress of the append-only file's syncs, or to its end."""
@@ -133,6 +116,19 @@ class Replication(Component):
         """Return whether this server has a master, connected or not."""
         return self.role.is_replica
 
+    @property
+    def is_connected(self) -> bool:
+        """Return whether this server receives its master's stream."""
+        return self.link.connected
+
+    def acknowledge(self) -> None:
+        """Tell the master this replica's offset."""
+        self.link.acknowledge()
+
+    def count_bytes(self) -> tuple[int, int]:
+        """Return the bytes received from masters and sent to replicas, since CONFIG RESETSTAT."""
+        return self.link.input_bytes, self.master_side.output_bytes
+
     # The role.
 
     def begin(self) -> None:
@@ -142,7 +138,7 @@ class Replication(Component):
             self.role.set(is_replica=True)
             self.link.follow(address[0], int(address[1]), "")
             self.link.resumable = False
-            self.link.lacks_data = True
+            self.history.lacks_data = True
 
     def _describe_lineage(self) -> dict[bytes, bytes]:
         """Return the auxiliary fields that name the history and offset of a snapshot's data.
@@ -150,7 +146,7 @@ class Replication(Component):
         Without a backlog, changes are not counted, and no replica can continue from the snapshot.
         Its offset still shows that it is newer than the data of a replica that left long ago.
         """
-        if self.link.lacks_data:
+        if self.history.lacks_data:
             return {}  # or a restart would take them for the master's
         if self.history.backlog is None:
             return {b"repl-offset": b"%d" % self.history.offset} if self.history.offset else {}
@@ -161,8 +157,8 @@ class Replication(Component):
             b"repl-id": self.history.id,
             b"repl-offset": b"%d" % self.history.offset,
         }
-        if self.link.failures:
-            lineage[FAILURES] = b"%d" % self.link.failures
+        if self.history.failures:
+            lineage[FAILURES] = b"%d" % self.history.failures
         return lineage
 
     def _take_lineage(self, aux: dict[bytes, bytes]) -> None:
@@ -197,8 +193,8 @@ class Replication(Component):
         history.join(history.id, offset)
         if self.is_replica:
             self.link.safeguard.protect(history.loaded)
-            self.link.lacks_data = False
-            self.link.failures = failures
+            self.history.lacks_data = False
+            self.history.failures = failures
 
     def follow(self, host: str, port: int, node_id: str = "") -> None:
         """Become a replica of the master at this address, or switch to it from another master.
@@ -216,7 +212,7 @@ class Replication(Component):
                 "cached master: I may be able to synchronize with the new master with just a "
                 "partial transfer."
             )
-            self.link.lacks_data |= self.history.is_blank
+            self.history.lacks_data |= self.history.is_blank
             self.history.open_backlog(self._config.integer("repl-backlog-size"))
             self._unblock_all(host, port)
             self.role.set(is_replica=True)

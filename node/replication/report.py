@@ -16,6 +16,7 @@ from sentrio.node.protocol.resp import encode_request
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.replication.history import History
     from sentrio.node.replication.link import MasterLink
 
 # Between two acknowledgements. The periodic work, which makes them due, may be early.
@@ -30,6 +31,7 @@ class Report:
         "silent",
         "_greeting",
         "_link",
+        "_history",
         "_log_file",
         "_due_ns",
         "_due",
@@ -38,11 +40,12 @@ class Report:
         "_unsent",
     )
 
-    def __init__(self, link: MasterLink, log_file: AppendOnlyFile) -> None:
+    def __init__(self, link: MasterLink, history: History, log_file: AppendOnlyFile) -> None:
         # The master supports only SYNC, and is sent no offsets.
         self.silent = False
         self._greeting = False  # the next acknowledgement is sent even so
         self._link = link
+        self._history = history
         self._log_file = log_file
         self._due_ns = 0
         self._due = False  # an acknowledgement is due that is not a reply
@@ -61,8 +64,8 @@ class Report:
             logged = log_file.permanent_offset
             if logged >= 0:
                 argv += [b"FACK", b"%d" % logged]
-        if self._link.failures:
-            argv += [b"FAILED", b"%d" % self._link.failures]  # Redis and Valkey ignore it
+        if self._history.failures:
+            argv += [b"FAILED", b"%d" % self._history.failures]  # Redis and Valkey ignore it
         return encode_request(argv)
 
     def tick(self, now_ns: int) -> None:

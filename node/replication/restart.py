@@ -24,6 +24,7 @@ from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.replication.claim import BEHIND, FOREIGN, Claim
 
 if TYPE_CHECKING:
+    from sentrio.node.replication.control import ReplicationControl
     from sentrio.node.replication.history import History
     from sentrio.node.replication.role import Role
     from sentrio.node.replication.supervision import Supervision
@@ -43,25 +44,25 @@ WITHHELD: Final = Error(
 )
 
 
-def _do_nothing() -> None:
-    return None
-
-
 class Restart(Component):
     """Judges the claims of replicas, and refuses commands while the data is withheld."""
 
     def __init__(
-        self, server: Server, role: Role, history: History, supervision: Supervision
+        self,
+        server: Server,
+        role: Role,
+        history: History,
+        supervision: Supervision,
+        control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
         self.is_withholding = False  # true if and only if `guard` is installed in the engine
-        self.on_change: Callable[[], None] = _do_nothing  # called when that has changed
-        # Returns whether this server receives its master's stream.
-        self.is_connected: Callable[[], bool] = bool
+        self.on_change: list[Callable[[], None]] = []  # called when that has changed
         self._server = server
         self._role = role
         self._history = history
         self._supervision = supervision
+        self._control = control
         # The server has been a master ever since it started.
         self._is_restarted = True
         # When the data had been loaded, monotonic, and the keyspace's count of changes then.
@@ -138,7 +139,8 @@ class Restart(Component):
             self.engine.guards.add(STAGE_REPLICA, self.guard)
         else:
             self.engine.guards.remove(self.guard)
-        self.on_change()
+        for notify in self.on_change:
+            notify()
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse commands that need the data. :meth:`admit` decides about PSYNC."""
@@ -156,7 +158,7 @@ class Restart(Component):
             return
         if now_ns - self._loaded_ns >= RECONNECT_NS:
             self._waits = False
-        if self.is_connected():
+        if self._control.is_connected:
             self._awaits_resync = False
         for replica, claimed_ns in list(self._claims.items()):
             if now_ns - claimed_ns > CLAIM_VALIDITY_NS:

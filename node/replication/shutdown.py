@@ -61,8 +61,7 @@ class Shutdown(Component):
         self._request: ShutdownRequest | None = None  # the postponed shutdown; None: there is none
         self._end_ns = 0  # when it takes place at the latest, monotonic
         self._has_asked = False  # a replica has been asked to take over
-        self._server.on_shutdown = self.begin
-        self._server.on_shutdown_abort = self.abort
+        self._server.shutdown_delays.append(self)
         self._server.shutdown_hooks.insert(0, self.report)
         self._master_side.acknowledgements.heard.append(self._check)
 

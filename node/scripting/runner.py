@@ -32,8 +32,6 @@ from sentrio.node.scripting.flags import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from sentrio.node.engine.engine import Engine
     from sentrio.node.lua.interpreter import Interpreter
 
@@ -153,8 +151,6 @@ class Runner:
         self.client = Session(engine, 0, engine.keyspace.databases[0])
         self.client.socket.address = b"?:0"
         self.client.in_exec = True
-        # The hash slot of a key. None: the server is not in a cluster.
-        self.find_slot: Callable[[bytes], int] | None = None
         self.memory_limit = 0  # the bytes that Lua may use while a script runs
         self.growth_limit = 0  # the bytes that a script may add to the data or the log; 0: any
         self._pause_ns = 0  # when to do other work
@@ -208,8 +204,8 @@ class Runner:
         if is_alone:
             engine.propagation.begin_unit()
         self.run = run
-        if keys and self.find_slot is not None:
-            run.slot = self.find_slot(keys[0])
+        if keys and engine.cluster is not None:
+            run.slot = engine.cluster.find_slot(keys[0])
         try:
             result = machine.run(script.number, keys, arguments, script.is_function)
         finally:
@@ -274,7 +270,7 @@ class Runner:
         flags = script.flags
         if flags is None:
             return None
-        if flags & NO_CLUSTER and self.find_slot is not None:
+        if flags & NO_CLUSTER and self.engine.cluster is not None:
             return b"ERR Can not run script on cluster, 'no-cluster' flag is set."
         if read_only and not flags & NO_WRITES:
             return b"ERR Can not execute a script with write flag using *_ro command."
@@ -376,7 +372,8 @@ class Runner:
         if self.growth_limit and command.flags & (DENYOOM | MAY_REPLICATE):
             if self._has_outgrown(run, command, argv):
                 return OOM
-        if self.find_slot is None:
+        cluster = engine.cluster
+        if cluster is None:
             return None
         client.asking = run.asking
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
@@ -388,7 +385,7 @@ class Runner:
             return NOT_LOCAL
         if run.script.flags is not None and not run.script.flags & ALLOW_CROSS_SLOT:
             for position in command.key_positions(argv):
-                slot = self.find_slot(argv[position])
+                slot = cluster.find_slot(argv[position])
                 if run.slot not in (-1, slot):
                     return CROSS_SLOT
                 run.slot = slot

@@ -84,7 +84,7 @@ class Scripts(Component):
         self.evicted = 0  # how many of them have been removed
         self._suspended = trio.Event()
         self.engine.suspension.on_suspend.append(self._continue)
-        server.check_shutdown = self._finish
+        server.shutdown_checks.append(self._finish)
         server.config.on_change(("maxmemory",), self._configure)
         self._configure()
 

@@ -89,9 +89,10 @@ class Hub:
         self._departed: dict[Connection, None] = {}
         # The number of connections without a socket. They have negative keys in `connections`.
         self._socketless = 0
-        # Called with each new connection before its first request. If it returns False, the hub
-        # sends what the callback has appended to ``session.out``, and closes the connection.
-        self.on_accept: Callable[[Connection], bool] | None = None
+        self.on_accept: list[Callable[[Connection], None]] = []  # called with each new client
+        # Called next, before its first request. If one returns False, the hub sends what it has
+        # appended to ``session.out``, and closes the connection.
+        self.accept_checks: list[Callable[[Connection], bool]] = []
         self._listeners: dict[int, socket.socket] = {}  # by descriptor
         # What to do with the clients of a listener, if they cannot send requests at once.
         self._receptions: dict[int, Callable[[socket.socket, object], object]] = {}
@@ -236,7 +237,9 @@ class Hub:
         if outbound:
             self._watch(connection, READABLE)
             return
-        if self.on_accept is not None and not self.on_accept(connection):
+        for notify in self.on_accept:
+            notify(connection)
+        if not all(check(connection) for check in self.accept_checks):
             self.statistics.refused += 1
             with contextlib.suppress(OSError):
                 connection.wire.send(b"".join(session.out))

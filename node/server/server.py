@@ -7,11 +7,10 @@ import os
 import shutil
 import signal
 import socket
-import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from types import FrameType
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -72,6 +71,16 @@ class ShutdownRequest:
         self.failover = "failover" in words
 
 
+class ShutdownDelay(Protocol):
+    """A component that may postpone a shutdown, to wait for replicas for example."""
+
+    def begin(self, request: ShutdownRequest) -> bool:
+        """Return True to postpone the shutdown, and call `Server.finish_shutdown` later."""
+
+    def abort(self) -> bool:
+        """Cancel the shutdown that this component has postponed. Return False if there is none."""
+
+
 class LoadFailed(Exception):
     """The data on disk cannot be loaded. The reason has been logged."""
 
@@ -120,9 +129,9 @@ class Server:
         self.listen_hooks: list[Callable[[], None]] = []
 
         # Loading.
-        # Loads the data from disk at the start, while clients can already connect. Raises
-        # LoadFailed.
-        self.load: Callable[[], Awaitable[None]] = _load_nothing
+        # They load the data from disk at the start, while clients can already connect. Each may
+        # raise LoadFailed.
+        self.loaders: list[Callable[[], Awaitable[None]]] = []
         # Called in order when the data has been loaded, before clients can access it.
         self.loaded_hooks: list[Callable[[], None]] = []
         self.loading = False  # data is being loaded, at the start or from a master
@@ -131,17 +140,13 @@ class Server:
 
         # Shutdown.
         self._stop = trio.Event()  # set when :meth:`run` must return
-        # Called before the server waits for replicas, and again before it exits. It raises
+        # Called before the server waits for replicas, and again before it exits. Each raises
         # ShutdownTooEarly while the data must not be saved, even if the shutdown is forced.
-        self.check_shutdown: Callable[[ShutdownRequest], None] = _find_no_obstacle
+        self.shutdown_checks: list[Callable[[ShutdownRequest], None]] = []
         # Called in order before the server exits. One that raises ShutdownRefused prevents that,
         # unless the shutdown is forced.
         self.shutdown_hooks: list[Callable[[ShutdownRequest], None]] = []
-        # Called before these hooks. It returns True if the shutdown must wait for replicas, and
-        # then calls :meth:`finish_shutdown` later.
-        self.on_shutdown: Callable[[ShutdownRequest], bool] = _postpone_never
-        # Cancels a postponed shutdown. Returns False if there is none.
-        self.on_shutdown_abort: Callable[[], bool] = _abort_nothing
+        self.shutdown_delays: list[ShutdownDelay] = []  # asked in order, before these hooks
         self.shutdown_postponed = False  # a shutdown is waiting for replicas
         self.unfinished = ""  # a temporary file to delete if the process exits at once; "": none
 
@@ -150,15 +155,13 @@ class Server:
         self._ticked_cycles = 0  # ``hub.statistics.cycles`` at the last tick
         self.quiet = False  # little was executed between the last two ticks
 
-        # Blocks the whole process for a number of seconds (DEBUG SLEEP).
-        self.sleep: Callable[[float], None] = time.sleep
-        # Replaces the process by a new one after a number of seconds (DEBUG CRASH-AND-RECOVER). It
-        # returns only if that is impossible, and logs why.
-        self.replace_process: Callable[[float], None] = _replace_nothing
+        # Called with a delay in seconds by DEBUG CRASH-AND-RECOVER. The program that owns the
+        # process replaces it by a new one, and returns only if that is impossible.
+        self.on_crash_request: list[Callable[[float], None]] = []
         # Seconds after which a new process starts when this one has shut down; None: never.
         self.restart_delay: float | None = None
         self._timers_changed = trio.Event()  # set when a wait has a new earliest deadline
-        self.engine.blocking.on_deadline_change = self._wake_timers
+        self.engine.blocking.on_deadline_change.append(self._wake_timers)
         for component in build(self):
             self.engine.install(component)
         for component in self.engine.components:
@@ -395,6 +398,11 @@ class Server:
         if failed:
             raise LoadFailed
 
+    async def load(self) -> None:
+        """Load the data from disk. Raises LoadFailed."""
+        for load in self.loaders:
+            await load()
+
     async def _serve_clients(self) -> None:
         hub = self.hub
         wait_ready = self.network.wait_ready
@@ -425,15 +433,23 @@ class Server:
         if self._stop.is_set():
             return True
         if not self.shutdown_postponed:
-            self.check_shutdown(request)
+            self._check_shutdown(request)
             self.log.notice("User requested shutdown...")
-            if not self.on_shutdown(request):
+            if not any(delay.begin(request) for delay in self.shutdown_delays):
                 self.finish_shutdown(request)
         return not self.shutdown_postponed
 
+    def abort_shutdown(self) -> bool:
+        """Cancel a postponed shutdown. Return False if there is none."""
+        return any(delay.abort() for delay in self.shutdown_delays)
+
+    def _check_shutdown(self, request: ShutdownRequest) -> None:
+        for check in self.shutdown_checks:
+            check(request)
+
     def finish_shutdown(self, request: ShutdownRequest) -> None:
         """Shut the server down without waiting for replicas. Raises ShutdownRefused."""
-        self.check_shutdown(request)
+        self._check_shutdown(request)
         for hook in self.shutdown_hooks:
             try:
                 hook(request)
@@ -544,26 +560,6 @@ class Server:
                     await trio.lowlevel.checkpoint()
             else:
                 await self._timers_changed.wait()
-
-
-async def _load_nothing() -> None:
-    return None
-
-
-def _postpone_never(request: ShutdownRequest) -> bool:
-    return False
-
-
-def _find_no_obstacle(request: ShutdownRequest) -> None:
-    return None
-
-
-def _abort_nothing() -> bool:
-    return False
-
-
-def _replace_nothing(delay: float) -> None:
-    return None
 
 
 def until_whole_second(wall: float) -> float:

@@ -41,7 +41,7 @@ class Tls:
         self.to_masters = SecureConnector(network, self._for_replication)
         self.to_nodes = SecureConnector(network, self._for_cluster)
         # Called with the common name in a client's certificate, if `tls-auth-clients-user` is CN.
-        self.on_name: Callable[[Session, bytes], None] = _do_nothing
+        self.on_name: list[Callable[[Session, bytes], None]] = []
         self._config = config
         self._log = log
         config.on_change(DIRECTIVES, self._reload)
@@ -92,7 +92,8 @@ class Tls:
         if self._config.text("tls-auth-clients-user") == "CN":
             name = wire.name_client()
             if name:
-                self.on_name(session, name.encode())
+                for notify in self.on_name:
+                    notify(session, name.encode())
 
     def _reload(self) -> None:
         if self.wanted:
@@ -163,7 +164,3 @@ class Tls:
         if self.clients is not None:
             modes = {"no": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "yes": ssl.CERT_REQUIRED}
             self.clients.verify_mode = modes[self._config.text("tls-auth-clients")]
-
-
-def _do_nothing(session: Session, name: bytes) -> None:
-    return None

@@ -130,10 +130,8 @@ class PubSub(Component):
         self.patterns: dict[bytes, Pattern] = {}
         self.shard_channels: dict[bytes, Listeners] = {}
         self._config = server.config
-        # Passes a PUBLISH or SPUBLISH on to replicas or to the other nodes of a cluster.
-        self.propagate: Callable[[list[bytes]], None] = self.engine.propagation.log_message
         # Called with a shard channel, a message and how many clients get it.
-        self.on_shard_message: Callable[[bytes, bytes, int], None] = ignore_message
+        self.on_shard_message: list[Callable[[bytes, bytes, int], None]] = []
         self._events: EventPublisher | None = None  # set while keyspace events are enabled
         self._config.on_change("notify-keyspace-events", self._configure)
         self._configure()
@@ -200,8 +198,16 @@ class PubSub(Component):
         if listeners is None:
             return 0
         send_all(listeners, b"3\r\n$8\r\nsmessage\r\n", [channel, message])
-        self.on_shard_message(channel, message, len(listeners))
+        for notify in self.on_shard_message:
+            notify(channel, message, len(listeners))
         return len(listeners)
+
+    def _propagate(self, argv: list[bytes]) -> None:
+        """Pass a PUBLISH or SPUBLISH on to the replicas, or to the other nodes of a cluster."""
+        if self.engine.cluster is None:
+            self.engine.propagation.log_message(argv)
+        else:
+            self.engine.cluster.publish(argv)
 
     # Subscriptions.
 
@@ -411,7 +417,7 @@ class PubSub(Component):
     )
     def publish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return how many times the message was sent on this server."""
-        self.propagate(argv)
+        self._propagate(argv)
         return self.publish(argv[1], argv[2])
 
     @GROUP.command(
@@ -428,7 +434,7 @@ class PubSub(Component):
     )
     def spublish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return how many clients of this server the message was sent to."""
-        self.propagate(argv)
+        self._propagate(argv)
         return self.publish_shard(argv[1], argv[2])
 
     @GROUP.command(
@@ -514,10 +520,6 @@ class PubSub(Component):
     def help(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the lines of HELP."""
         return [Status(line.encode()) for line in HELP]
-
-
-def ignore_message(channel: bytes, message: bytes, receivers: int) -> None:
-    return None
 
 
 def send_all(listeners: Listeners, head: bytes, texts: list[bytes]) -> None:

@@ -31,6 +31,10 @@ class Clock(Protocol):
         """Return the same time in seconds, which takes half as long to read: a float is small."""
         return self.monotonic_ns() / 1e9
 
+    def sleep(self, seconds: float, /) -> None:
+        """Block the whole process, as DEBUG SLEEP does."""
+        time.sleep(seconds)
+
 
 class SystemClock:
     """The machine's clocks.
@@ -41,6 +45,7 @@ class SystemClock:
     wall = staticmethod(time.time)
     monotonic_ns = staticmethod(time.monotonic_ns)
     monotonic = staticmethod(time.monotonic)
+    sleep = staticmethod(time.sleep)
 
 
 class ShiftedClock:
@@ -52,6 +57,7 @@ class ShiftedClock:
 
     monotonic_ns = staticmethod(time.monotonic_ns)
     monotonic = staticmethod(time.monotonic)
+    sleep = staticmethod(time.sleep)
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -34,29 +34,26 @@ class Telemetry(Component):
     return samples directly.
     """
 
-    def __init__(self, server: Server) -> None:
+    def __init__(
+        self, server: Server, slow_log: SlowLog | None = None, latency: Latency | None = None
+    ) -> None:
         super().__init__(server.engine)
         self._server = server
         self._config = server.config
         self.fields: list[Callable[[], Fields]] = []
         self.sources: list[Callable[[], Iterable[Sample]]] = [self._tell_databases]
-        self._slow_log: SlowLog | None = None
-        self._latency: Latency | None = None
+        self._slow_log = slow_log
+        self._latency = latency
+        if slow_log is not None:
+            self.sources.append(self._tell_slow)
+        if latency is not None:
+            self.sources.append(self._tell_spikes)
         self._service: Service | None = None
         self._listeners: list[socket.socket] = []
         self._nursery: trio.Nursery | None = None
         self._scope = trio.CancelScope()
         server.listen_hooks.append(self._listen)
         server.config.on_change(("metrics-port", "metrics-bind"), self._listen_again)
-
-    def installed(self) -> None:
-        for component in self.engine.components:
-            if isinstance(component, SlowLog):
-                self._slow_log = component
-                self.sources.append(self._tell_slow)
-            elif isinstance(component, Latency):
-                self._latency = component
-                self.sources.append(self._tell_spikes)
 
     # Listening sockets.
 

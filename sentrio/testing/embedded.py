@@ -27,7 +27,6 @@ import threading
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn, Self
 
@@ -36,8 +35,6 @@ import trio
 from sentrio.cluster.composition import install_cluster
 from sentrio.node.composition import compose
 from sentrio.node.config import ConfigError, make_config
-from sentrio.node.engine.component import find_component
-from sentrio.node.persistence.aof import AppendOnlyFile
 from sentrio.node.persistence.child import Child, Exit
 from sentrio.node.server.server import (
     Server,
@@ -161,7 +158,7 @@ class EmbeddedNode:
         log.set_level(config.text("loglevel"))
         config.on_change("loglevel", lambda: log.set_level(config.text("loglevel")))
         config.on_change("dir", _refuse_folder)
-        server = compose(
+        server: Server = compose(
             config,
             log,
             clock,
@@ -169,8 +166,8 @@ class EmbeddedNode:
             install_cluster,
             files=self.files,
             make_child=lambda server: ThreadChild(server, self.files),
+            exit_process=lambda code: _end(server, code),
         )
-        find_component(server.engine.components, AppendOnlyFile).end = partial(_end, server)
         return server
 
     async def _serve(self, server: Server) -> None:

@@ -264,7 +264,7 @@ def test_bad_lines(folder: Path, lines: list[str]) -> None:
     )
     assert result.returncode == 1
     config = make_config(str(folder))
-    config.examine = refuse_statement
+    config.statement_checks.append(refuse_statement)
     with pytest.raises(ConfigFileError) as caught:
         config.read_file(str(path))
     block = str(caught.value).replace(f"In {path}\n", "")

@@ -136,6 +136,7 @@ class SimulatedChild(Child):
         assert playback is not None
         end = Exit(self.pid, playback.code, playback.signal, 0, self.seconds)
         done = self._done
+        assert done is not None
         self.playback = None
         self.kind = ""
         self.pid = 0
@@ -321,7 +322,15 @@ class Machine(Process):
 
     def _compose(self, config: Config, log: Log, network: HostNetwork, seed: int) -> Server:
         server = compose(
-            config, log, self.clock, network, install_cluster, self.files, self._make_child, seed
+            config,
+            log,
+            self.clock,
+            network,
+            install_cluster,
+            self.files,
+            self._make_child,
+            seed,
+            self._end,
         )
         engine = server.engine
         self.keyspace = engine.keyspace
@@ -330,7 +339,6 @@ class Machine(Process):
                 self.replication = part
             elif isinstance(part, AppendOnlyFile):
                 self.log_file = part
-                part.end = self._end
         self.link = self.replication.link
         engine.observers.commands.append(self._observe)
         return server

@@ -425,7 +425,8 @@ def test_the_user_that_a_certificate_names(server: LocalServer, admin: LocalClie
         (b"u", "on", b"u"),
     ):
         assert admin("ACL", "SETUSER", "u", state) == OK
-        server.server.tls.on_name(client.session, name)
+        for notify in server.server.tls.on_name:
+            notify(client.session, name)
         assert client("ACL", "WHOAMI") == user
     assert isinstance(client("GET", "x"), Error)
 

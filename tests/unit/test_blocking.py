@@ -401,7 +401,9 @@ def test_hours(server: LocalServer, pusher: LocalClient) -> None:
 def test_the_earliest_deadline_is_told(server: LocalServer) -> None:
     told: list[int] = []
     blocking = server.engine.blocking
-    blocking.on_deadline_change = lambda: told.append(blocking.next_deadline - server.clock.ns)
+    blocking.on_deadline_change.append(
+        lambda: told.append(blocking.next_deadline - server.clock.ns)
+    )
     wait(server, "BLPOP", "k", 10)
     wait(server, "BLPOP", "k", 20)
     wait(server, "BLPOP", "k", 0)

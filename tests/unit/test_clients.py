@@ -624,8 +624,7 @@ class Arrival(Visitor):
         hub = server.server.hub
         self.connection = Connection(hub, self.ends[0], self.session)
         self.session.socket.fd = self.connection.fd
-        assert hub.on_accept is not None
-        self.welcome = hub.on_accept(self.connection)
+        self.welcome = all(check(self.connection) for check in hub.accept_checks)
         hub.connections[self.connection.fd] = self.connection
 
     def close(self) -> None:

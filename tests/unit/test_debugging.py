@@ -140,7 +140,7 @@ def test_a_crash_that_is_followed_by_a_start(node: LocalServer) -> None:
         b"ERR failed to restart the server. Check server logs."
     )
     delays: list[float] = []
-    node.server.replace_process = delays.append
+    node.server.on_crash_request.append(delays.append)
     client("DEBUG", "CRASH-AND-RECOVER", 1500)
     client("DEBUG", "CRASH-AND-RECOVER", -1)
     assert delays == [1.5, 0]

@@ -89,7 +89,7 @@ def test_command_lines_are_those_of_a_node(names: tuple[str, ...]) -> None:
         assert arguments[0] == "node"
         assert arguments[-1] == "-"
         config = make_config()
-        config.examine = refuse_statement
+        config.statement_checks.append(refuse_statement)
         config.read_text(text.encode(), "the file and standard input")
         config.read_options([os.fsencode(word) for word in arguments[2:-1]])
         config.check()

@@ -253,13 +253,12 @@ async def test_a_bug_in_the_reception_costs_one_connection(tmp_path: Path) -> No
     log = tmp_path / "log"
     with trio.fail_after(scale_timeout(30)):
         async with serving(log) as (server, port):
-            greet = server.hub.on_accept
 
             def fail(connection: Connection) -> bool:
-                server.hub.on_accept = greet
+                server.hub.accept_checks.remove(fail)
                 raise ZeroDivisionError
 
-            server.hub.on_accept = fail
+            server.hub.accept_checks.append(fail)
             async with await trio.open_tcp_stream("127.0.0.1", port) as unlucky:
                 assert await receive(unlucky, 1) == b""
             async with await trio.open_tcp_stream("127.0.0.1", port) as other:

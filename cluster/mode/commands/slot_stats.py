@@ -15,18 +15,14 @@ from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.cluster.mode.slot_stats import SlotStats
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import find_component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.node.replication.replication import Replication
-from sentrio.node.services.pubsub import PubSub, ignore_message
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster
-    from sentrio.cluster.mode.routing import Redirector
-    from sentrio.node.engine.component import Component
+    from sentrio.node.composition import NodeComponents
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
@@ -43,24 +39,23 @@ BAD_LIMIT: Final = b"ERR Limit has to lie in between 1 and 16384 (maximum number
 
 
 class SlotStatsCommand(ClusterFamily):
-    """The command, and what it needs to be measured. ``redirector`` finds the slot of a request."""
+    """The command, and what it needs to be measured."""
 
     def __init__(
         self,
         engine: Engine,
         cluster: Cluster | None,
-        redirector: Redirector | None = None,
-        components: Sequence[Component] = (),
+        node: NodeComponents,
     ) -> None:
         super().__init__(engine, cluster)
         self._figures: list[bytes] = [KEYS]  # what replies contain
         self._stats: SlotStats | None = None  # None while neither time nor bytes are measured
-        if cluster is None or redirector is None:
+        if cluster is None:
             return
-        self._redirector = redirector
-        self._pubsub = find_component(components, PubSub)
-        self._replicas = find_component(components, Replication).master_side
-        cluster.on_slots_moved = self._forget
+        self._redirector = cluster.redirector
+        self._pubsub = node.pubsub
+        self._replicas = node.replication.master_side
+        cluster.on_slots_moved.append(self._forget)
         engine.config.on_change(("cluster-slot-stats-enabled",), self._configure)
         self._configure()
 
@@ -79,13 +74,13 @@ class SlotStatsCommand(ClusterFamily):
             stats = SlotStats(self._redirector, self.engine.keyspace, lambda: self._replicas.online)
             self.engine.meter.observe(stats.observe, True)
             self.engine.meter.on_exec.append(stats.end_transaction)
-            self._pubsub.on_shard_message = stats.count_message
+            self._pubsub.on_shard_message.append(stats.count_message)
             log.attach(stats.count_stream, messages=True)
             self._stats = stats
         else:
             self.engine.meter.observe(self._stats.observe, False)
             self.engine.meter.on_exec.remove(self._stats.end_transaction)
-            self._pubsub.on_shard_message = ignore_message
+            self._pubsub.on_shard_message.remove(self._stats.count_message)
             log.detach(self._stats.count_stream)
             self._stats = None
 

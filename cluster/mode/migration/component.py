@@ -22,7 +22,7 @@ from sentrio.cluster.mode.migration.import_requests import ImportRequests
 from sentrio.cluster.mode.migration.slot_log import SlotLog
 from sentrio.cluster.mode.migration.slot_pause import SlotPause
 from sentrio.cluster.mode.migration.slot_snapshot import SlotSnapshot
-from sentrio.node.engine.component import Component, find_component
+from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
@@ -47,7 +47,6 @@ from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster
-    from sentrio.cluster.mode.routing import Redirector
     from sentrio.node.server.server import Server
 
 # How often to look whether the child has exited once it has written everything.
@@ -80,23 +79,17 @@ class Export:
 class SlotMigration(Component, MovesOutside):
     """The outside of the machine's moves."""
 
-    def __init__(
-        self,
-        server: Server,
-        cluster: Cluster,
-        redirector: Redirector,
-        components: Sequence[Component],
-    ) -> None:
+    def __init__(self, server: Server, cluster: Cluster, child: Child, migrate: Migration) -> None:
         super().__init__(server.engine)
         self._server = server
         self._hub = server.hub
         self._config = server.config
         self._log = server.log
         self._cluster = cluster
-        self._redirector = redirector
-        self._child = find_component(components, Child)
-        self._migrate = find_component(components, Migration)
-        self._pause = SlotPause(self.engine, redirector)
+        self._redirector = cluster.redirector
+        self._child = child
+        self._migrate = migrate
+        self._pause = SlotPause(self.engine, cluster.redirector)
         self._dialer = MigrationDialer(server, cluster)
         self.requests = ImportRequests(self.engine, self._dialer)
         self._moves = cluster.machine.slot_moves

@@ -31,7 +31,7 @@ from sentrio.node.engine.arguments import (
     subcommand_error,
 )
 from sentrio.node.engine.command import Command, Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, find_component
+from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote_if_needed
@@ -97,16 +97,17 @@ HELP: Final = (
 class AccessControl(Component):
     """The users' commands, files and log."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, connections: Connections) -> None:
         super().__init__(server.engine)
         self.users = server.engine.users
         self.log = AclLog()
         self._config = server.config
         self._hub = server.hub
         self._denied = dict.fromkeys((b"auth", b"command", b"key", b"channel"), 0)
-        self._connections: Connections
-        self.users.on_denial = self._note_denial
-        server.tls.on_name = self._trust_certificate
+        self._connections = connections
+        connections.on_wrong_password.append(self._note_wrong_password)
+        self.users.on_denial.append(self._note_denial)
+        server.tls.on_name.append(self._trust_certificate)
         server.config.on_change("acl-pubsub-default", self._configure)
         self._configure()
 
@@ -115,10 +116,8 @@ class AccessControl(Component):
 
     def installed(self) -> None:
         """Define the users. Raises ConfigFileError or CannotStart."""
-        self._connections = find_component(self.engine.components, Connections)
-        self._connections.on_wrong_password = self._note_wrong_password
         self.users.commands = dict(self.engine.table.commands)
-        self._config.describe_users = self.describe_users
+        self._config.user_sources.append(self.describe_users)
         statements = self._config.statements("user")
         if self._config.text("aclfile"):
             if statements:

@@ -93,7 +93,7 @@ class ServerCommands(Component):
         if b"abort" in words:
             if set(words) != {b"abort"}:
                 raise ReplyError(SYNTAX_ERROR)
-            if not self._server.on_shutdown_abort():
+            if not self._server.abort_shutdown():
                 raise ReplyError(b"ERR No shutdown in progress.")
             return OK
         if b"save" in words and b"nosave" in words:

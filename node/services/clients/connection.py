@@ -81,14 +81,6 @@ def is_plain(text: bytes) -> bool:
     return not text.translate(None, GRAPHIC)
 
 
-def _ignore_wrong_password(session: Session, name: bytes, command: bytes) -> None:
-    return None
-
-
-def _be_master() -> bytes:
-    return b"master"
-
-
 def _make_greeting(protocol: int, mode: bytes, role: bytes, zone: bytes) -> list[bytes]:
     """Return HELLO's encoded reply as two parts. The client's ID goes between them."""
     gap = b"\0"
@@ -126,15 +118,15 @@ class Connections(Component):
     ``mode`` and the result of ``get_role`` as the server's mode and role. A sentinel has no role.
     """
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, mode: str, get_role: Callable[[], bytes]) -> None:
         super().__init__(server.engine)
         self._hub = server.hub
-        self._hub.on_accept = self.greet
-        self.mode = b"standalone"
-        self.get_role: Callable[[], bytes] = _be_master
+        self._hub.accept_checks.append(self.greet)
+        self._mode = mode.encode()
+        self._get_role = get_role
         self._users = server.engine.users
         # Called with the name of the user and the word AUTH or HELLO.
-        self.on_wrong_password: Callable[[Session, bytes, bytes], None] = _ignore_wrong_password
+        self.on_wrong_password: list[Callable[[Session, bytes, bytes], None]] = []
         self._protected = True
         self._zone = b""
         # HELLO's reply before and after the client's ID, by protocol, mode, role and zone.
@@ -210,10 +202,12 @@ class Connections(Component):
         """Log in with a password, for AUTH or HELLO. Raises ReplyError if it is wrong."""
         user = self._users.find(name)
         if user is None or not user.accepts(password):
-            self.on_wrong_password(session, name, command)
+            for notify in self.on_wrong_password:
+                notify(session, name, command)
             raise ReplyError(WRONG_PASSWORD)
         self.log_in(session, user)
-        self._users.on_login(session, name, password)
+        for notify in self._users.on_login:
+            notify(session, name, password)
 
     # Commands.
 
@@ -291,7 +285,7 @@ class Connections(Component):
             ctx.is_proxy = True
             ctx.set_gate(GATE_STOPPED, False)
         ctx.protocol = protocol
-        about = (protocol, self.mode, self.get_role(), self._zone)
+        about = (protocol, self._mode, self._get_role(), self._zone)
         greeting = self._greetings.get(about)
         if greeting is None:
             greeting = self._greetings[about] = _make_greeting(*about)

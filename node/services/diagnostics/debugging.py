@@ -255,7 +255,7 @@ class Debugging(Component):
         match = _FLOAT.match(argv[2])
         seconds = float(match[1]) if match is not None else 0.0
         if seconds > 0:
-            self._server.sleep(seconds)
+            self._server.clock.sleep(seconds)
         return OK
 
     def _set_active_expire(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -373,7 +373,9 @@ class Debugging(Component):
 
     def _crash_and_recover(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Start again at once. This returns only if it is impossible."""
-        self._server.replace_process(_parse_delay(argv))
+        delay = _parse_delay(argv)
+        for replace_process in self._server.on_crash_request:
+            replace_process(delay)
         raise ReplyError(NO_RESTART)
 
     # Data.

@@ -101,16 +101,15 @@ class ScriptUsage:
 class CoreFigures:
     """Collects the core's sections of INFO, and samples the rates in them.
 
-    ``mode`` is ``redis_mode`` and ``cluster_enabled`` is INFO's field of that name. ``run_id``
-    identifies this run of the server: 40 hexadecimal digits, new at each start.
+    ``mode`` is ``redis_mode``. ``run_id`` identifies this run of the server: 40 hexadecimal digits,
+    new at each start. ``count_replicated`` returns the bytes received from masters and those sent
+    to replicas, on a server that has replication.
     """
 
     __slots__ = (
         "mode",
-        "cluster_enabled",
         "run_id",
-        "count_cluster_links",
-        "count_replicated",
+        "_count_replicated",
         "_engine",
         "_hub",
         "_config",
@@ -126,13 +125,12 @@ class CoreFigures:
         "_children_until",
     )
 
-    def __init__(self, server: Server) -> None:
-        self.mode = "standalone"
-        self.cluster_enabled = False
+    def __init__(
+        self, server: Server, mode: str, count_replicated: Callable[[], tuple[int, int]] | None
+    ) -> None:
+        self.mode = mode
         self.run_id = f"{server.engine.keyspace.random.getrandbits(160):040x}"
-        self.count_cluster_links: Callable[[], int] = int
-        # Returns the bytes received from the master and the bytes sent to replicas.
-        self.count_replicated: Callable[[], tuple[int, int]] = _nothing_replicated
+        self._count_replicated = count_replicated
         self._engine: Engine = server.engine
         self._hub: Hub = server.hub
         self._config = server.config
@@ -168,7 +166,7 @@ class CoreFigures:
             return
         self._sampled_ns = now_ns
         traffic = self._hub.statistics
-        came, went = self.count_replicated()
+        came, went = (0, 0) if self._count_replicated is None else self._count_replicated()
         executed = self._engine.statistics.executed
         counts = (executed, traffic.input, traffic.output, came, went, traffic.cycles)
         for rate, count in zip(self._rates, (*counts, self._busy_ns()), strict=True):
@@ -249,7 +247,7 @@ class CoreFigures:
         census.recount_for_info(engine.ended_ns)
         return [
             ("connected_clients", census.clients),
-            ("cluster_connections", self.count_cluster_links()),
+            ("cluster_connections", 0 if engine.cluster is None else engine.cluster.count_links()),
             ("maxclients", self._hub.limits.max_clients),
             ("client_recent_max_input_buffer", census.largest_input),
             ("client_recent_max_output_buffer", census.largest_output),
@@ -383,7 +381,7 @@ class CoreFigures:
         return fields
 
     def collect_cluster(self) -> Fields:
-        return [("cluster_enabled", int(self.cluster_enabled))]
+        return [("cluster_enabled", int(self._engine.cluster is not None))]
 
     def collect_keyspace(self) -> Fields:
         fields: Fields = []
@@ -431,7 +429,6 @@ class MemoryFigures:
         "kept",
         "lacked",
         "total",
-        "measure_cluster_links",
         "measure_scripts",
         "_engine",
         "_config",
@@ -439,12 +436,13 @@ class MemoryFigures:
         "_sizes",
     )
 
-    def __init__(self, engine: Engine, config: Config) -> None:
+    def __init__(
+        self, engine: Engine, config: Config, measure_scripts: Callable[[], ScriptUsage]
+    ) -> None:
         self._engine = engine
         self._config = config
         self._process = ResidentMemory()
-        self.measure_cluster_links: Callable[[], int] = int
-        self.measure_scripts: Callable[[], ScriptUsage] = ScriptUsage
+        self.measure_scripts = measure_scripts
         self.used = self.peak = self.resident = self.overhead = self.dataset = 0
         self.clients = self.replicas = self.links = 0
         # The command log: bytes not yet written to the AOF, kept for replicas, and missing at a
@@ -463,7 +461,7 @@ class MemoryFigures:
         """Update the peak. The periodic work calls this."""
         engine = self._engine
         buffers = engine.census.clients_memory + engine.census.replicas_memory
-        used = engine.keyspace.used_memory + buffers + sum(engine.command_log.get_backlog())
+        used = engine.keyspace.used_memory + buffers + sum(engine.command_log.measure_backlog())
         self.peak = max(self.peak, used)
 
     def measure(self) -> None:
@@ -473,9 +471,9 @@ class MemoryFigures:
         census.recount_for_info(engine.ended_ns)
         self.clients = census.clients_memory
         self.replicas = census.replicas_memory
-        self.links = self.measure_cluster_links()
-        self.waiting = engine.command_log.get_unwritten()
-        self.kept, self.lacked = engine.command_log.get_backlog()
+        self.links = 0 if engine.cluster is None else engine.cluster.measure_links()
+        self.waiting = engine.command_log.measure_unwritten()
+        self.kept, self.lacked = engine.command_log.measure_backlog()
         buffers = self.clients + self.replicas + self.links + self.kept + self.lacked
         self.used = engine.keyspace.used_memory + buffers
         self.peak = max(self.peak, self.used)
@@ -534,10 +532,6 @@ class MemoryFigures:
             ("lazyfree_pending_objects", len(trash)),
             ("lazyfreed_objects", trash.freed),
         ]
-
-
-def _nothing_replicated() -> tuple[int, int]:
-    return 0, 0
 
 
 def _describe_listeners(server: Server) -> list[str]:

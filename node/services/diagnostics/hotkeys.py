@@ -7,7 +7,7 @@ commands.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import INT_MAX, SYNTAX_ERROR, bounded_integer, help_reply
@@ -66,11 +66,6 @@ class HotKeys(Component):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
-        # In a cluster: the slot of a key, the slots of the shard as ranges, and whether this node
-        # owns a slot.
-        self.find_slot: Callable[[bytes], int] | None = None
-        self.get_slots: Callable[[], list[tuple[int, int]]] = _get_all_slots
-        self.owns_slot: Callable[[int], bool] = _owns_slot
         self._costs: KeyCosts | None = None
         self._active = False
         self._started = 0  # Unix milliseconds
@@ -137,7 +132,7 @@ class HotKeys(Component):
             request.ratio,
             None if request.slots is None else frozenset(request.slots),
             self.engine.keyspace.random,
-            self.find_slot,
+            None if self.engine.cluster is None else self.engine.cluster.find_slot,
         )
         now_ns = self.engine.clock.monotonic_ns()
         self._end_ns = now_ns + request.seconds * 10**9 if request.seconds else 0
@@ -180,7 +175,7 @@ class HotKeys(Component):
                 error = b"ERR SAMPLE ratio must be positive"
                 request.ratio = bounded_integer(value, 1, INT_MAX, error=error)
             elif option == b"slots":
-                if self.find_slot is None:
+                if self.engine.cluster is None:
                     raise ReplyError(b"ERR SLOTS parameter cannot be used in non-cluster mode")
                 if request.slots is not None:
                     raise ReplyError(b"ERR SLOTS parameter already specified")
@@ -193,11 +188,13 @@ class HotKeys(Component):
         return request
 
     def _parse_slots(self, words: list[bytes]) -> list[int]:
+        cluster = self.engine.cluster
+        assert cluster is not None
         slots: list[int] = []
         for word in words:
             error = b"ERR Invalid or out of range slot"
             slot = bounded_integer(word, 0, SLOTS - 1, error=error)
-            if not self.owns_slot(slot):
+            if not cluster.owns_slot(slot):
                 raise ReplyError(b"ERR slot %d not handled by this node" % slot)
             slots.append(slot)
         if len(set(slots)) < len(slots):
@@ -236,7 +233,8 @@ class HotKeys(Component):
         costs = self._costs
         if costs is None:
             return None
-        ranges = self.get_slots()
+        cluster = self.engine.cluster
+        ranges = [(0, SLOTS - 1)] if cluster is None else cluster.list_shard_slots()
         if costs.slots is not None:
             ranges = find_ranges(sum(1 << slot for slot in costs.slots))
         is_sampled = costs.ratio > 1
@@ -302,11 +300,3 @@ class HotKeys(Component):
 def _list(tally: Tally) -> list[Reply]:
     """Return the heaviest keys, each followed by its weight."""
     return [part for pair in tally.list_heaviest() for part in pair]
-
-
-def _get_all_slots() -> list[tuple[int, int]]:
-    return [(0, SLOTS - 1)]
-
-
-def _owns_slot(slot: int) -> bool:
-    return True

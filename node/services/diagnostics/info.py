@@ -7,7 +7,7 @@ Components add the fields that belong to them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import Group
@@ -47,12 +47,19 @@ class CachedInfo:
 class Information(Component):
     """The INFO command and the core's sections."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(
+        self,
+        server: Server,
+        mode: str,
+        *,
+        offered: frozenset[str] | None = None,
+        count_replicated: Callable[[], tuple[int, int]] | None = None,
+    ) -> None:
         super().__init__(server.engine)
         self._hub = server.hub
-        self.figures = CoreFigures(server)
+        self.figures = CoreFigures(server, mode, count_replicated)
         # The sections that a sentinel offers, in lower case. None: all sections of all components.
-        self.offered: frozenset[str] | None = None
+        self.offered = offered
         self._book: Book | None = None
         self._kept: CachedInfo | None = None
 

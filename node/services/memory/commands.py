@@ -7,7 +7,7 @@ Redis's object.c.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, find_untouched, help_reply, integer
@@ -19,7 +19,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.key_table import ENTRY_MEMORY, TIMED_MEMORY, entry_memory
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.protocol.resp import OK, CachedReply, Map, Reply, ReplyError, Verbatim, encode
-from sentrio.node.services.diagnostics.figures import MemoryFigures
+from sentrio.node.services.diagnostics.figures import MemoryFigures, ScriptUsage
 from sentrio.node.structures.collection import Packable
 from sentrio.node.system.usage import (
     allocator_report,
@@ -59,10 +59,10 @@ HELP: Final = (
 class Memory(Component):
     """The MEMORY command and INFO's section Memory."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, measure_scripts: Callable[[], ScriptUsage]) -> None:
         super().__init__(server.engine)
         self._config = server.config
-        self.figures = MemoryFigures(server.engine, server.config)
+        self.figures = MemoryFigures(server.engine, server.config, measure_scripts)
         self._kept = CachedReply(self._encode_stats)
 
     def groups(self) -> Sequence[Group]:

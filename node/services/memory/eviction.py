@@ -53,7 +53,7 @@ IN_VAIN: Final = 2  # usage exceeds the limit, and the policy finds no key
 def buffers_memory(engine: Engine) -> int:
     """Return the bytes besides the data that count towards maxmemory, after a partial census."""
     engine.census.recount_some(CLIENTS_PER_TICK)
-    return engine.census.clients_memory + engine.command_log.get_backlog()[0]
+    return engine.census.clients_memory + engine.command_log.measure_backlog()[0]
 
 
 class Candidate:

@@ -22,8 +22,6 @@ from sentrio.node.services.tracking.tracked_keys import TrackedKeys
 from sentrio.node.services.tracking.tracked_prefixes import Prefix, TrackedPrefixes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from sentrio.node.engine.engine import Engine
 
 # How the keys of a command are found.
@@ -44,12 +42,11 @@ class Invalidations(KeyspaceObserver):
 
     active       the clients that track keys now
     limit        the most keys that are remembered; 0: no limit
-    is_foreign   returns whether a key's slot belongs to another shard of the cluster
     rounds       how often :meth:`review` has still to pass all keys
     """
 
     __slots__ = (
-        *("keys", "prefixes", "active", "limit", "is_foreign", "rounds"),
+        *("keys", "prefixes", "active", "limit", "rounds"),
         *("_engine", "_kinds", "_cursor"),
     )
 
@@ -59,7 +56,6 @@ class Invalidations(KeyspaceObserver):
         self.prefixes = TrackedPrefixes()
         self.active: dict[Tracker, None] = {}
         self.limit = 0
-        self.is_foreign: Callable[[bytes], bool] = _is_here
         self.rounds = 0
         self._engine = engine
         self._kinds: dict[Command, int] = {}  # how the keys of commands are found
@@ -131,8 +127,9 @@ class Invalidations(KeyspaceObserver):
     def review(self, count: int) -> None:
         """Tell the readers of about ``count`` keys if these belong to another shard now."""
         self._cursor, keys = self.keys.scan(self._cursor, count)
+        cluster = self._engine.cluster
         for key in keys:
-            if self.is_foreign(key):
+            if cluster is not None and cluster.is_foreign(key):
                 self._tell_readers(key, True)
         if not self._cursor:
             self.rounds -= 1
@@ -183,10 +180,6 @@ class Invalidations(KeyspaceObserver):
             session.send(PUSH + (b"_\r\n" if content is None else content))
         elif tracker.redirect and session.gate & GATE_SUBSCRIBED:
             session.send(MESSAGE + (b"$-1\r\n" if content is None else content))
-
-
-def _is_here(key: bytes) -> bool:
-    return False
 
 
 def _find_kind(command: Command) -> int:

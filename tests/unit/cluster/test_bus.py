@@ -17,6 +17,10 @@ from sentrio.node.system.network import SystemNetwork
 from tests.inprocess import FakeClock
 
 
+async def leave_plain(stream: trio.SocketStream) -> trio.abc.Stream:
+    return stream
+
+
 class FakeNetwork:
     """Connects once the node is ``reachable``. The test controls what the bus reads."""
 
@@ -63,7 +67,9 @@ class Scene:
         self.machine = Recorder()
         network: Any = self.network
         machine: Any = self.machine
-        self.bus = Bus(network, Log(FakeClock(), level="nothing"), lambda: 1, lambda: None)
+        self.bus = Bus(
+            network, leave_plain, Log(FakeClock(), level="nothing"), lambda: 1, lambda: None
+        )
         self.bus.serve(machine)
         listener = socket.create_server(("127.0.0.1", 0))
         self.bus.listeners.append(SystemNetwork().wrap_listener(listener))

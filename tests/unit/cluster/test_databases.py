@@ -240,7 +240,7 @@ def test_clients_wait_in_their_database(node: LocalNode, client: LocalClient) ->
     assert waiting.read() == [MINE.encode(), b"elsewhere"]
     waiting.send("BLPOP", MINE, 0)
     client("CLUSTER", "SETSLOT", SLOT, "NODE", OTHER)
-    node.cluster.redirect_waiting()
+    node.cluster.redirector.redirect_waiting()
     assert waiting.read() == moved(MINE)
 
 

@@ -198,7 +198,7 @@ def test_clients_that_wait_are_sent_after_their_slot(node: LocalNode, client: Lo
     waiting.send("BLPOP", MINE, 0)
     slot = key_slot(MINE.encode())
     assert client("CLUSTER", "SETSLOT", slot, "NODE", OTHER) == OK
-    node.cluster.redirect_waiting()
+    node.cluster.redirector.redirect_waiting()
     assert waiting.read() == moved(MINE)
 
 
@@ -212,7 +212,7 @@ def test_nobody_waits_in_a_cluster_that_is_down(
     waiting.send("BLPOP", MINE, 0)
     node.state.up = False
     node.state.move(1 << key_slot(MINE.encode()), node.other)
-    node.cluster.redirect_waiting()
+    node.cluster.redirector.redirect_waiting()
     assert waiting.read() == DOWN
 
 
@@ -340,7 +340,7 @@ def test_each_client_is_redirected_to_an_address_of_its_network(node: LocalNode)
         queueing("GET", MINE)
         client.send("BLPOP", MINE, 0)
         node.state.move(1 << key_slot(MINE.encode()), node.other)
-        node.cluster.redirect_waiting()
+        node.cluster.redirector.redirect_waiting()
         gone = Error(b"MOVED %d %b" % (key_slot(MINE.encode()), host))
         assert client.read() == queueing("EXEC") == gone
         node.state.move(1 << key_slot(MINE.encode()), mine)

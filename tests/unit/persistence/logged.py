@@ -35,7 +35,7 @@ class LoggedNode:
         options = ("--save", "", "--enable-debug-command", "yes", *options)
         if "--appendonly" not in options:
             options = ("--appendonly", "yes", *options)
-        self.node = LocalServer(*options, files=self.files)
+        self.node = LocalServer(*options, files=self.files, exit_process=self._end)
         self.server = self.node.server
         self.log_path = Path("log")
         self.log_path.touch()
@@ -46,7 +46,6 @@ class LoggedNode:
         self.child = next(part for part in parts if isinstance(part, Child))
         self.aof = next(part for part in parts if isinstance(part, AppendOnlyFile))
         self.writer = self.aof.writer
-        self.aof.end = self._end
         self.client = self.node.connect()
         if load:
             self.load()

@@ -32,7 +32,7 @@ class Fixture:
     def __init__(self, *options: str) -> None:
         self.files = FaultyFiles()
         self.node = LocalServer(*options, files=self.files)
-        self.node.server.sleep = time.sleep  # in the child
+        vars(self.node.clock)["sleep"] = time.sleep  # in the child
         parts = self.node.engine.components
         self.child = next(part for part in parts if isinstance(part, Child))
         self.snapshots = next(part for part in parts if isinstance(part, Snapshots))

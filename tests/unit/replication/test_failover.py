@@ -48,10 +48,10 @@ async def test_a_missed_write_is_remembered_after_a_restart(pair: Pair, disk: st
         await write(master, replica, b"x")
         await wait_for_files(replica)
         master.replication.master_side.feed(encode_request([b"NEWCOMMAND"]))
-        await wait_until(lambda: replica.link.failures)
+        await wait_until(lambda: replica.replication.history.failures)
         await wait_for_files(replica)
     async with pair.replica(*options) as replica:
-        assert replica.link.failures == 1
+        assert replica.replication.history.failures == 1
 
 
 async def test_a_missed_write_is_passed_on_to_replicas(pair: Pair) -> None:
@@ -61,10 +61,10 @@ async def test_a_missed_write_is_passed_on_to_replicas(pair: Pair) -> None:
         async with pair.follower(middle) as early:
             await wait_until(lambda: early.link.connected)
             master.replication.master_side.feed(encode_request([b"NEWCOMMAND"]))
-            await wait_until(lambda: early.link.failures)
+            await wait_until(lambda: early.replication.history.failures)
         async with pair.follower(middle) as late:
             await wait_until(lambda: late.link.connected)
-            assert late.link.failures == 1
+            assert late.replication.history.failures == 1
 
 
 @pytest.mark.parametrize("disk", ["snapshot", "log"])
@@ -76,12 +76,12 @@ async def test_a_replica_has_data_from_its_first_sync_on(pair: Pair, disk: str) 
         assert replica.call("REPLICAOF", "127.0.0.1", pair.port) == OK
         assert replica.call("SAVE") == OK
     async with pair.replica(*options) as replica:
-        assert replica.link.lacks_data
+        assert replica.replication.history.lacks_data
         async with pair.master():
             await wait_until(lambda: replica.link.connected)
         await wait_for_files(replica)
     async with pair.replica(*options) as replica:
-        assert not replica.link.lacks_data
+        assert not replica.replication.history.lacks_data
 
 
 @pytest.mark.parametrize("password", ["", "wrong"])

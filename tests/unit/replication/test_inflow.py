@@ -40,7 +40,14 @@ class Stream:
         self.heard = 0
         self.grown = b""
         self.inflow = Inflow(
-            self.server.server.hub, execution, self.policy, sock, self._hear, self._feed
+            self.server.server.hub,
+            execution,
+            self.policy,
+            sock,
+            self._hear,
+            self._feed,
+            on_halt=lambda: None,
+            on_getack=lambda _: None,
         )
         self.inflow.begin()
 

@@ -706,7 +706,7 @@ async def test_no_sentinel_promotes_a_replica_that_a_resync_has_emptied(
         await master.say(b"+FULLRESYNC %b 0\r\n$9\r\nREDIS9999" % OTHER_ID)
         await network.accept()
         assert dict(replica.link.fields())["slave_priority"] == 0
-        assert replica.link.lacks_data
+        assert replica.replication.history.lacks_data
 
 
 FAILING = encode_request([b"NEWCOMMAND", b"counter", b"x"])
@@ -726,12 +726,12 @@ async def test_a_failed_command_leads_to_a_full_resync(
         for calm in [0] * 11 + [4000, 0]:
             await send_all_data(master, 1, 1000)
             await wait_until(lambda: replica.link.connected)
-            assert replica.link.failures == 0
+            assert replica.replication.history.failures == 0
             await trio.sleep(calm)
             began = trio.current_time()
             await master.say(before + FAILING + INCR)
             await wait_until(lambda: not replica.link.connected)
-            assert replica.link.failures == 1
+            assert replica.replication.history.failures == 1
             assert replica.counter == 1 + before.count(b"INCR")
             assert replica.offset == 1000 + len(before + FAILING)
             master = await network.accept()

@@ -1,0 +1,53 @@
+"""Answers the questions that a node's other components have about the cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.mode.contacts import find_own_address
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import Cluster
+    from sentrio.node.engine.session import Session
+
+
+class NodeView:
+    """Implements :class:`sentrio.node.engine.cluster_view.ClusterView`."""
+
+    # The C function itself, because scripts call it for each key.
+    find_slot = staticmethod(key_slot)
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._state = cluster.state
+
+    @property
+    def node_id(self) -> str:
+        return self._state.myself.name
+
+    def owns_slot(self, slot: int) -> bool:
+        return self._state.owners[slot] is self._state.myself
+
+    def list_shard_slots(self) -> list[tuple[int, int]]:
+        myself = self._state.myself
+        return (myself.master or myself).slot_ranges.pairs
+
+    def is_foreign(self, key: bytes) -> bool:
+        owner = self._state.owners[key_slot(key)]
+        myself = self._state.myself
+        return owner is not myself and owner is not myself.master
+
+    def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
+        return find_own_address(self._state, session, host, port)
+
+    def publish(self, argv: list[bytes]) -> None:
+        sharded = argv[0].lower() == b"spublish"
+        self._cluster.machine.gossip.publish(argv[1], argv[2], sharded)
+
+    def count_links(self) -> int:
+        # As Redis counts them: one link in each direction to each other node.
+        return 2 * (len(self._state.nodes) - 1)
+
+    def measure_links(self) -> int:
+        return self._cluster.bus.memory

@@ -1,0 +1,44 @@
+"""What a node's components need to know about the cluster that it belongs to.
+
+Cluster mode is built on top of these components, so they cannot be given it when they are made.
+It registers itself as ``Engine.cluster``, which stays None on all other servers.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+
+
+class ClusterView(Protocol):
+    """The cluster, as one of its nodes sees it at this moment."""
+
+    @property
+    def node_id(self) -> str:
+        """The ID of this node."""
+
+    def find_slot(self, key: bytes, /) -> int:
+        """Return the hash slot of a key."""
+
+    def owns_slot(self, slot: int) -> bool:
+        """Return whether this node is the owner of a slot."""
+
+    def list_shard_slots(self) -> list[tuple[int, int]]:
+        """Return the slots of this node's shard, as ranges of the first and the last one."""
+
+    def is_foreign(self, key: bytes) -> bool:
+        """Return whether the slot of a key does not belong to this node's shard."""
+
+    def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
+        """Return where this node reaches the node that a client knows by this host and port."""
+
+    def publish(self, argv: list[bytes]) -> None:
+        """Pass a PUBLISH or SPUBLISH on to the other nodes."""
+
+    def count_links(self) -> int:
+        """Return the number of links of the cluster bus, for INFO."""
+
+    def measure_links(self) -> int:
+        """Return the memory of these links in bytes."""
