@@ -125,7 +125,7 @@ class Dispatcher:
     def __init__(self, engine: Engine, hub: Hub) -> None:
         self.engine = engine
         self.hub = hub
-        self.patience_ns = 0  # router-patience
+        self.patience_ns = 0  # router-timeout
         self.owners: list[Target | None] = [None] * SLOTS
         self.bystanders: list[Target] = []  # the nodes without slots: replicas, and some masters
         self.targets: dict[tuple[str, int], Target] = {}  # by host and port

@@ -88,14 +88,14 @@ class Router(Component):
         )
         self.dispatcher.doubt = self.directory.doubt
         self._watchdog = Watchdog(self.dispatcher, self.directory, self._start)
-        config.on_change(("router-split", "router-patience"), self._configure)
+        config.on_change(("router-split", "router-timeout"), self._configure)
         config.on_change(("masteruser", "masterauth", "requirepass"), self._log_in)
         self._configure()
         self._log_in()
 
     def _configure(self) -> None:
         config = self.engine.config
-        self.dispatcher.patience_ns = config.integer("router-patience") * 1_000_000
+        self.dispatcher.patience_ns = config.integer("router-timeout") * 1_000_000
         self.splitting.enabled = config.boolean("router-split")
 
     def _log_in(self) -> None:

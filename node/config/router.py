@@ -32,12 +32,13 @@ ROUTER: Final[list[Directive]] = [
         "they get CROSSSLOT.",
     ),
     Integer(
-        "router-patience",
+        "router-timeout",
         30000,
         0,
         INT64_MAX,
         "Milliseconds for which requests wait for a shard without a master before they get "
         "CLUSTERDOWN.",
+        aliases=("router-patience",),  # retired: ok
     ),
 ]
 

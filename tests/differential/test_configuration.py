@@ -37,7 +37,8 @@ OWN = {
     "busy-poll-us",
     *("metrics-port", "metrics-bind"),
     "cluster-announce-for",
-    *("cluster", "router-port", "router-patience", "router-split"),
+    *("cluster", "router-port", "router-timeout", "router-split"),
+    "router-patience",  # retired: ok
 }
 HIDDEN = (
     *("key-load-delay", "rdb-key-save-delay", "loading-process-events-interval-bytes"),

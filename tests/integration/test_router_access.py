@@ -167,7 +167,7 @@ def test_a_first_password_keeps_new_clients_out() -> None:
 
 
 def test_all_logins_are_answered_without_nodes() -> None:
-    words = ("--cluster", f"127.0.0.1:{free_port()}", "--router-patience", "200")
+    words = ("--cluster", f"127.0.0.1:{free_port()}", "--router-timeout", "200")
     with Router((), *words) as router, router.connect() as one, router.connect() as other:
         for client in (one, other):
             client.send("AUTH", PASSWORD)

@@ -27,7 +27,7 @@ def scene() -> Iterator[Scene]:
     directives = ("--cluster-require-full-coverage", "no", "--notify-keyspace-events", "KA")
     with (
         Cluster([OURS] * 3, directives=directives) as cluster,
-        Router(cluster.form(3).nodes, "--router-patience", "600000") as router,
+        Router(cluster.form(3).nodes, "--router-timeout", "600000") as router,
         router.connect(3) as inquirer,
         router.connect(3) as subscriber,
     ):

@@ -30,13 +30,13 @@ def port() -> int:
 def cluster(port: int) -> Iterator[Cluster]:
     """Three masters with a replica each."""
     with Cluster([OURS] * 5) as formed:
-        formed.add(OURS, "--router-port", str(port), "--router-patience", "60000")
+        formed.add(OURS, "--router-port", str(port), "--router-timeout", "60000")
         yield formed.form(3, {3: 0, 4: 1, 5: 2})
 
 
 @pytest.fixture(scope="module")
 def router(cluster: Cluster) -> Iterator[Router]:
-    with Router(cluster.nodes, "--router-patience", "60000") as running:
+    with Router(cluster.nodes, "--router-timeout", "60000") as running:
         yield running
         assert "Unexpected" not in running.log
 
@@ -193,10 +193,10 @@ def test_requests_wait_for_a_master_for_a_limited_time() -> None:
     """Kill a master without a replica. A hasty router gives up, and one of a node does not."""
     port = free_port()
     with Cluster([OURS] * 2, directives=("--cluster-require-full-coverage", "no")) as cluster:
-        cluster.add(OURS, "--router-port", str(port), "--router-patience", "600000")
+        cluster.add(OURS, "--router-port", str(port), "--router-timeout", "600000")
         cluster.form(3)
         with (
-            Router(cluster.nodes, "--router-patience", "1000") as router,
+            Router(cluster.nodes, "--router-timeout", "1000") as router,
             router.connect() as hasty,
             Entrance(port).connect() as patient,
         ):
@@ -248,7 +248,7 @@ def test_a_frozen_master_without_a_replica_is_given_up() -> None:
     directives = ("--cluster-require-full-coverage", "no")
     with (
         Cluster([OURS] * 3, directives=directives) as cluster,
-        Router(cluster.form(3).nodes, "--router-patience", "200") as router,
+        Router(cluster.form(3).nodes, "--router-timeout", "200") as router,
         router.connect() as client,
     ):
         assert client("MSET", "a", 1, "b", 1, "c", 1) == OK
@@ -274,7 +274,7 @@ def test_a_node_of_another_cluster_gets_no_requests() -> None:
     """It has taken the address of the only master, which is also the one that the router asks."""
     with (
         Cluster([OURS]) as cluster,
-        Router(cluster.form(1).nodes, "--router-patience", "500") as router,
+        Router(cluster.form(1).nodes, "--router-timeout", "500") as router,
         router.connect() as client,
     ):
         (node,) = cluster.nodes

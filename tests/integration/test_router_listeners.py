@@ -125,5 +125,5 @@ def test_a_client_waits_at_a_master_without_slots() -> None:
         source, target = cluster.form(1).nodes
         target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
         source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
-        with Router([source], "--router-patience", "500") as router, router.connect() as worker:
+        with Router([source], "--router-timeout", "500") as router, router.connect() as worker:
             assert worker("BLPOP", "a", 3) == NULL_ARRAY

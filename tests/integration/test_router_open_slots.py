@@ -122,7 +122,7 @@ def test_requests_that_wait_outlast_their_client(half_moved: HalfMoved) -> None:
 def test_patience_ends_with_clusterdown(
     routed: tuple[Cluster, Entrance], half_moved: HalfMoved
 ) -> None:
-    with Router(routed[0].nodes, "--router-patience", "100") as hasty, hasty.connect() as client:
+    with Router(routed[0].nodes, "--router-timeout", "100") as hasty, hasty.connect() as client:
         routed[0].wait(lambda: client("GET", "{t}left") == b"1", "the router's topology")
         for request in ("MGET {t}moved {t}left", "WATCH {t}moved"):
             assert client(*request.split()) == Error(b"CLUSTERDOWN Hash slot not served")

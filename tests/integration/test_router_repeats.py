@@ -215,7 +215,7 @@ def test_wait_does_not_vouch_for_writes_to_a_former_master(
 def test_a_transaction_without_a_master_gets_an_error(cluster: Cluster) -> None:
     """Null would mean that a watched key has changed."""
     master = cluster.master_of(0)
-    with Router(cluster.nodes, "--router-patience", "100") as hasty, hasty.connect() as client:
+    with Router(cluster.nodes, "--router-timeout", "100") as hasty, hasty.connect() as client:
         assert client("MULTI") == OK
         assert client("INCR", "a") == QUEUED
         take_down(cluster, master)

@@ -80,7 +80,7 @@ def test_scripts_cannot_name_a_node(cluster: Cluster, word: str) -> None:
     """The router would log in there, with the passwords of other clients."""
     with (
         socket.create_server(("127.0.0.1", 0)) as stranger,
-        Router(cluster.nodes, "--router-patience", "100") as hasty,
+        Router(cluster.nodes, "--router-timeout", "100") as hasty,
         hasty.connect() as client,
     ):
         error = f"{word} {key_slot(b'a')} 127.0.0.1:{stranger.getsockname()[1]}"
