@@ -12,6 +12,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Map, Reply, ReplyError
 from sentrio.node.protocol.slots import find_ranges
 from sentrio.sentinel.commands import ADMIN, SentinelCommands
+from sentrio.sentinel.instance_fields import describe_flags
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     O_DOWN,
@@ -21,23 +22,22 @@ from sentrio.sentinel.machine.state import (
     MonitoredCluster,
     Replica,
 )
-from sentrio.sentinel.rows import describe_flags
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.watcher import Watcher
+    from sentrio.sentinel.driver import SentinelDriver
 
 GROUP: Final = Group("sentinel")
 
 NO_SUCH_CLUSTER: Final = b"ERR No such cluster with that name"
 
 
-class ClusterCommands(Component):
+class MonitoredClusterCommands(Component):
     """The commands for whole clusters. The commands for masters also work for single shards."""
 
-    def __init__(self, watcher: Watcher, commands: SentinelCommands) -> None:
-        super().__init__(watcher.engine)
-        self._watcher = watcher
-        self._machine = watcher.machine
+    def __init__(self, driver: SentinelDriver, commands: SentinelCommands) -> None:
+        super().__init__(driver.engine)
+        self._driver = driver
+        self._machine = driver.machine
         self._commands = commands
 
     def groups(self) -> Sequence[Group]:
@@ -56,7 +56,7 @@ class ClusterCommands(Component):
         """Start to monitor a cluster, and return OK. Its nodes are discovered afterwards."""
 
         def begin(name: str, address: InstanceAddress, quorum: int) -> None:
-            self._machine.monitor_cluster(name, address, quorum, self._watcher.now())
+            self._machine.monitor_cluster(name, address, quorum, self._driver.now())
 
         return self._commands.start_monitoring(ctx, argv, begin)
 
@@ -111,7 +111,7 @@ class ClusterCommands(Component):
         if not cluster.views:
             flags.append("disconnected")
         nodes = cluster.topology.nodes.values()
-        host, port = state.show_to(ctx.socket.address, cluster.address)
+        host, port = state.announced_address_for(ctx.socket.address, cluster.address)
         return [
             ("name", encode(cluster.name)),
             ("ip", encode(host)),
@@ -126,7 +126,7 @@ class ClusterCommands(Component):
             ("slots-covered", cluster.topology.covered.bit_count()),
             ("cluster-epoch", max((node.epoch for node in nodes), default=0)),
             ("sentinel-epoch", state.current_epoch),
-            ("last-failover-time", self._watcher.now() - last if last else -1),
+            ("last-failover-time", self._driver.now() - last if last else -1),
             ("down-after-milliseconds", options.down_after),
             ("failover-timeout", options.failover_timeout),
             ("parallel-syncs", options.parallel_syncs),
@@ -145,7 +145,7 @@ class ClusterCommands(Component):
                     ("old-master-id", encode(record.old)),
                     ("new-master-id", encode(record.new)),
                     ("epoch", record.epoch),
-                    ("milliseconds-ago", self._watcher.now() - record.at),
+                    ("milliseconds-ago", self._driver.now() - record.at),
                     ("leader", encode("myself" if record.led else "other")),
                 ]
             )
@@ -167,7 +167,7 @@ class ClusterCommands(Component):
         ]
 
     def _describe_node(self, ctx: Session, instance: Master | Replica) -> Reply:
-        host, port = self._machine.state.show_to(ctx.socket.address, instance.address)
+        host, port = self._machine.state.announced_address_for(ctx.socket.address, instance.address)
         fields: list[tuple[str, Reply]] = [
             ("id", encode(instance.node_id)),
             ("ip", encode(host)),

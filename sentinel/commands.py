@@ -21,12 +21,12 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Error, Reply, ReplyError, Status
 from sentrio.sentinel.config_file import BAD_PORT
+from sentrio.sentinel.instance_fields import describe
 from sentrio.sentinel.machine.machine import HELLO_CHANNEL, CommandRefused, is_ip
 from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Instance, InstanceAddress, Master, State
-from sentrio.sentinel.rows import describe
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.watcher import Watcher
+    from sentrio.sentinel.driver import SentinelDriver
 
 GROUP: Final = Group("sentinel")
 ADMIN: Final = "admin"
@@ -99,11 +99,11 @@ def find_master(state: State, name: bytes) -> Master:
     return master
 
 
-def save(watcher: Watcher) -> None:
+def save(driver: SentinelDriver) -> None:
     """Save the state before the client gets its reply. Raises ReplyError if that fails."""
-    watcher.settle()
+    driver.settle()
     try:
-        watcher.save_now()
+        driver.save_now()
     except OSError:
         raise ReplyError(NOT_SAVED) from None
 
@@ -111,11 +111,11 @@ def save(watcher: Watcher) -> None:
 class SentinelCommands(Component):
     """The commands of a sentinel, and its section of INFO."""
 
-    def __init__(self, watcher: Watcher) -> None:
-        super().__init__(watcher.engine)
-        self._watcher = watcher
-        self._machine = watcher.machine
-        self._config = watcher.engine.config
+    def __init__(self, driver: SentinelDriver) -> None:
+        super().__init__(driver.engine)
+        self._driver = driver
+        self._machine = driver.machine
+        self._config = driver.engine.config
         self._nursery: trio.Nursery | None = None
 
     def groups(self) -> Sequence[Group]:
@@ -137,7 +137,7 @@ class SentinelCommands(Component):
 
     @property
     def _now(self) -> int:
-        return self._watcher.now()
+        return self._driver.now()
 
     def _find(self, name: bytes) -> Master:
         return find_master(self._state, name)
@@ -158,7 +158,7 @@ class SentinelCommands(Component):
     def _saved(self) -> Status:
         """Save the state and return OK. Raises ReplyError if that fails."""
         self._machine.unsaved = True
-        save(self._watcher)
+        save(self._driver)
         return OK
 
     # INFO, ROLE, PUBLISH.
@@ -166,7 +166,7 @@ class SentinelCommands(Component):
     def _collect(self) -> Fields:
         machine = self._machine
         state = self._state
-        scripts = self._watcher.scripts
+        scripts = self._driver.scripts
         tilt_since = (self._now - machine.tilt_since) // 1000 if machine.tilt else -1
         failures = machine.crash_after_election + 2 * machine.crash_after_promotion
         fields: Fields = [
@@ -179,7 +179,7 @@ class SentinelCommands(Component):
         ]
         for number, master in enumerate(state.masters.values()):
             status = "odown" if master.has(O_DOWN) else "sdown" if master.has(S_DOWN) else "ok"
-            host = state.show(master.address)
+            host = state.announced_host(master.address)
             text = (
                 f"name={master.name},status={status},address={host}:{master.address.port},"
                 f"slaves={len(master.replicas)},sentinels={len(master.peers) + 1}"
@@ -216,8 +216,8 @@ class SentinelCommands(Component):
         """Execute PUBLISH, by which other sentinels send their hellos."""
         if argv[1] != HELLO_CHANNEL:
             raise ReplyError(b"ERR Only HELLO messages are accepted by Sentinel instances.")
-        self._machine.hear_published(argv[2], self._now)
-        self._watcher.settle()
+        self._machine.process_hello(argv[2], self._now)
+        self._driver.settle()
         return 1
 
     # Commands that return the state.
@@ -320,7 +320,7 @@ class SentinelCommands(Component):
         master = self._state.masters.get(decode(argv[2]))
         if master is None:
             return NULL_ARRAY
-        host, port = self._state.show_to(ctx.socket.address, master.current_address)
+        host, port = self._state.announced_address_for(ctx.socket.address, master.current_address)
         return [encode(host), b"%d" % port]
 
     @GROUP.command(
@@ -389,7 +389,7 @@ class SentinelCommands(Component):
     )
     def pending_scripts(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map of fields for each script."""
-        return self._watcher.scripts.describe(self._now)
+        return self._driver.scripts.describe(self._now)
 
     @GROUP.command(
         "sentinel|is-master-down-by-addr",
@@ -412,7 +412,7 @@ class SentinelCommands(Component):
             decode(argv[2]), port, epoch, run_id, self._now
         )
         if run_id != "*":
-            save(self._watcher)
+            save(self._driver)
         return [int(down), encode(leader), leader_epoch]
 
     # Valkey's names.
@@ -500,7 +500,7 @@ class SentinelCommands(Component):
             raise ReplyError(b"ERR Quorum must be 1 or greater.")
         name = decode(argv[2])
         host = decode(argv[3])
-        ip = self._watcher.names.resolve(host)
+        ip = self._driver.resolver.resolve(host)
         if ip or is_ip(host) or not self._state.resolve_hostnames or self._nursery is None:
             return self._monitor(begin, name, InstanceAddress(host, port, ip), quorum)
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
@@ -535,7 +535,7 @@ class SentinelCommands(Component):
         quorum: int,
     ) -> None:
         """Look up the host name, then go on, unless the client has disconnected meanwhile."""
-        ip = await self._watcher.names.find(host)
+        ip = await self._driver.resolver.find(host)
         if wait not in self.engine.blocking.waits:
             return
         try:
@@ -573,7 +573,7 @@ class SentinelCommands(Component):
     def reset(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Reset the masters whose names match the pattern, and return their number."""
         count = self._machine.reset(decode(argv[2]), self._now)
-        self._watcher.settle()
+        self._driver.settle()
         return count
 
     @GROUP.command(
@@ -598,7 +598,7 @@ class SentinelCommands(Component):
                 refused.append(error)
         if len(refused) == len(masters):
             raise ReplyError(encode(str(refused[0]))) from None
-        self._watcher.settle()
+        self._driver.settle()
         return OK
 
     @GROUP.command(

@@ -18,11 +18,11 @@ from sentrio.node.services.pubsub import PubSub
 from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.telemetry.telemetry import Telemetry
-from sentrio.sentinel.cluster_commands import ClusterCommands
+from sentrio.sentinel.cluster_commands import MonitoredClusterCommands
 from sentrio.sentinel.commands import SentinelCommands
-from sentrio.sentinel.options import Options
-from sentrio.sentinel.telemetry import tell_masters
-from sentrio.sentinel.watcher import Watcher
+from sentrio.sentinel.driver import SentinelDriver
+from sentrio.sentinel.options import OptionCommands
+from sentrio.sentinel.telemetry import collect_master_samples
 
 if TYPE_CHECKING:
     from sentrio.node.config import Config
@@ -84,9 +84,9 @@ def compose(
         pubsub = PubSub(server)
         telemetry = Telemetry(server)
         information = Information(server, "sentinel", offered=SECTIONS)
-        watcher = Watcher(server, pubsub)
-        telemetry.sources.append(lambda: tell_masters(watcher.machine))
-        commands = SentinelCommands(watcher)
+        driver = SentinelDriver(server, pubsub)
+        telemetry.sources.append(lambda: collect_master_samples(driver.machine))
+        commands = SentinelCommands(driver)
         return [
             information,
             connections,
@@ -98,10 +98,10 @@ def compose(
             Introspection(server),
             ServerCommands(server),
             telemetry,
-            watcher,
+            driver,
             commands,
-            ClusterCommands(watcher, commands),
-            Options(watcher),
+            MonitoredClusterCommands(driver, commands),
+            OptionCommands(driver),
             Restriction(server.engine),
             # After the restriction: rules name commands that exist.
             AccessControl(server, connections),

@@ -26,12 +26,12 @@ from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.system.log import say_once
 from sentrio.node.system.replacement import read_file, replace_file
-from sentrio.sentinel.machine.hello import LARGEST_EPOCH
+from sentrio.sentinel.machine.hello import MAX_EPOCH
 from sentrio.sentinel.machine.state import (
-    DEFAULT_DOWN_AFTER,
-    DEFAULT_FAILOVER_TIMEOUT,
+    DEFAULT_DOWN_AFTER_MS,
+    DEFAULT_FAILOVER_TIMEOUT_MS,
     DEFAULT_PARALLEL_SYNCS,
-    MAXIMUM_ID,
+    RUN_ID_LENGTH,
     SEPARATOR,
     InstanceAddress,
     Master,
@@ -77,7 +77,7 @@ GLOBALS: Final = frozenset(
         "announce-for",
     )
 )
-OF_MASTERS: Final = frozenset(
+PER_MASTER: Final = frozenset(
     (
         *("monitor", "down-after-milliseconds", "failover-timeout", "parallel-syncs"),
         *("notification-script", "client-reconfig-script", "auth-pass", "auth-user"),
@@ -96,7 +96,7 @@ def is_executable(path: str) -> bool:
 # Reading.
 
 
-class Reader:
+class ConfigReader:
     """Carries out the statements of a config file on an empty state.
 
     ``resolve`` returns the IP of a host, and may block.
@@ -154,14 +154,14 @@ class Reader:
             if number == DETAILS:
                 # Options of a cluster come first: its shards copy them, then get their own.
                 phase.sort(key=lambda step: step[0].words[1] not in self.state.clusters)
-            for statement, carry_out in phase:
+            for statement, apply in phase:
                 name = statement.words[1]
                 if number == DETAILS and self._nodes and name not in self.state.clusters:
                     self._begin_shards()
                 if number == DETAILS and self._is_of_lost_shard(name):
                     continue
                 try:
-                    carry_out(statement.words[1:])
+                    apply(statement.words[1:])
                 except ValueError as error:
                     raise statement.refuse(str(error)) from None
         self._begin_shards()
@@ -218,7 +218,7 @@ class Reader:
     # Global options.
 
     def _set_id(self, words: Sequence[str]) -> None:
-        if len(words[0]) != MAXIMUM_ID:
+        if len(words[0]) != RUN_ID_LENGTH:
             raise ValueError("Malformed Sentinel id in myid option.")
         self.state.my_id = words[0]
 
@@ -392,7 +392,7 @@ def _period(word: str) -> int:
 
 
 def _epoch(word: str) -> int:
-    if not (word.isascii() and word.isdecimal()) or int(word) > LARGEST_EPOCH:
+    if not (word.isascii() and word.isdecimal()) or int(word) > MAX_EPOCH:
         raise ValueError("Invalid epoch.")
     return int(word)
 
@@ -400,7 +400,7 @@ def _epoch(word: str) -> int:
 # Writing.
 
 
-def about(words: Sequence[bytes]) -> str:
+def statement_subject(words: Sequence[bytes]) -> str:
     """Return the subject of a statement, or "" if it is not the sentinel's.
 
     New lines replace the old lines with the same subject.
@@ -411,7 +411,7 @@ def about(words: Sequence[bytes]) -> str:
     name = SYNONYMS.get(name, name)
     if name in GLOBALS:
         return _subject(name)
-    if name in OF_MASTERS and len(words) > 2:
+    if name in PER_MASTER and len(words) > 2:
         return _subject(name, decode(words[2]))
     return ""
 
@@ -446,7 +446,7 @@ def format_state(state: State) -> Iterator[Line]:
 
 def _format_cluster(state: State, cluster: MonitoredCluster) -> Iterator[Line]:
     name = cluster.name
-    entry = _place(state, cluster.address)
+    entry = _format_address(state, cluster.address)
     yield _line(True, "monitor-cluster", name, *entry, str(cluster.options.quorum))
     yield from _format_options(name, cluster.options, None)
     for shard in cluster.registry.shards.values():
@@ -460,7 +460,7 @@ def _format_cluster(state: State, cluster: MonitoredCluster) -> Iterator[Line]:
         for node_id, address in nodes:
             role = "master" if address.is_same(master.current_address) else "slave"
             if node_id:
-                words = (shard.name, node_id, *_place(state, address), role)
+                words = (shard.name, node_id, *_format_address(state, address), role)
                 yield _line(True, "known-cluster-node", name, *words)
 
 
@@ -468,7 +468,9 @@ def _format_master(state: State, master: Master) -> Iterator[Line]:
     name = master.name
     current = master.current_address
     if master.cluster is None:
-        yield _line(True, "monitor", name, *_place(state, current), str(master.options.quorum))
+        yield _line(
+            True, "monitor", name, *_format_address(state, current), str(master.options.quorum)
+        )
     common = master.cluster.options if master.cluster is not None else None
     yield from _format_options(name, master.options, common)
     yield _line(True, "config-epoch", name, str(master.config_epoch))
@@ -478,9 +480,11 @@ def _format_master(state: State, master: Master) -> Iterator[Line]:
         if address.is_same(current):
             # The promoted replica is saved as the master, and the old master in its place.
             address = master.address
-        yield _line(True, "known-replica", name, *_place(state, address))
+        yield _line(True, "known-replica", name, *_format_address(state, address))
     for peer in master.peers.values():
-        yield _line(True, "known-sentinel", name, *_place(state, peer.address), peer.run_id)
+        yield _line(
+            True, "known-sentinel", name, *_format_address(state, peer.address), peer.run_id
+        )
 
 
 def _format_options(
@@ -491,8 +495,8 @@ def _format_options(
     For a shard, ``common`` are its cluster's options, and only those that differ are written.
     """
     for option, attribute, default in (
-        ("down-after-milliseconds", "down_after", DEFAULT_DOWN_AFTER),
-        ("failover-timeout", "failover_timeout", DEFAULT_FAILOVER_TIMEOUT),
+        ("down-after-milliseconds", "down_after", DEFAULT_DOWN_AFTER_MS),
+        ("failover-timeout", "failover_timeout", DEFAULT_FAILOVER_TIMEOUT_MS),
         ("parallel-syncs", "parallel_syncs", DEFAULT_PARALLEL_SYNCS),
         ("master-reboot-down-after-period", "reboot_down_after", 0),
     ):
@@ -515,13 +519,13 @@ def _format_options(
             yield _line(True, "rename-command", name, old, new)
 
 
-def _place(state: State, address: InstanceAddress) -> tuple[str, str]:
+def _format_address(state: State, address: InstanceAddress) -> tuple[str, str]:
     host = address.host if state.resolve_hostnames else address.ip or address.host
     return host, str(address.port)
 
 
 def _line(force: bool, name: str, *words: str) -> Line:
-    subject = _subject(name, words[0]) if name in OF_MASTERS else _subject(name)
+    subject = _subject(name, words[0]) if name in PER_MASTER else _subject(name)
     quoted = [quote_if_needed(encode(word)) for word in ("sentinel", name, *words)]
     return subject, b" ".join(quoted), force
 
@@ -565,7 +569,7 @@ class ConfigFile:
                 content = read_file(self.path, self._files)
             except FileNotFoundError:
                 content = b""
-            text = merge(self._config, content, lines, about)
+            text = merge(self._config, content, lines, statement_subject)
             if text != self._written or text != content:
                 replace_file(self.path, text, 0o644, self._files, self._warn)
                 self._written = text

@@ -30,7 +30,7 @@ from sentrio.node.system.save_barrier import SaveBarrier
 if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
-    from sentrio.sentinel.machine.machine import Half, Machine, Request
+    from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest, Machine
     from sentrio.sentinel.machine.state import InstanceLink
 
 CLOSED: Final = "closed"
@@ -38,7 +38,7 @@ CLOSED: Final = "closed"
 MAX_REPLY_BYTES: Final = 16 * 1024 * 1024
 UNEXPECTED: Final = "unexpected error"
 # Requests that reveal nothing of the sentinel's state, by their first word or first two words.
-HARMLESS: Final = frozenset(((b"PING",), (b"INFO",), (b"AUTH",), (b"CLIENT", b"SETNAME")))
+STATELESS_COMMANDS: Final = frozenset(((b"PING",), (b"INFO",), (b"AUTH",), (b"CLIENT", b"SETNAME")))
 
 
 class LinkConnection:
@@ -48,17 +48,17 @@ class LinkConnection:
     in the order of the replies. ``local_ip`` is "" until the connection is open.
     """
 
-    def __init__(self, link: InstanceLink, half: Half) -> None:
+    def __init__(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         self.link = link
-        self.half = half
-        self.asked: deque[Request] = deque()
+        self.connection_type = connection_type
+        self.pending: deque[InstanceRequest] = deque()
         self.queue: deque[bytes] = deque()
         self.wake = trio.Event()
         self.scope = trio.CancelScope()
         self.local_ip = ""
 
 
-class Connections:
+class OutboundConnections:
     """All connections to masters, replicas and other sentinels.
 
     ``now`` returns the machine's time. ``settled`` is called after every event that was passed to
@@ -66,17 +66,19 @@ class Connections:
     """
 
     def __init__(
-        self, network: Connector, log: Log, now: Callable[[], int], settled: Callable[[], None]
+        self, network: Connector, log: Log, now: Callable[[], int], after_event: Callable[[], None]
     ) -> None:
         self.source_address = ""
         self._network = network
         self._log = log
         self._now = now
-        self._settled = settled
+        self._after_event = after_event
         self._machine: Machine | None = None
         self._nursery: trio.Nursery | None = None
-        self._open: dict[tuple[int, Half], LinkConnection] = {}
-        self.barrier: SaveBarrier[tuple[LinkConnection, Request]] = SaveBarrier(_post)
+        self._open: dict[tuple[int, ConnectionType], LinkConnection] = {}
+        self.barrier: SaveBarrier[tuple[LinkConnection, InstanceRequest]] = SaveBarrier(
+            _enqueue_request
+        )
 
     @property
     def machine(self) -> Machine:
@@ -89,15 +91,15 @@ class Connections:
 
     # Sending.
 
-    def send(self, link: InstanceLink, request: Request) -> None:
+    def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         """Send a request, after unsaved state has been saved. Drop it if there is no connection."""
         connection = self._open.get((id(link), "commands"))
         if connection is None:
             return
         words = tuple(word.upper() for word in request.argv[:2])
-        harmless = words in HARMLESS or words[:1] in HARMLESS
-        if harmless and not request.follows:
-            _post((connection, request))
+        is_stateless = words in STATELESS_COMMANDS or words[:1] in STATELESS_COMMANDS
+        if is_stateless and not request.follows:
+            _enqueue_request((connection, request))
         else:
             self.barrier.send((connection, request))
 
@@ -114,24 +116,24 @@ class Connections:
 
     # Opening and closing.
 
-    def open(self, link: InstanceLink, half: Half) -> None:
+    def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Begin to connect, unless the connection exists already."""
-        if (id(link), half) in self._open:
+        if (id(link), connection_type) in self._open:
             return
-        connection = LinkConnection(link, half)
-        self._open[id(link), half] = connection
+        connection = LinkConnection(link, connection_type)
+        self._open[id(link), connection_type] = connection
         assert self._nursery is not None
         self._nursery.start_soon(self._run, connection, link.address.ip, link.address.port)
 
-    def close(self, link: InstanceLink, half: Half) -> None:
+    def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Close a connection, without reporting it to the machine."""
-        connection = self._open.pop((id(link), half), None)
+        connection = self._open.pop((id(link), connection_type), None)
         if connection is not None:
             connection.scope.cancel()
             self.barrier.drop(lambda sent: sent[0] is connection)
 
     def _is_current(self, connection: LinkConnection) -> bool:
-        return self._open.get((id(connection.link), connection.half)) is connection
+        return self._open.get((id(connection.link), connection.connection_type)) is connection
 
     # Tasks.
 
@@ -148,13 +150,15 @@ class Connections:
                 reason = await self._connect(connection, ip, port)
         finally:
             if self._is_current(connection):
-                del self._open[id(connection.link), connection.half]
-                with self._survive():
-                    self.machine.lost(connection.link, connection.half, reason, self._now())
-                    self._settled()
+                del self._open[id(connection.link), connection.connection_type]
+                with self._log_errors():
+                    self.machine.lost(
+                        connection.link, connection.connection_type, reason, self._now()
+                    )
+                    self._after_event()
 
     @contextlib.contextmanager
-    def _survive(self) -> Iterator[None]:
+    def _log_errors(self) -> Iterator[None]:
         """Log an unexpected error. It costs only the connection, which is then opened again."""
         try:
             yield
@@ -174,9 +178,9 @@ class Connections:
             if sock is not None:
                 connection.local_ip = str(sock.getsockname()[0])
             reason = UNEXPECTED
-            with self._survive():
-                self.machine.opened(connection.link, connection.half, self._now())
-                self._settled()
+            with self._log_errors():
+                self.machine.opened(connection.link, connection.connection_type, self._now())
+                self._after_event()
                 reason = ""
             if reason:
                 return reason
@@ -206,29 +210,29 @@ class Connections:
             try:
                 while (reply := reader.read()) is not INCOMPLETE:
                     reason = UNEXPECTED
-                    with self._survive():
-                        reason = self._take(connection, _convert(reply))
+                    with self._log_errors():
+                        reason = self._dispatch(connection, _convert(reply))
                     if reason or not self._is_current(connection):
                         return reason
             except InvalidReply as error:
                 return f"Protocol error: {error}"
-            with self._survive():
-                self._settled()
+            with self._log_errors():
+                self._after_event()
 
-    def _take(self, connection: LinkConnection, reply: Reply) -> str:
+    def _dispatch(self, connection: LinkConnection, reply: Reply) -> str:
         """Pass a complete reply or message to the machine.
 
         Return why the connection must be closed, or "" if it can go on.
         """
         link = connection.link
-        if connection.half == "commands":
-            if not connection.asked:
+        if connection.connection_type == "commands":
+            if not connection.pending:
                 return "Protocol error: a reply without a request"
-            self.machine.answered(link, connection.asked.popleft(), reply, self._now())
+            self.machine.process_reply(link, connection.pending.popleft(), reply, self._now())
         elif isinstance(reply, list) and len(reply) == 3 and reply[0] == b"message":
             channel, payload = reply[1:]
             if isinstance(channel, bytes) and isinstance(payload, bytes):
-                self.machine.heard(link, channel, payload, self._now())
+                self.machine.process_message(link, channel, payload, self._now())
         return ""
 
     async def _write(self, connection: LinkConnection, stream: trio.abc.Stream) -> None:
@@ -252,9 +256,9 @@ def _convert(reply: Reply) -> Reply:
     return reply
 
 
-def _post(sent: tuple[LinkConnection, Request]) -> None:
+def _enqueue_request(sent: tuple[LinkConnection, InstanceRequest]) -> None:
     connection, request = sent
-    connection.asked.append(request)
+    connection.pending.append(request)
     _queue(connection, request.argv)
 
 

@@ -31,7 +31,7 @@ from sentrio.sentinel.machine.state import Master, MonitoredCluster, MonitorOpti
 from sentrio.sentinel.machine.translation import parse_translations
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.watcher import Watcher
+    from sentrio.sentinel.driver import SentinelDriver
 
 GROUP: Final = Group("sentinel")
 
@@ -78,17 +78,17 @@ PERIODS: Final = (
 )
 
 
-class Options(Component):
+class OptionCommands(Component):
     """SENTINEL SET, CONFIG and DEBUG."""
 
-    def __init__(self, watcher: Watcher) -> None:
-        super().__init__(watcher.engine)
-        self._watcher = watcher
-        self._machine = watcher.machine
-        self._config = watcher.engine.config
+    def __init__(self, driver: SentinelDriver) -> None:
+        super().__init__(driver.engine)
+        self._driver = driver
+        self._machine = driver.machine
+        self._config = driver.engine.config
         # SENTINEL CONFIG: a function for each option that returns its value, in Redis's order.
-        state = watcher.state
-        self._shown: dict[str, Callable[[], object]] = {
+        state = driver.state
+        self._getters: dict[str, Callable[[], object]] = {
             "resolve-hostnames": lambda: _yes_or_no(state.resolve_hostnames),
             "announce-hostnames": lambda: _yes_or_no(state.announce_hostnames),
             "announce-ip": lambda: state.announce_ip,
@@ -133,10 +133,10 @@ class Options(Component):
             if end > 3:
                 credentials = any(decode(word).lower() in CREDENTIALS for word in argv[3:end])
                 if isinstance(subject, Master):
-                    self._machine.changed(subject, self._watcher.now(), credentials=credentials)
+                    self._machine.changed(subject, self._driver.now(), credentials=credentials)
                 else:
                     self._machine.cluster_monitor.changed(subject, credentials=credentials)
-                save(self._watcher)
+                save(self._driver)
         return OK
 
     def _set_one(self, subject: Master | MonitoredCluster, args: ArgumentCursor) -> None:
@@ -154,7 +154,7 @@ class Options(Component):
                 options.renamed_commands.pop(old.upper(), None)
                 if old.upper() != new.upper():
                     options.renamed_commands[old.upper()] = new
-            self._tell(subject, f"{name} {old} {new}")
+            self._emit_set(subject, f"{name} {old} {new}")
             return
         if option == "quorum" and isinstance(subject, Master) and subject.cluster is not None:
             raise ReplyError(QUORUM_OF_SHARD)
@@ -167,20 +167,20 @@ class Options(Component):
         if option == "auth-pass":
             args.redact()
             value = HIDDEN
-        self._tell(subject, f"{name} {value}")
+        self._emit_set(subject, f"{name} {value}")
 
-    def _tell(self, subject: Master | MonitoredCluster, change: str) -> None:
+    def _emit_set(self, subject: Master | MonitoredCluster, change: str) -> None:
         address = subject.address
-        place = f"{self._machine.state.show(address)} {address.port}"
+        place = f"{self._machine.state.announced_host(address)} {address.port}"
         text = f"master {subject.name} {place} {change}"
-        self._machine.announce("warning", "+set", subject, text)
+        self._machine.emit_raw_event("warning", "+set", subject, text)
 
     def _set_value(self, options: MonitorOptions, option: str, name: str, value: str) -> bool:
         """Set an option that has one value. Return False if there is no such option."""
         if option in NUMBERS:
-            attribute, least = NUMBERS[option]
+            attribute, minimum = NUMBERS[option]
             number = parse_integer(encode(value))
-            if number is None or number < least:
+            if number is None or number < minimum:
                 raise _bad_value(value, name, "SET")
             setattr(options, attribute, number)
         elif option in SCRIPTS:
@@ -220,7 +220,7 @@ class Options(Component):
     def _get_options(self, patterns: Sequence[bytes]) -> Reply:
         found: dict[str, Reply] = {}
         for glob in patterns:
-            for name, show in self._shown.items():
+            for name, show in self._getters.items():
                 if name not in found and pattern.matches(glob, name.encode(), nocase=True):
                     found[name] = encode(str(show()))
         return Map([part for name, value in found.items() for part in (name.encode(), value)])
@@ -236,14 +236,14 @@ class Options(Component):
             if option in wanted:
                 refusal = f"ERR Duplicate argument '{name}' to SENTINEL CONFIG SET"
                 raise ReplyError(encode(refusal))
-            if option not in self._shown:
+            if option not in self._getters:
                 raise ReplyError(encode(f"ERR Invalid argument '{name}' to SENTINEL CONFIG SET"))
             value = decode(args.take())
             if option == "sentinel-pass":
                 args.redact()
-            fault = _find_fault(option, value)
-            if fault is not None:
-                refusal = f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{name}'{fault}"
+            detail = _validate(option, value)
+            if detail is not None:
+                refusal = f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{name}'{detail}"
                 raise ReplyError(encode(refusal))
             wanted[option] = value
         if wanted.get("resolve-hostnames", "").lower() == "no":
@@ -251,9 +251,9 @@ class Options(Component):
         for option, value in wanted.items():
             self._set_option(option, value)
         if "sentinel-user" in wanted or "sentinel-pass" in wanted:
-            self._machine.credentials_changed(self._watcher.now())
+            self._machine.credentials_changed(self._driver.now())
         self._machine.unsaved = True
-        save(self._watcher)
+        save(self._driver)
         return OK
 
     def _require_ips(self) -> None:
@@ -272,7 +272,7 @@ class Options(Component):
     def _set_option(self, option: str, value: str) -> None:
         state = self._machine.state
         if option == "resolve-hostnames":
-            state.resolve_hostnames = self._watcher.names.enabled = value.lower() == "yes"
+            state.resolve_hostnames = self._driver.resolver.enabled = value.lower() == "yes"
         elif option == "announce-hostnames":
             state.announce_hostnames = value.lower() == "yes"
         elif option == "announce-ip":
@@ -320,11 +320,11 @@ class Options(Component):
             if number is None or number <= 0:
                 raise _bad_value(decode(args.previous()), name, "DEBUG")
             setattr(settings, name.lower().replace("-", "_"), number)
-        self._watcher.settle()
+        self._driver.settle()
         return OK
 
 
-def _find_fault(option: str, value: str) -> str | None:
+def _validate(option: str, value: str) -> str | None:
     """Return None for a valid value, or what to add to the error, which may be nothing."""
     if option == "announce-for":
         try:

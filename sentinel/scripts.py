@@ -18,19 +18,19 @@ from sentrio.node.protocol.resp import Map, Reply
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Settings
 
-MOST_QUEUED: Final = 256
-MOST_RUNNING: Final = 16
-MOST_ATTEMPTS: Final = 10
+MAX_QUEUED: Final = 256
+MAX_RUNNING: Final = 16
+MAX_ATTEMPTS: Final = 10
 RETRY_CODE: Final = 1  # a script's exit code that requests another run
 # Redis's exit codes for a script that cannot be executed, and for a process that cannot be forked.
 NOT_EXECUTED: Final = 2
 NOT_STARTED: Final = 99
 
-Tell = Callable[[str, str, str], None]
+EmitEvent = Callable[[str, str, str], None]
 """Emits an event, given its level, name and text."""
 
 
-class Process(Protocol):
+class ScriptProcess(Protocol):
     """The process of a running script."""
 
     @property
@@ -47,12 +47,12 @@ class Process(Protocol):
         ...
 
 
-def start_process(argv: Sequence[str]) -> Process:
+def start_process(argv: Sequence[str]) -> ScriptProcess:
     """Start a script, which inherits the sentinel's environment and output. Raises OSError."""
     return subprocess.Popen(argv, stdin=subprocess.DEVNULL)
 
 
-class Job:
+class ScriptJob:
     """A script with its arguments.
 
     ``process`` is None while the script waits. ``start`` is when the running process was started,
@@ -65,21 +65,21 @@ class Job:
         self.argv = list(argv)
         self.attempts = 0
         self.start = 0
-        self.process: Process | None = None
+        self.process: ScriptProcess | None = None
 
 
-class Scripts:
+class ScriptQueue:
     """The queue of a sentinel's scripts. Times are the machine's, in milliseconds."""
 
     def __init__(
         self,
         settings: Settings,
-        tell: Tell,
-        start: Callable[[Sequence[str]], Process] = start_process,
+        emit: EmitEvent,
+        start: Callable[[Sequence[str]], ScriptProcess] = start_process,
     ) -> None:
-        self.jobs: list[Job] = []
+        self.jobs: list[ScriptJob] = []
         self._settings = settings
-        self._tell = tell
+        self._emit = emit
         self._start = start
 
     @property
@@ -89,8 +89,8 @@ class Scripts:
 
     def schedule(self, path: str, arguments: Sequence[str]) -> None:
         """Queue a script. If the queue is too long, drop the oldest script that is not running."""
-        self.jobs.append(Job([path, *arguments]))
-        if len(self.jobs) > MOST_QUEUED:
+        self.jobs.append(ScriptJob([path, *arguments]))
+        if len(self.jobs) > MAX_QUEUED:
             for job in self.jobs:
                 if job.process is None:
                     self.jobs.remove(job)
@@ -100,53 +100,53 @@ class Scripts:
         """Process scripts that have ended, kill those that run for too long, start those due."""
         for job in list(self.jobs):
             if job.process is not None:
-                self._look_after(job, job.process, now)
+                self._check_process(job, job.process, now)
         running = self.running
         for job in list(self.jobs):
-            if running >= MOST_RUNNING:
+            if running >= MAX_RUNNING:
                 return
             if job.process is None and job.start <= now:
                 running += self._run(job, now)
 
-    def _look_after(self, job: Job, process: Process, now: int) -> None:
+    def _check_process(self, job: ScriptJob, process: ScriptProcess, now: int) -> None:
         code = process.poll()
         if code is not None:
             signal = max(0, -code)
-            self._tell("debug", "-script-child", f"{process.pid} {max(0, code)} {signal}")
+            self._emit("debug", "-script-child", f"{process.pid} {max(0, code)} {signal}")
             self._end(job, max(0, code), signal, now)
         elif now - job.start > self._settings.script_max_runtime:
-            self._tell("warning", "-script-timeout", f"{job.argv[0]} {process.pid}")
+            self._emit("warning", "-script-timeout", f"{job.argv[0]} {process.pid}")
             process.kill()
 
-    def _run(self, job: Job, now: int) -> bool:
+    def _run(self, job: ScriptJob, now: int) -> bool:
         job.attempts += 1
         job.start = now
         try:
             job.process = self._start(job.argv)
         except (BlockingIOError, MemoryError):
             # The system cannot create another process.
-            self._tell("warning", "-script-error", f"{job.argv[0]} {NOT_STARTED} 0")
+            self._emit("warning", "-script-error", f"{job.argv[0]} {NOT_STARTED} 0")
             return False
         except (OSError, ValueError):
             self._end(job, NOT_EXECUTED, 0, now)
             return False
-        self._tell("debug", "+script-child", str(job.process.pid))
+        self._emit("debug", "+script-child", str(job.process.pid))
         return True
 
-    def _end(self, job: Job, code: int, signal: int, now: int) -> None:
+    def _end(self, job: ScriptJob, code: int, signal: int, now: int) -> None:
         job.process = None
-        if (signal or code == RETRY_CODE) and job.attempts < MOST_ATTEMPTS:
+        if (signal or code == RETRY_CODE) and job.attempts < MAX_ATTEMPTS:
             job.start = now + self._settings.script_retry_delay * 2 ** (job.attempts - 1)
             return
         if signal or code:
-            self._tell("warning", "-script-error", f"{job.argv[0]} {signal} {code}")
+            self._emit("warning", "-script-error", f"{job.argv[0]} {signal} {code}")
         self.jobs.remove(job)
 
     def describe(self, now: int) -> list[Reply]:
         """Return the reply to SENTINEL PENDING-SCRIPTS."""
         return [self._describe(job, now) for job in self.jobs]
 
-    def _describe(self, job: Job, now: int) -> Reply:
+    def _describe(self, job: ScriptJob, now: int) -> Reply:
         if job.process is not None:
             state, label, time = b"running", b"run-time", now - job.start
             pid = job.process.pid

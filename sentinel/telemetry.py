@@ -9,7 +9,7 @@ from sentrio.sentinel.machine.machine import Machine
 from sentrio.sentinel.machine.state import O_DOWN, S_DOWN
 
 
-def tell_masters(machine: Machine) -> Iterator[Sample]:
+def collect_master_samples(machine: Machine) -> Iterator[Sample]:
     """Yield, for each master, the numbers of replicas and sentinels that are up, and CKQUORUM.
 
     The names are redis_exporter's, which takes the same values from SENTINEL MASTERS, REPLICAS,
@@ -17,12 +17,12 @@ def tell_masters(machine: Machine) -> Iterator[Sample]:
     """
     state = machine.state
     for master in state.masters.values():
-        address = f"{state.show(master.address)}:{master.address.port}"
+        address = f"{state.announced_host(master.address)}:{master.address.port}"
         labels = {"master_name": master.name, "master_address": address}
-        well = sum(not replica.has(S_DOWN | O_DOWN) for replica in master.replicas.values())
+        ok_replicas = sum(not replica.has(S_DOWN | O_DOWN) for replica in master.replicas.values())
         usable, quorum, majority = machine.check_quorum(master)
         enough = quorum and majority
-        yield Sample("sentinel_master_ok_slaves", well, labels)
+        yield Sample("sentinel_master_ok_slaves", ok_replicas, labels)
         yield Sample("sentinel_master_ok_sentinels", usable, labels)
         message = f"{'OK' if enough else 'NOQUORUM'} {usable} usable Sentinels"
         yield Sample(

@@ -181,7 +181,7 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
         "crash-log-enabled", lambda: crashes.enable(config.boolean("crash-log-enabled"))
     )
     process.greet(log, bool(arguments), f"sentrio {program.name}")
-    for name in config.idle():
+    for name in config.ignored_directives():
         log.warning(f"The directive '{name}' is accepted, but has no effect in Sentrio.")
     pid_file = process.PidFile(config.text("pidfile"), log)
     try:

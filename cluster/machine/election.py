@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 FIXED_DELAY_MS: Final = 500  # until other masters know of the failure
 RANDOM_DELAY_MS: Final = 500
 RANK_DELAY_MS: Final = 1_000  # for each replica with more data
-LEAST_PATIENCE_MS: Final = 2_000  # the least time to wait for votes
+MIN_ELECTION_TIMEOUT_MS: Final = 2_000  # the least time to wait for votes
 NEVER: Final = -(1 << 62)
 
 # Why a replica does not start a failover. A reason is logged when it changes, and then at most
-# every RELOG_MS.
+# every RELOG_INTERVAL_MS.
 NO_REASON: Final = ""
 TOO_OLD: Final = (
     "Disconnected from master for longer than allowed. Please check the "
@@ -45,10 +45,10 @@ NO_DATA: Final = (
     "This replica has not received its master's data. CLUSTER FAILOVER TAKEOVER promotes it all "
     "the same."
 )
-WAITING: Final = "Waiting the delay before I can start a new failover."
+WAITING_FOR_DELAY: Final = "Waiting the delay before I can start a new failover."
 EXPIRED: Final = "Failover attempt expired."
-VOTES: Final = "Waiting for votes, but majority still not reached."
-RELOG_MS: Final = 10_000
+WAITING_FOR_VOTES: Final = "Waiting for votes, but majority still not reached."
+RELOG_INTERVAL_MS: Final = 10_000
 
 
 class Election:
@@ -60,7 +60,7 @@ class Election:
         self._settings = machine.settings
         # When this replica asks for votes, or has asked. NEVER: no election is scheduled.
         self._starts_at = NEVER
-        self._asked = False  # whether it has asked for votes in the election
+        self._votes_requested = False  # whether it has asked for votes in the election
         self._epoch = 0  # the epoch of the last election that it has started
         self.won_epoch = -1  # the epoch of the last election that it has won
         self._votes: set[ClusterNode] = set()  # masters that have voted for it in the election
@@ -73,7 +73,7 @@ class Election:
     def reset(self) -> None:
         """Cancel the election, if any, so that the next one can be scheduled at once."""
         self._starts_at = NEVER
-        self._asked = False
+        self._votes_requested = False
         self._votes.clear()
 
     def advance(self) -> None:
@@ -82,46 +82,46 @@ class Election:
         settings = self._settings
         now = machine.now
         manual = machine.manual_failover.may_start
-        if not self._is_wanted(manual):
+        if not self._should_fail_over(manual):
             self._reason = NO_REASON
             return
-        if machine.outside.is_busy():
+        if machine.driver.is_busy():
             return  # it could neither apply the rest of its master's stream nor serve the slots
-        if machine.outside.lacks_data():
-            self._explain(NO_DATA)
+        if machine.driver.lacks_data():
+            self._log_cant_failover(NO_DATA)
             return
-        if machine.outside.has_diverged():
-            self._explain(DIVERGED)
+        if machine.driver.has_diverged():
+            self._log_cant_failover(DIVERGED)
             return
         if not manual and self._is_too_old():
-            self._explain(TOO_OLD)
+            self._log_cant_failover(TOO_OLD)
             return
         age = now - self._starts_at
-        patience = max(2 * settings.node_timeout, LEAST_PATIENCE_MS)
-        if age > 2 * patience:
+        timeout = max(2 * settings.node_timeout, MIN_ELECTION_TIMEOUT_MS)
+        if age > 2 * timeout:
             self._schedule()
             return
-        if not self._asked and not machine.manual_failover.is_under_way:
-            self._fall_back()
+        if not self._votes_requested and not machine.manual_failover.in_progress:
+            self._update_rank()
         if now < self._starts_at:
-            self._explain(WAITING)
-        elif age > patience:
-            self._explain(EXPIRED)
-        elif not self._asked:
-            self._ask()
+            self._log_cant_failover(WAITING_FOR_DELAY)
+        elif age > timeout:
+            self._log_cant_failover(EXPIRED)
+        elif not self._votes_requested:
+            self._request_votes()
         elif len(self._votes) >= self._quorum():
             self._win()
         else:
-            self._explain(VOTES)
+            self._log_cant_failover(WAITING_FOR_VOTES)
 
     def _quorum(self) -> int:
         return self._state.size // 2 + 1
 
-    def _is_wanted(self, manual: bool) -> bool:
+    def _should_fail_over(self, manual: bool) -> bool:
         master = self._machine.myself.master
         if master is None or not master.slot_count:
             return False
-        is_unfit = master.failed or self._machine.outside.is_ahead_of_master()
+        is_unfit = master.failed or self._machine.driver.is_ahead_of_master()
         return manual or (is_unfit and not self._settings.replica_no_failover)
 
     def _is_too_old(self) -> bool:
@@ -130,7 +130,7 @@ class Election:
         factor = settings.replica_validity_factor
         if not factor:
             return False
-        silence = self._machine.outside.replication_silence()
+        silence = self._machine.driver.replication_silence()
         if silence > settings.node_timeout:
             # It takes at least this long to detect the failure.
             silence -= settings.node_timeout
@@ -144,17 +144,17 @@ class Election:
         self._rank = self._find_rank()
         wait = FIXED_DELAY_MS + int(machine.random.random() * RANDOM_DELAY_MS)
         self._starts_at = now + wait + self._rank * RANK_DELAY_MS
-        if machine.manual_failover.is_under_way:
+        if machine.manual_failover.in_progress:
             self._starts_at = now
             self._rank = 0
         machine.log(
             "notice",
             f"Start of election delayed for {self._starts_at - now} milliseconds "
-            f"(rank #{self._rank}, offset {machine.outside.replication_offset()}).",
+            f"(rank #{self._rank}, offset {machine.driver.replication_offset()}).",
         )
         # Other replicas need this node's offset to compute their rank.
-        machine.gossip.tell_shard()
-        if machine.manual_failover.is_under_way:
+        machine.gossip.broadcast_pong_to_replicas()
+        if machine.manual_failover.in_progress:
             self.advance()
 
     def _find_rank(self) -> int:
@@ -162,13 +162,13 @@ class Election:
         myself = self._machine.myself
         master = myself.master
         assert master is not None
-        offset = self._machine.outside.replication_offset()
+        offset = self._machine.driver.replication_offset()
         return sum(
             replica is not myself and not replica.flags & NOFAILOVER and replica.offset > offset
             for replica in master.replicas
         )
 
-    def _fall_back(self) -> None:
+    def _update_rank(self) -> None:
         """Delay the election further if more replicas turn out to have a larger offset."""
         rank = self._find_rank()
         if rank <= self._rank:
@@ -180,25 +180,25 @@ class Election:
             "notice", f"Replica rank updated to #{rank}, added {delay} milliseconds of delay."
         )
 
-    def _ask(self) -> None:
+    def _request_votes(self) -> None:
         """Take a new epoch, and ask all masters for their votes."""
         machine = self._machine
         state = self._state
         state.current_epoch += 1
         self._epoch = state.current_epoch
-        self._asked = True
+        self._votes_requested = True
         machine.log("notice", f"Starting a failover election for epoch {self._epoch}.")
         machine.save()
         machine.recheck_state()
         packet = machine.gossip.packet(message.FAILOVER_AUTH_REQUEST)
         packet.slots = slot_bitmap(slot_bits(packet.slots) & ~state.unclaimed)
-        if machine.manual_failover.is_under_way or machine.outside.is_ahead_of_master():
-            packet.says |= message.SAYS_FORCED
+        if machine.manual_failover.in_progress or machine.driver.is_ahead_of_master():
+            packet.mflags |= message.MFLAG_FORCEACK
         machine.broadcast(packet)
 
     def count_vote(self, sender: ClusterNode, packet: Packet) -> None:
         """Process a FAILOVER_AUTH_ACK: count the vote if it is for the current election."""
-        if not self._asked or packet.current_epoch < self._epoch:
+        if not self._votes_requested or packet.current_epoch < self._epoch:
             return
         if sender.is_master and sender.slot_count:
             self._votes.add(sender)
@@ -213,17 +213,17 @@ class Election:
         self.won_epoch = self._epoch
         machine.ownership.take_over()
 
-    def _explain(self, reason: str) -> None:
+    def _log_cant_failover(self, reason: str) -> None:
         """Log why there is no failover, if the reason is new or was logged a while ago."""
         machine = self._machine
-        if reason == self._reason and machine.now - self._logged_at < RELOG_MS:
+        if reason == self._reason and machine.now - self._logged_at < RELOG_INTERVAL_MS:
             return
         self._reason = reason
         self._logged_at = machine.now
         master = machine.myself.master
         # Shortly after a failure the delay is normal, and not worth a line.
-        patience = self._settings.node_timeout + 5_000
-        if master is not None and master.failed and machine.now - master.failed_at < patience:
+        timeout = self._settings.node_timeout + 5_000
+        if master is not None and master.failed and machine.now - master.failed_at < timeout:
             return
         machine.log("notice", f"Currently unable to failover: {reason}")
 
@@ -236,7 +236,7 @@ class Election:
         myself = machine.myself
         if not myself.is_master or not myself.slot_count:
             return
-        refusal = self._refusal(candidate, packet)
+        refusal = self._denial_reason(candidate, packet)
         if refusal:
             machine.log(
                 "warning",
@@ -254,7 +254,7 @@ class Election:
             f"{state.current_epoch}",
         )
 
-    def _refusal(self, candidate: ClusterNode, packet: Packet) -> str:
+    def _denial_reason(self, candidate: ClusterNode, packet: Packet) -> str:
         """Return why the candidate does not get the vote, or "" if it does."""
         state = self._state
         now = self._machine.now
@@ -267,7 +267,7 @@ class Election:
             return "it is a master node"
         if master is None:
             return "I don't know its master"
-        is_forced = packet.says & message.SAYS_FORCED
+        is_forced = packet.mflags & message.MFLAG_FORCEACK
         if not master.failed and not is_forced:
             return "its master is up"
         wait = 2 * self._settings.node_timeout

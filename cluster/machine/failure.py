@@ -23,15 +23,15 @@ from sentrio.node.protocol.slots import SLOTS
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
-REPORT_VALIDITY: Final = 2  # times the node timeout
-FORGIVENESS: Final = 2  # times the node timeout
+REPORT_VALIDITY_FACTOR: Final = 2  # times the node timeout
+FAIL_UNDO_FACTOR: Final = 2  # times the node timeout
 # How long a master refuses requests after its start, so that it first learns what has changed while
 # it was down.
 WRITABLE_DELAY_MS: Final = 2_000
 # How long a master refuses requests after it was in a minority: the node timeout, within these
 # limits.
-LEAST_REJOIN_MS: Final = 500
-LARGEST_REJOIN_MS: Final = 5_000
+MIN_REJOIN_DELAY_MS: Final = 500
+MAX_REJOIN_DELAY_MS: Final = 5_000
 
 
 class FailureDetector:
@@ -41,7 +41,7 @@ class FailureDetector:
         self._machine = machine
         self._state = machine.state
         self._settings = machine.settings
-        self._first_judged = 0  # when judge() was first called; 0: not yet
+        self._first_update_at = 0  # when judge() was first called; 0: not yet
         self._loaded_at = 0  # when this node, a master with replicas, had loaded its data
         self._minority_at = 0  # when this node last reached only a minority of the masters
         # Of the masters with slots: how many are neither PFAIL nor FAIL, and how many are FAIL.
@@ -81,7 +81,7 @@ class FailureDetector:
         node.reports[reporter] = machine.now
         self.mark_failed_if_agreed(node)
 
-    def withdraw(self, node: ClusterNode, reporter: ClusterNode) -> None:
+    def withdraw_report(self, node: ClusterNode, reporter: ClusterNode) -> None:
         """Record a master's report that a node is reachable."""
         if node.reports.pop(reporter, None) is not None:
             self._machine.log(
@@ -92,7 +92,7 @@ class FailureDetector:
 
     def count_reports(self, node: ClusterNode) -> int:
         """Return how many masters report the node as failing. Expired reports are removed."""
-        oldest = self._machine.now - REPORT_VALIDITY * self._settings.node_timeout
+        oldest = self._machine.now - REPORT_VALIDITY_FACTOR * self._settings.node_timeout
         for reporter in [r for r, at in node.reports.items() if at < oldest]:
             del node.reports[reporter]
         return len(node.reports)
@@ -102,18 +102,18 @@ class FailureDetector:
         machine = self._machine
         if not node.suspect or node.failed:
             return
-        voices = self.count_reports(node) + self._state.myself.is_master
-        if voices < self._state.size // 2 + 1:
+        votes = self.count_reports(node) + self._state.myself.is_master
+        if votes < self._state.size // 2 + 1:
             return
         machine.log(
             "notice", f"Marking node {node.name} ({node.human_name}) as failing (quorum reached)."
         )
         self._fail(node)
         packet = machine.gossip.packet(message.FAIL)
-        packet.about = node.name
+        packet.subject = node.name
         machine.broadcast(packet)
 
-    def hear_of_failure(self, sender: ClusterNode, name: str) -> None:
+    def process_fail(self, sender: ClusterNode, name: str) -> None:
         """Process a FAIL message: another node has found that a majority agrees."""
         node = self._state.find(name)
         if node is None or node is self._state.myself or node.failed:
@@ -144,7 +144,7 @@ class FailureDetector:
                 f"Clear FAIL state for node {node.name} ({node.human_name}): {what} is reachable "
                 "again.",
             )
-        elif machine.now - node.failed_at > FORGIVENESS * self._settings.node_timeout:
+        elif machine.now - node.failed_at > FAIL_UNDO_FACTOR * self._settings.node_timeout:
             machine.log(
                 "notice",
                 f"Clear FAIL state for node {node.name} ({node.human_name}): is reachable again "
@@ -173,10 +173,10 @@ class FailureDetector:
         state = self._state
         settings = self._settings
         now = machine.now
-        if not self._first_judged:
-            self._first_judged = now
+        if not self._first_update_at:
+            self._first_update_at = now
         self._count_masters()
-        waited = now - max(self._first_judged, self._loaded_at)
+        waited = now - max(self._first_update_at, self._loaded_at)
         if state.myself.is_master and not state.up and waited < WRITABLE_DELAY_MS:
             machine.recheck_state()
             return
@@ -187,7 +187,7 @@ class FailureDetector:
         if self._reachable < state.size // 2 + 1:
             up = False
             self._minority_at = now
-        if machine.outside.is_withholding_data():
+        if machine.driver.is_withholding_data():
             up = False
         if up == state.up:
             return
@@ -202,7 +202,7 @@ class FailureDetector:
     @property
     def _is_rejoining(self) -> bool:
         """Whether this node is in a minority, or was too recently to have heard all news."""
-        rejoin = min(max(self._settings.node_timeout, LEAST_REJOIN_MS), LARGEST_REJOIN_MS)
+        rejoin = min(max(self._settings.node_timeout, MIN_REJOIN_DELAY_MS), MAX_REJOIN_DELAY_MS)
         return self._machine.now - self._minority_at < rejoin
 
     @property
@@ -213,9 +213,9 @@ class FailureDetector:
     @property
     def may_lack_data(self) -> bool:
         """Whether this master has restarted, and a replica has more data or may yet say so."""
-        return self._state.awaits_replicas or self._machine.outside.is_withholding_data()
+        return self._state.awaits_replicas or self._machine.driver.is_withholding_data()
 
-    def _may_tell_news(self, node: ClusterNode) -> bool:
+    def _awaits_first_pong(self, node: ClusterNode) -> bool:
         """Return whether ``node`` has yet to answer this master, which has just started.
 
         It may know that another master has this one's slots by now.
@@ -223,7 +223,7 @@ class FailureDetector:
         state = self._state
         myself = state.myself
         is_old = state.up or myself.is_replica or node is myself
-        return not is_old and node.pong_received <= self._first_judged
+        return not is_old and node.pong_received <= self._first_update_at
 
     def _count_masters(self) -> None:
         """Count the masters with slots, and those of them that are reachable or have failed."""
@@ -232,7 +232,7 @@ class FailureDetector:
             if node.is_master and node.slot_count:
                 size += 1
                 failed += node.failed
-                if not node.flags & (FAIL | PFAIL) and not self._may_tell_news(node):
+                if not node.flags & (FAIL | PFAIL) and not self._awaits_first_pong(node):
                     reachable += 1
         self._state.size = size
         self._reachable = reachable

@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
-from sentrio.cluster.machine.message import Address, Gossip, Packet
+from sentrio.cluster.machine.message import Address, GossipEntry, Packet
 from sentrio.cluster.machine.state import (
     ADDRESSES,
     EXTENSIONS,
@@ -26,33 +26,33 @@ from sentrio.cluster.machine.state import (
     MEET,
     MIGRATE_TO,
     MYSELF,
+    NO_ADDRESS,
     NOADDR,
     NOFAILOVER,
-    NOWHERE,
     PFAIL,
     REPLICA,
     VALKEY,
     ClusterLink,
     ClusterNode,
-    draw_name,
+    random_name,
 )
 from sentrio.node.protocol.client_addresses import UNIFORM, InvalidAddress, parse_addresses
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
-LEAST_HANDSHAKE_MS: Final = 1_000
+MIN_HANDSHAKE_TIMEOUT_MS: Final = 1_000
 # The system resends a lost SYN after this time, and then at growing intervals.
-RESEND_MS: Final = 1_000
+SYN_RETRANSMIT_MS: Final = 1_000
 # How long connecting may take. The system retries at growing intervals, so a longer attempt could
 # miss the end of an outage by as long as the outage has lasted. (Redis waits for the node timeout.)
-CONNECT_MS: Final = 2_000
-SAMPLED: Final = 5  # random nodes, of which the one silent for longest is pinged
-LEAST_GOSSIP: Final = 3  # entries in a packet, if there are as many nodes
+CONNECT_TIMEOUT_MS: Final = 2_000
+PING_SAMPLE_SIZE: Final = 5  # random nodes, of which the one silent for longest is pinged
+MIN_GOSSIP_ENTRIES: Final = 3  # entries in a packet, if there are as many nodes
 # How far in the future, by this node's clock, a pong may be that another node reports.
-CLOCK_SKEW_MS: Final = 500
+MAX_CLOCK_SKEW_MS: Final = 500
 # The flags that a node takes over from gossip.
-LEARNT: Final = MASTER | REPLICA | PFAIL | FAIL | NOADDR | NOFAILOVER
+GOSSIPED_FLAGS: Final = MASTER | REPLICA | PFAIL | FAIL | NOADDR | NOFAILOVER
 
 
 class GossipProtocol:
@@ -68,25 +68,29 @@ class GossipProtocol:
     def connect_all(self) -> None:
         """Connect to all nodes without a link. End attempts that take too long."""
         machine = self._machine
-        limit = max(self._settings.node_timeout, LEAST_HANDSHAKE_MS)
+        limit = max(self._settings.node_timeout, MIN_HANDSHAKE_TIMEOUT_MS)
         for node in self._state.others():
             if node.in_handshake and machine.now - node.created > limit:
                 machine.remove(node)
                 continue
             link = node.link
-            if link is not None and not link.open and machine.now - link.created >= CONNECT_MS:
+            if (
+                link is not None
+                and not link.open
+                and machine.now - link.created >= CONNECT_TIMEOUT_MS
+            ):
                 machine.drop_link(link)
             if node.link is None and node.has_address:
                 self._connect(node)
 
     def _connect(self, node: ClusterNode) -> None:
         machine = self._machine
-        node.link = machine.outside.open_link(node)
+        node.link = machine.driver.open_link(node)
         if node.ping_sent == 0:
             # A node that cannot be connected to counts as one that does not answer pings.
             node.ping_sent = machine.now
 
-    def _try_anew(self) -> None:
+    def _restart_pending_connects(self) -> None:
         """Reconnect to nodes that are still being connected to, since one node is back.
 
         An outage may have ended for them too, and the system's own next attempt may be far off.
@@ -96,11 +100,15 @@ class GossipProtocol:
         machine = self._machine
         for node in self._state.others():
             link = node.link
-            if link is not None and not link.open and machine.now - link.created >= RESEND_MS:
+            if (
+                link is not None
+                and not link.open
+                and machine.now - link.created >= SYN_RETRANSMIT_MS
+            ):
                 machine.drop_link(link)
                 self._connect(node)
 
-    def greet(self, link: ClusterLink) -> None:
+    def send_first_ping(self, link: ClusterLink) -> None:
         """Send the first packet on a new link: a MEET or a PING."""
         node = link.node
         assert node is not None
@@ -114,9 +122,9 @@ class GossipProtocol:
     def begin_handshake(self, ip: str, port: int, bus_port: int, flags: int) -> ClusterNode:
         """Add a node whose address is known and whose name is not. Return the node."""
         machine = self._machine
-        node = ClusterNode(draw_name(machine.random), flags, machine.now)
+        node = ClusterNode(random_name(machine.random), flags, machine.now)
         # until the node sends it, which a 7.0 node never does
-        node.shard = draw_name(machine.random)
+        node.shard = random_name(machine.random)
         node.ip = ip
         if self._state.tls:
             node.tls_port = port
@@ -128,12 +136,12 @@ class GossipProtocol:
 
     # Pings.
 
-    def ping_someone(self) -> None:
+    def ping_random_node(self) -> None:
         """Pick a few nodes at random, and ping the one whose last pong is the oldest."""
         machine = self._machine
         nodes = list(self._state.nodes.values())
         oldest: ClusterNode | None = None
-        for _ in range(SAMPLED):
+        for _ in range(PING_SAMPLE_SIZE):
             node = nodes[int(machine.random.random() * len(nodes))]
             if node.link is None or not node.link.open or node.ping_sent:
                 continue
@@ -144,7 +152,7 @@ class GossipProtocol:
         if oldest is not None:
             self.ping(oldest.link, message.PING)
 
-    def ping_the_silent(self, ahead: int) -> None:
+    def ping_silent_nodes(self, ahead: int) -> None:
         """Ping nodes that will have been silent for half the node timeout in ``ahead`` ms.
 
         A link on which a ping has been unanswered for as long is closed, and opened again later.
@@ -165,7 +173,8 @@ class GossipProtocol:
             ):
                 machine.drop_link(link)
             elif node.ping_sent == 0 and (
-                now + ahead - node.pong_received > half or machine.manual_failover.is_for(node)
+                now + ahead - node.pong_received > half
+                or machine.manual_failover.is_paused_for(node)
             ):
                 self.ping(link, message.PING)
 
@@ -180,17 +189,17 @@ class GossipProtocol:
         packet = self.packet(type)
         packet.gossip = self._choose_gossip(node)
         if node is not None and node.flags & EXTENSIONS:
-            self._extend(packet, node)
-        packet.says |= message.SAYS_EXTENSIONS | message.SAYS_ADDRESSES
+            self._add_extensions(packet, node)
+        packet.mflags |= message.MFLAG_EXT_DATA | message.MFLAG_ADDRESSES
         machine.send(link, packet)
 
-    def tell_all(self) -> None:
+    def broadcast_pong(self) -> None:
         """Send this node's state to all nodes at once (``clusterBroadcastPong``)."""
         for node in self._state.others():
             if node.link is not None and not node.in_handshake:
                 self.ping(node.link, message.PONG)
 
-    def tell_shard(self) -> None:
+    def broadcast_pong_to_replicas(self) -> None:
         """Send this node's state to the other replicas of its master."""
         myself = self._machine.myself
         for node in self._state.shard_of(myself):
@@ -221,22 +230,22 @@ class GossipProtocol:
         packet.tls_port = myself.tls_port
         packet.current_epoch = state.current_epoch
         packet.config_epoch = head.config_epoch
-        packet.offset = machine.outside.replication_offset()
+        packet.offset = machine.driver.replication_offset()
         packet.slots = head.slots
         packet.master = myself.master.name if myself.master is not None else ""
         packet.flags = myself.flags & 0xFFFF
         packet.down = not state.up
         if machine.manual_failover.is_pausing:
-            packet.says |= message.SAYS_PAUSED
+            packet.mflags |= message.MFLAG_PAUSED
         return packet
 
-    def _choose_gossip(self, receiver: ClusterNode | None) -> list[Gossip]:
+    def _choose_gossip(self, receiver: ClusterNode | None) -> list[GossipEntry]:
         """Describe a tenth of the nodes, chosen at random, and all that are PFAIL."""
         random = self._machine.random
         state = self._state
         nodes = list(state.nodes.values())
         fresh = len(nodes) - 2  # without the sender and the receiver
-        wanted = min(max(LEAST_GOSSIP, len(nodes) // 10), fresh)
+        wanted = min(max(MIN_GOSSIP_ENTRIES, len(nodes) // 10), fresh)
         chosen: dict[ClusterNode, None] = {}
         tries = wanted * 3
         while len(chosen) < wanted and tries:
@@ -251,7 +260,7 @@ class GossipProtocol:
             if node.suspect and not node.in_handshake:
                 chosen[node] = None
         return [
-            Gossip(
+            GossipEntry(
                 node.name,
                 node.ping_sent // 1000,
                 node.pong_received // 1000,
@@ -264,7 +273,7 @@ class GossipProtocol:
             for node in chosen
         ]
 
-    def _extend(self, packet: Packet, receiver: ClusterNode) -> None:
+    def _add_extensions(self, packet: Packet, receiver: ClusterNode) -> None:
         """Add the extensions that the receiver understands."""
         state = self._state
         myself = state.myself
@@ -292,21 +301,21 @@ class GossipProtocol:
             silence = machine.now - sender.data_received
             sender.data_received = machine.now
             if sender.flags & (PFAIL | FAIL) and silence > self._settings.node_timeout // 2:
-                self._try_anew()
-            self._learn_abilities(sender, packet)
+                self._restart_pending_connects()
+            self._learn_capabilities(sender, packet)
             if link.inbound and link.node is None:
-                self._recognize(link, sender)
+                self._attach_inbound_link(link, sender)
             if not sender.in_handshake:
-                self._learn_progress(sender, packet)
+                self._learn_epoch_and_offset(sender, packet)
         kind = packet.type
         if kind <= message.MEET:
             self._process_ping(link, packet, sender)
         elif sender is None or sender is state.myself:
             return
         elif kind == message.FAIL:
-            machine.failures.hear_of_failure(sender, packet.about)
+            machine.failures.process_fail(sender, packet.subject)
         elif kind == message.PUBLISH or kind == message.PUBLISHSHARD:
-            machine.outside.deliver(packet.channel, packet.message, kind == message.PUBLISHSHARD)
+            machine.driver.deliver(packet.channel, packet.message, kind == message.PUBLISHSHARD)
         elif kind == message.FAILOVER_AUTH_REQUEST:
             machine.election.vote(sender, packet)
         elif kind == message.FAILOVER_AUTH_ACK:
@@ -314,9 +323,9 @@ class GossipProtocol:
         elif kind == message.MFSTART:
             machine.manual_failover.pause_for(sender)
         elif kind == message.UPDATE:
-            about = state.find(packet.about)
+            about = state.find(packet.subject)
             if about is not None and about is not state.myself:
-                machine.ownership.correct(about, packet.about_epoch, packet.about_slots)
+                machine.ownership.process_update(about, packet.subject_epoch, packet.subject_slots)
 
     def _sender(self, link: ClusterLink, packet: Packet) -> ClusterNode | None:
         """Return the sender of a packet, or None if it is unknown (``getNodeFromLinkAndMsg``)."""
@@ -325,30 +334,30 @@ class GossipProtocol:
             return node
         return self._state.find(packet.sender)
 
-    def _recognize(self, link: ClusterLink, sender: ClusterNode) -> None:
+    def _attach_inbound_link(self, link: ClusterLink, sender: ClusterNode) -> None:
         """Note which node an inbound link belongs to, and close that node's older one."""
         if sender.inbound is not None and sender.inbound is not link:
             self._machine.drop_link(sender.inbound)
         sender.inbound = link
         link.node = sender
 
-    def _learn_abilities(self, sender: ClusterNode, packet: Packet) -> None:
+    def _learn_capabilities(self, sender: ClusterNode, packet: Packet) -> None:
         """Learn which extensions the sender understands."""
-        if packet.says & message.SAYS_EXTENSIONS:
+        if packet.mflags & message.MFLAG_EXT_DATA:
             sender.flags |= EXTENSIONS
         if packet.is_ping:  # another server may have taken the node's place
-            known = ADDRESSES if packet.says & message.SAYS_ADDRESSES else 0
+            known = ADDRESSES if packet.mflags & message.MFLAG_ADDRESSES else 0
             sender.flags = sender.flags & ~(ADDRESSES | VALKEY) | known | packet.flags & VALKEY
 
-    def _learn_progress(self, sender: ClusterNode, packet: Packet) -> None:
+    def _learn_epoch_and_offset(self, sender: ClusterNode, packet: Packet) -> None:
         """Learn the current epoch and the sender's replication offset.
 
-        Its config epoch is learnt with its slots (:meth:`.ownership.Ownership.compare`).
+        Its config epoch is learnt with its slots (:meth:`.ownership.Ownership.process_claim`).
         """
         state = self._state
         state.current_epoch = max(state.current_epoch, packet.current_epoch)
         sender.offset = packet.offset
-        if packet.says & message.SAYS_PAUSED:
+        if packet.mflags & message.MFLAG_PAUSED:
             self._machine.manual_failover.learn_offset(sender, packet.offset)
 
     def _process_ping(self, link: ClusterLink, packet: Packet, sender: ClusterNode | None) -> None:
@@ -372,20 +381,20 @@ class GossipProtocol:
                     return
                 self._complete_handshake(node, packet)
                 sender = node
-                self._learn_abilities(node, packet)
+                self._learn_capabilities(node, packet)
             elif node.name != packet.sender:
-                self._lose_address(node, packet)
+                self._clear_address(node, packet)
                 return
             if kind == message.PONG:
-                self._hear_pong(node)
+                self._process_pong(node)
         if sender is None or sender.flags & (MYSELF | HANDSHAKE):
             return
         sender.flags = sender.flags & ~NOFAILOVER | packet.flags & NOFAILOVER
         if kind == message.PING and self._update_address(sender, link, packet):
             machine.recheck_state()
         self._learn_role(sender, packet)
-        machine.ownership.compare(sender, packet)
-        self._hear_gossip(packet, sender)
+        machine.ownership.process_claim(sender, packet)
+        self._process_gossip(packet, sender)
         self._learn_extensions(sender, packet)
 
     def _learn_own_address(self, link: ClusterLink, kind: int) -> None:
@@ -413,7 +422,7 @@ class GossipProtocol:
         self._machine.log("debug", f"Handshake with node {node.name} completed.")
         self._machine.save()
 
-    def _lose_address(self, node: ClusterNode, packet: Packet) -> None:
+    def _clear_address(self, node: ClusterNode, packet: Packet) -> None:
         """Forget a node's address, at which another node has answered."""
         self._machine.log(
             "debug",
@@ -421,11 +430,11 @@ class GossipProtocol:
             f"{self._machine.now - node.created} ms ago, having flags {node.flags}",
         )
         node.flags |= NOADDR
-        node.move_to(NOWHERE)
+        node.move_to(NO_ADDRESS)
         self._machine.drop_link(node.link)
         self._machine.save()
 
-    def _hear_pong(self, node: ClusterNode) -> None:
+    def _process_pong(self, node: ClusterNode) -> None:
         machine = self._machine
         node.pong_received = machine.now
         node.ping_sent = 0
@@ -449,7 +458,7 @@ class GossipProtocol:
             return False
         self._move(node, where)
         if self._machine.myself.master is node:
-            self._machine.outside.follow(node)
+            self._machine.driver.follow(node)
         return True
 
     def _move(self, node: ClusterNode, address: Address) -> None:
@@ -494,7 +503,7 @@ class GossipProtocol:
             state.set_master(sender, master)
             machine.save()
 
-    def _hear_gossip(self, packet: Packet, sender: ClusterNode) -> None:
+    def _process_gossip(self, packet: Packet, sender: ClusterNode) -> None:
         """Process the sender's gossip about other nodes."""
         machine = self._machine
         state = self._state
@@ -505,39 +514,39 @@ class GossipProtocol:
                 if not entry.flags & (NOADDR | HANDSHAKE) and not state.is_forgotten(
                     entry.name, now
                 ):
-                    self._get_to_know(entry)
+                    self._add_gossiped_node(entry)
                 continue
             if sender.is_master and node is not state.myself:
                 if entry.flags & (FAIL | PFAIL):
                     machine.failures.report(node, sender)
                 else:
-                    machine.failures.withdraw(node, sender)
+                    machine.failures.withdraw_report(node, sender)
             if node is state.myself:
                 continue
             if not entry.flags & (FAIL | PFAIL):
                 if not node.flags & (FAIL | PFAIL):
-                    self._believe_pong(node, entry)
+                    self._adopt_pong_time(node, entry)
                 elif not entry.flags & NOADDR and node.address != entry.address:
                     # The node does not answer at the address known here, but does at the sender's.
                     # If it is this node's master, the next tick replicates it from there, unless
                     # its stream still arrives.
                     self._move(node, entry.address)
 
-    def _believe_pong(self, node: ClusterNode, entry: Gossip) -> None:
+    def _adopt_pong_time(self, node: ClusterNode, entry: GossipEntry) -> None:
         """Take over the time of a newer pong that another node has received, which saves a ping."""
         if node.ping_sent or self._machine.failures.count_reports(node):
             return
-        heard = entry.pong_received * 1000
-        if node.pong_received < heard <= self._machine.now + CLOCK_SKEW_MS:
-            node.pong_received = heard
+        pong_time = entry.pong_received * 1000
+        if node.pong_received < pong_time <= self._machine.now + MAX_CLOCK_SKEW_MS:
+            node.pong_received = pong_time
 
-    def _get_to_know(self, entry: Gossip) -> None:
+    def _add_gossiped_node(self, entry: GossipEntry) -> None:
         """Add a node that is known from gossip alone. The sender is trusted."""
-        flags = entry.flags & LEARNT & ~(PFAIL | FAIL)
+        flags = entry.flags & GOSSIPED_FLAGS & ~(PFAIL | FAIL)
         node = ClusterNode(entry.name, flags & ~MIGRATE_TO, self._machine.now)
         if flags & MASTER and flags & REPLICA:
             node.flags &= ~REPLICA
-        node.shard = draw_name(self._machine.random)
+        node.shard = random_name(self._machine.random)
         node.move_to(entry.address)
         self._state.add(node)
         self._machine.save()
@@ -554,8 +563,8 @@ class GossipProtocol:
                 machine.remove(node)
         if state.find(sender.name) is not sender:
             return  # the sender itself has just been removed
-        unsaid = packet.hostname is None and packet.shard is None
-        if unsaid and packet.says & message.SAYS_EXTENSIONS:
+        has_no_extensions = packet.hostname is None and packet.shard is None
+        if has_no_extensions and packet.mflags & message.MFLAG_EXT_DATA:
             return  # it does not know yet that this node understands extensions, and has sent none
         hostname = packet.hostname or ""
         if sender.hostname != hostname:

@@ -4,7 +4,7 @@ Theory of operation. The caller reports events to the machine: a packet has arri
 (:meth:`Machine.receive`), a link has opened or closed (:meth:`Machine.link_opened`,
 :meth:`Machine.link_lost`), a tenth of a second has passed (:meth:`Machine.tick`). Operators'
 commands call further methods, such as :meth:`Machine.meet`. The machine changes its
-:class:`.state.State`, and acts through its :class:`Outside`: it sends a packet, replicates a
+:class:`.state.State`, and acts through its :class:`Driver`: it sends a packet, replicates a
 master, pauses clients. It reads no clock, draws from the random source that it is given, opens no
 socket and starts no task. So whole clusters of machines run in one process and in virtual time.
 
@@ -53,11 +53,11 @@ from sentrio.cluster.machine.state import (
     ClusterLink,
     ClusterNode,
     State,
-    draw_name,
+    random_name,
 )
 
 TICKS_PER_SECOND: Final = 10
-EARLY_MS: Final = 20  # a ping is sent up to this much early, rather than a tick late
+PING_TOLERANCE_MS: Final = 20  # a ping is sent up to this much early, rather than a tick late
 
 
 class Settings:
@@ -77,7 +77,7 @@ class Settings:
         self.announce_ip = ""  # "": other nodes see the address themselves
 
 
-class Outside:
+class Driver:
     """The interface by which the machine acts on the world: a server, or a simulation."""
 
     def open_link(self, node: ClusterNode) -> ClusterLink:
@@ -156,7 +156,7 @@ class Outside:
         """End the pause."""
         raise NotImplementedError
 
-    def find_used(self, slots: int) -> int:
+    def find_nonempty_slots(self, slots: int) -> int:
         """Return in which of these slots, as bits, this node has keys."""
         raise NotImplementedError
 
@@ -185,10 +185,10 @@ class MessageCounts:
 class Machine:
     """A node's part in the cluster."""
 
-    def __init__(self, state: State, settings: Settings, outside: Outside, random: Random) -> None:
+    def __init__(self, state: State, settings: Settings, driver: Driver, random: Random) -> None:
         self.state = state
         self.settings = settings
-        self.outside = outside
+        self.driver = driver
         self.random = random
         self.now = 0  # Unix milliseconds; each event sets it
         self.counts = MessageCounts()
@@ -199,7 +199,7 @@ class Machine:
         # Whether State.up may be outdated, and settle() has to judge it again.
         self._must_recheck = True
         # Whether settle() has to send this node's role and slots to all nodes.
-        self._news = False
+        self._must_broadcast_pong = False
         self._ping_due = 0  # when the next node is pinged at random
         self.gossip = GossipProtocol(self)
         self.ownership = Ownership(self)
@@ -219,16 +219,16 @@ class Machine:
         """Have the state saved: it has changed in a way that must survive a crash."""
         self.unsaved = True
 
-    def spread_news(self) -> None:
+    def schedule_pong_broadcast(self) -> None:
         """Have a ping sent to all nodes after this event, since this node's claims have changed."""
-        self._news = True
+        self._must_broadcast_pong = True
 
     def recheck_state(self) -> None:
         """Note that the cluster may have gone up or down. :meth:`settle` finds out."""
         self._must_recheck = True
 
     def log(self, level: str, text: str) -> None:
-        self.outside.log(level, text)
+        self.driver.log(level, text)
 
     def send(self, link: ClusterLink | None, packet: Packet) -> None:
         """Send a packet if the link exists and is open."""
@@ -257,7 +257,7 @@ class Machine:
 
     def _transmit(self, link: ClusterLink, type: int, data: bytes) -> None:
         self.counts.sent[type] += 1
-        self.outside.send(link, data)
+        self.driver.send(link, data)
 
     # Events.
 
@@ -273,11 +273,11 @@ class Machine:
         self.gossip.process(link, packet)
 
     def link_opened(self, link: ClusterLink, now: int) -> None:
-        """Note that a link is connected: an inbound one, or one of :meth:`Outside.open_link`."""
+        """Note that a link is connected: an inbound one, or one of :meth:`Driver.open_link`."""
         self.now = now
         link.open = True
         if not link.inbound:
-            self.gossip.greet(link)
+            self.gossip.send_first_ping(link)
 
     def link_lost(self, link: ClusterLink, now: int) -> None:
         """Note that a link has been disconnected, or could not be connected."""
@@ -297,22 +297,24 @@ class Machine:
         self.now = now
         self.gossip.connect_all()
         ahead = 0
-        if now + EARLY_MS >= self._ping_due:
+        if now + PING_TOLERANCE_MS >= self._ping_due:
             # At whole intervals, so that the nodes of one machine wake together.
             interval = self.settings.ping_interval
-            self._ping_due = now + EARLY_MS - (now + EARLY_MS) % interval + interval
-            self.gossip.ping_someone()
+            self._ping_due = (
+                now + PING_TOLERANCE_MS - (now + PING_TOLERANCE_MS) % interval + interval
+            )
+            self.gossip.ping_random_node()
             ahead = interval
-        self.gossip.ping_the_silent(ahead)
+        self.gossip.ping_silent_nodes(ahead)
         self.failures.mark_unresponsive()
-        self.manual_failover.check_time()
+        self.manual_failover.check_timeout()
         if self.myself.is_replica:
             master = self.myself.master
-            if master is not None and master.has_address and not self.outside.is_following(master):
-                self.outside.follow(master)
+            if master is not None and master.has_address and not self.driver.is_following(master):
+                self.driver.follow(master)
             self.manual_failover.advance()
             self.election.advance()
-            self.replica_migration.consider()
+            self.replica_migration.migrate_if_needed()
         if not self.state.up:
             self.recheck_state()
         self.slot_moves.advance()
@@ -324,11 +326,11 @@ class Machine:
         Otherwise the next tick is due with the next ping, or when a node has been silent for half
         the node timeout.
         """
-        if not self.state.up or self._must_recheck or self.manual_failover.is_under_way:
+        if not self.state.up or self._must_recheck or self.manual_failover.in_progress:
             return 0
-        if self.slot_moves.are_under_way:
+        if self.slot_moves.any_in_progress:
             return 0
-        if self.myself.is_replica and self.replica_migration.is_wanted:
+        if self.myself.is_replica and self.replica_migration.has_orphaned_master:
             return 0
         half = self.settings.node_timeout // 2
         due = self._ping_due
@@ -349,11 +351,11 @@ class Machine:
         if self._must_recheck:
             self._must_recheck = False
             self.failures.update_cluster_state()
-        if self.slot_moves.are_under_way:
+        if self.slot_moves.any_in_progress:
             self.slot_moves.review()
-        if self._news:
-            self._news = False
-            self.gossip.tell_all()
+        if self._must_broadcast_pong:
+            self._must_broadcast_pong = False
+            self.gossip.broadcast_pong()
 
     # Links.
 
@@ -368,7 +370,7 @@ class Machine:
                 node.link = None
             if node.inbound is link:
                 node.inbound = None
-        self.outside.close_link(link)
+        self.driver.close_link(link)
 
     # Operators' commands. The caller has checked the arguments.
 
@@ -401,11 +403,11 @@ class Machine:
         if self.myself.is_master:
             state.close_all_slots()
         if master.shard != self.myself.shard:
-            self.outside.leave_shard()
+            self.driver.leave_shard()
         state.set_master(self.myself, master)
-        state.left = 0  # the master's data will replace this node's
-        self.spread_news()
-        self.outside.follow(master)
+        state.stale_slots = 0  # the master's data will replace this node's
+        self.schedule_pong_broadcast()
+        self.driver.follow(master)
         self.manual_failover.reset()
         self.save()
         self.recheck_state()
@@ -418,14 +420,14 @@ class Machine:
         self.now = now
         self._leave_shard()
         self.manual_failover.reset()
-        self.spread_news()
+        self.schedule_pong_broadcast()
         self.save()
         self.recheck_state()
 
     def _leave_shard(self) -> None:
         self.state.make_master(self.myself)
-        self.outside.promote()
-        self.myself.shard = draw_name(self.random)
+        self.driver.promote()
+        self.myself.shard = random_name(self.random)
 
     def reset(self, hard: bool, now: int) -> None:
         """Leave the cluster and forget its nodes (``clusterReset``).
@@ -437,7 +439,7 @@ class Machine:
         if self.myself.is_replica:
             self._leave_shard()
         state.close_all_slots()
-        state.left = 0
+        state.stale_slots = 0
         self.manual_failover.reset()
         state.unassign_all(self.myself)
         for node in state.others():
@@ -447,8 +449,8 @@ class Machine:
             self.myself.config_epoch = 0
             state.last_vote_epoch = 0
             old = self.myself.name
-            state.rename(self.myself, draw_name(self.random))
-            self.myself.shard = draw_name(self.random)
+            state.rename(self.myself, random_name(self.random))
+            self.myself.shard = random_name(self.random)
             self.log("notice", f"Node hard reset, now I'm {self.myself.name} (was {old})")
         self.save()
         self.recheck_state()

@@ -33,7 +33,7 @@ class ManualFailover:
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
-        self._ends_at = 0  # when this node gives up; 0: no manual failover is under way
+        self._deadline = 0  # when this node gives up; 0: no manual failover is under way
         # On the replica: the offset of the paused master. UNKNOWN until the master sends it.
         self._offset = UNKNOWN
         self._successor: ClusterNode | None = (
@@ -43,8 +43,8 @@ class ManualFailover:
         self.may_start = False  # on the replica: whether the election may start
 
     @property
-    def is_under_way(self) -> bool:
-        return self._ends_at != 0
+    def in_progress(self) -> bool:
+        return self._deadline != 0
 
     @property
     def is_pausing(self) -> bool:
@@ -56,7 +56,7 @@ class ManualFailover:
         return (
             self._is_offset_final
             and machine.myself.is_master
-            and not machine.slot_moves.are_granted
+            and not machine.slot_moves.any_granted
         )
 
     @property
@@ -64,7 +64,7 @@ class ManualFailover:
         """Return whether this master will be replaced by one of its replicas."""
         return self._successor is not None
 
-    def is_for(self, node: ClusterNode) -> bool:
+    def is_paused_for(self, node: ClusterNode) -> bool:
         """Return whether this master is paused for ``node``, which needs the offset soon."""
         return self._successor is node
 
@@ -76,13 +76,13 @@ class ManualFailover:
         machine.now = now
         self.reset()
         machine.election.reset()
-        self._ends_at = now + machine.settings.manual_failover_timeout
+        self._deadline = now + machine.settings.manual_failover_timeout
         if force:
             machine.log("notice", "Forced failover user request accepted.")
             self.may_start = True
             return
         machine.log("notice", "Manual failover user request accepted.")
-        if not machine.outside.is_connected_to_master():
+        if not machine.driver.is_connected_to_master():
             machine.log("notice", "The manual failover waits for the link to the master.")
         master = machine.myself.master
         assert master is not None
@@ -91,7 +91,7 @@ class ManualFailover:
     def learn_offset(self, sender: ClusterNode, offset: int) -> None:
         """Note the offset at which the master is paused."""
         machine = self._machine
-        if self._ends_at and sender is machine.myself.master and self._offset == UNKNOWN:
+        if self._deadline and sender is machine.myself.master and self._offset == UNKNOWN:
             self._offset = offset
             machine.log(
                 "notice",
@@ -101,11 +101,11 @@ class ManualFailover:
     def advance(self) -> None:
         """Let the election start once this replica has reached the master's offset."""
         machine = self._machine
-        if not self._ends_at or self.may_start or self._offset == UNKNOWN:
+        if not self._deadline or self.may_start or self._offset == UNKNOWN:
             return
         # Without a link, equal offsets prove nothing: a master without replicas counts no writes.
-        outside = machine.outside
-        if outside.is_connected_to_master() and outside.replication_offset() == self._offset:
+        driver = machine.driver
+        if driver.is_connected_to_master() and driver.replication_offset() == self._offset:
             self.may_start = True
             machine.log(
                 "notice",
@@ -121,9 +121,9 @@ class ManualFailover:
             return
         self.reset()
         limit = machine.settings.manual_failover_timeout
-        self._ends_at = machine.now + limit
+        self._deadline = machine.now + limit
         self._successor = replica
-        machine.outside.pause_writes(machine.now + limit * PAUSE_FACTOR)
+        machine.driver.pause_writes(machine.now + limit * PAUSE_FACTOR)
         machine.log(
             "notice",
             f"Manual failover requested by replica {replica.name} ({replica.human_name}).",
@@ -133,16 +133,16 @@ class ManualFailover:
     def announce_pause(self) -> None:
         """Send the offset to the replica as soon as no script can add to it."""
         machine = self._machine
-        if self._successor is None or self._is_offset_final or machine.outside.is_busy():
+        if self._successor is None or self._is_offset_final or machine.driver.is_busy():
             return
         self._is_offset_final = True
         machine.gossip.ping(self._successor.link, message.PING)
 
     # On both sides.
 
-    def check_time(self) -> None:
+    def check_timeout(self) -> None:
         """Give up if the failover takes too long."""
-        if self._ends_at and self._machine.now > self._ends_at:
+        if self._deadline and self._machine.now > self._deadline:
             self._machine.log("warning", "Manual failover timed out.")
             self.reset()
 
@@ -150,8 +150,8 @@ class ManualFailover:
         """End the manual failover, if any, and a master's pause."""
         if self._successor is not None:
             self._successor = None
-            self._machine.outside.resume_writes()
-        self._ends_at = 0
+            self._machine.driver.resume_writes()
+        self._deadline = 0
         self._is_offset_final = False
         self._offset = UNKNOWN
         self.may_start = False

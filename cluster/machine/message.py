@@ -7,7 +7,7 @@ All numbers are big-endian. Texts of fixed width are padded with zero bytes.
   extension begins with 8 bytes that hold its length (a multiple of 8 that includes them) and its
   type.
   Valkey has types for what clients are told instead of the sender's address. Ours, which also has
-  the addresses for single networks, is sent only to nodes that know it (:data:`SAYS_ADDRESSES`),
+  the addresses for single networks, is sent only to nodes that know it (:data:`MFLAG_ADDRESSES`),
   because others log each extension of an unknown type.
 - FAIL: the name of the node that has failed.
 - PUBLISH, PUBLISHSHARD: two lengths, the channel, the message.
@@ -49,10 +49,10 @@ TYPE_NAMES: Final = (
 )
 
 # Flags of a packet (``mflags``).
-SAYS_PAUSED: Final = 1 << 0  # the sender has paused its clients for a manual failover
-SAYS_FORCED: Final = 1 << 1  # a manual failover: vote even if the master is up
-SAYS_EXTENSIONS: Final = 1 << 2  # the sender understands extensions
-SAYS_ADDRESSES: Final = 1 << 23  # the sender understands EXTENSION_ADDRESSES; no other server's
+MFLAG_PAUSED: Final = 1 << 0  # the sender has paused its clients for a manual failover
+MFLAG_FORCEACK: Final = 1 << 1  # a manual failover: vote even if the master is up
+MFLAG_EXT_DATA: Final = 1 << 2  # the sender understands extensions
+MFLAG_ADDRESSES: Final = 1 << 23  # the sender understands EXTENSION_ADDRESSES; no other server's
 
 EXTENSION_HOSTNAME: Final = 0
 EXTENSION_HUMAN_NAME: Final = 1
@@ -80,18 +80,18 @@ _UPDATE: Final = struct.Struct(">Q40s2048s")
 HEADER_SIZE: Final = _HEADER.size
 # The largest epoch or offset that is accepted. Larger ones fit into the packets' 64 bits, but the
 # epochs that follow them would not.
-LARGEST_NUMBER: Final = (1 << 63) - 1
+MAX_EPOCH_OR_OFFSET: Final = (1 << 63) - 1
 PREFIX_SIZE: Final = 8  # signature and total length
 # A link that announces a longer packet is closed. Only published messages can be that large.
-LARGEST_PACKET: Final = 1 << 30
+MAX_PACKET_BYTES: Final = 1 << 30
 
 
 _LETTERS: Final = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 # The characters of IP addresses and host names.
 _ADDRESS_BYTES: Final = _LETTERS + b".:-_%"
-_PRINTED_BYTES: Final = bytes(range(33, 127))
+_PRINTABLE_BYTES: Final = bytes(range(33, 127))
 # The characters that a field of the cluster configuration file can hold.
-_WORD_BYTES: Final = _PRINTED_BYTES.replace(b",", b"")
+_WORD_BYTES: Final = _PRINTABLE_BYTES.replace(b",", b"")
 
 # Host, port, bus port, port with TLS.
 Address = tuple[str, int, int, int]
@@ -101,7 +101,7 @@ class Malformed(ValueError):
     """The data is not a packet of this protocol. The text says why."""
 
 
-class Gossip:
+class GossipEntry:
     """A gossip entry: what the sender knows of another node. Times are in Unix seconds."""
 
     __slots__ = (
@@ -157,7 +157,7 @@ class Packet:
         "ip",
         "flags",
         "down",
-        "says",
+        "mflags",
         "gossip",
         "hostname",
         "human_name",
@@ -165,11 +165,11 @@ class Packet:
         "client_addresses",
         "for_valkey",
         "forgotten",
-        "about",
+        "subject",
         "channel",
         "message",
-        "about_epoch",
-        "about_slots",
+        "subject_epoch",
+        "subject_slots",
     )
 
     def __init__(self, type: int, sender: str) -> None:
@@ -189,10 +189,10 @@ class Packet:
         self.ip = ""  # "": the address that the receiver sees
         self.flags = 0  # as in `ClusterNode.flags`
         self.down = False  # whether it considers the cluster to be down
-        self.says = 0  # a set of SAYS_... bits
+        self.mflags = 0  # a set of SAYS_... bits
 
         # PING, PONG and MEET.
-        self.gossip: list[Gossip] = []
+        self.gossip: list[GossipEntry] = []
         # Their extensions. None: the packet has none of that type.
         self.hostname: str | None = None
         self.human_name: str | None = None
@@ -204,9 +204,9 @@ class Packet:
         self.forgotten: list[tuple[str, int]] = []
 
         # FAIL and UPDATE: the name of the node that they are about. UPDATE: its epoch and slots.
-        self.about = ""
-        self.about_epoch = 0
-        self.about_slots = NO_SLOTS
+        self.subject = ""
+        self.subject_epoch = 0
+        self.subject_slots = NO_SLOTS
 
         # PUBLISH and PUBLISHSHARD.
         self.channel = b""
@@ -228,21 +228,21 @@ def encode(packet: Packet) -> bytes:
     """Encode a packet."""
     count = 0
     extensions: list[bytes] = []
-    says = packet.says
+    mflags = packet.mflags
     if packet.is_ping:
         count = len(packet.gossip)
         extensions = _encode_extensions(packet)
         if extensions:
-            says |= SAYS_EXTENSIONS
+            mflags |= MFLAG_EXT_DATA
         body = b"".join([*map(_encode_gossip, packet.gossip), *extensions])
     elif packet.type == FAIL:
-        body = packet.about.encode()
+        body = packet.subject.encode()
     elif packet.type in (PUBLISH, PUBLISHSHARD):
         lengths = _LENGTHS.pack(len(packet.channel), len(packet.message))
         body = lengths + packet.channel + packet.message
         count = 1
     elif packet.type == UPDATE:
-        body = _UPDATE.pack(packet.about_epoch, packet.about.encode(), packet.about_slots)
+        body = _UPDATE.pack(packet.subject_epoch, packet.subject.encode(), packet.subject_slots)
     else:
         body = b""
     return (
@@ -265,13 +265,13 @@ def encode(packet: Packet) -> bytes:
             packet.bus_port,
             packet.flags,
             int(packet.down),
-            says.to_bytes(3, "little"),
+            mflags.to_bytes(3, "little"),
         )
         + body
     )
 
 
-def _encode_gossip(entry: Gossip) -> bytes:
+def _encode_gossip(entry: GossipEntry) -> bytes:
     return _GOSSIP.pack(
         entry.name.encode(),
         entry.ping_sent,
@@ -343,7 +343,7 @@ def decode(data: bytes) -> Packet:
         bus_port,
         flags,
         down,
-        says,
+        mflags,
     ) = _HEADER.unpack_from(data)
     if signature != SIGNATURE:
         raise Malformed("wrong signature")
@@ -351,7 +351,7 @@ def decode(data: bytes) -> Packet:
         raise Malformed("not of the length in its header")
     if version != VERSION:
         raise Malformed(f"unsupported protocol version {version}")
-    if max(current_epoch, config_epoch, offset) > LARGEST_NUMBER:
+    if max(current_epoch, config_epoch, offset) > MAX_EPOCH_OR_OFFSET:
         raise Malformed("epoch or offset too large")
     packet = Packet(kind, _name(sender))
     packet.port = port
@@ -368,21 +368,21 @@ def decode(data: bytes) -> Packet:
     packet.ip = host
     packet.flags = flags
     packet.down = down != 0
-    packet.says = int.from_bytes(says, "little")
+    packet.mflags = int.from_bytes(mflags, "little")
     if kind <= MEET:
-        _decode_ping(packet, data, count, extensions if packet.says & SAYS_EXTENSIONS else 0)
+        _decode_ping(packet, data, count, extensions if packet.mflags & MFLAG_EXT_DATA else 0)
     elif kind == FAIL:
         _expect(data, NAME_LENGTH)
-        packet.about = _name(data[HEADER_SIZE:])
+        packet.subject = _name(data[HEADER_SIZE:])
     elif kind in (PUBLISH, PUBLISHSHARD):
         _decode_message(packet, data)
     elif kind == UPDATE:
         _expect(data, _UPDATE.size)
-        epoch, name, packet.about_slots = _UPDATE.unpack_from(data, HEADER_SIZE)
-        if epoch > LARGEST_NUMBER:
+        epoch, name, packet.subject_slots = _UPDATE.unpack_from(data, HEADER_SIZE)
+        if epoch > MAX_EPOCH_OR_OFFSET:
             raise Malformed("epoch too large")
-        packet.about_epoch = epoch
-        packet.about = _name(name)
+        packet.subject_epoch = epoch
+        packet.subject = _name(name)
     elif kind in (FAILOVER_AUTH_REQUEST, FAILOVER_AUTH_ACK, MFSTART):
         _expect(data, 0)
     elif kind != MODULE:
@@ -405,7 +405,7 @@ def _decode_ping(packet: Packet, data: bytes, count: int, extensions: int) -> No
         host = _address(ip)
         if host is not None:
             packet.gossip.append(
-                Gossip(_name(name), ping, pong, host, port, bus_port, flags, tls_port)
+                GossipEntry(_name(name), ping, pong, host, port, bus_port, flags, tls_port)
             )
     for _ in range(extensions):
         if at + _EXTENSION.size > len(data):
@@ -413,13 +413,13 @@ def _decode_ping(packet: Packet, data: bytes, count: int, extensions: int) -> No
         length, kind = _EXTENSION.unpack_from(data, at)
         if length < _EXTENSION.size or length % 8 or at + length > len(data):
             raise Malformed("invalid length of an extension")
-        _take_extension(packet, kind, data[at + _EXTENSION.size : at + length])
+        _decode_extension(packet, kind, data[at + _EXTENSION.size : at + length])
         at += length
     if at != len(data):
         raise Malformed("data after the last extension")
 
 
-def _take_extension(packet: Packet, type: int, data: bytes) -> None:
+def _decode_extension(packet: Packet, type: int, data: bytes) -> None:
     if type == EXTENSION_HOSTNAME:
         packet.hostname = _word(data, _WORD_BYTES)
     elif type == EXTENSION_HUMAN_NAME:
@@ -434,7 +434,7 @@ def _take_extension(packet: Packet, type: int, data: bytes) -> None:
             raise Malformed("truncated extension about the shard")
         packet.shard = _name(data[:NAME_LENGTH])
     elif type == EXTENSION_ADDRESSES:
-        packet.client_addresses = _word(data, _PRINTED_BYTES) or ""
+        packet.client_addresses = _word(data, _PRINTABLE_BYTES) or ""
     elif type == EXTENSION_IPV4:
         # Redis 8 sends a secret of 40 hexadecimal digits in this type.
         _add_address(packet, "ipv4", _word(data, b"0123456789."))
@@ -484,33 +484,33 @@ def _address(data: bytes) -> str | None:
     return text
 
 
-class Splitter:
+class PacketSplitter:
     """Splits the stream of a link into packets."""
 
-    __slots__ = ("_held", "_size", "_wanted", "_skipped")
+    __slots__ = ("_chunks", "_size", "_wanted", "_bytes_to_skip")
 
     def __init__(self) -> None:
-        self._held: list[bytes] = []  # received data of an incomplete packet
-        self._size = 0  # bytes in `_held`
-        self._wanted = PREFIX_SIZE  # bytes of `_held` that the next step takes
-        self._skipped = 0  # bytes that are yet to come of a packet that is discarded
+        self._chunks: list[bytes] = []  # received data of an incomplete packet
+        self._size = 0  # bytes in `_chunks`
+        self._wanted = PREFIX_SIZE  # bytes of `_chunks` that the next step takes
+        self._bytes_to_skip = 0  # bytes that are yet to come of a packet that is discarded
 
     def feed(self, data: bytes) -> list[bytes]:
         """Take received data. Return the packets that they complete, not decoded.
 
         Raises Malformed if the stream is not of this protocol. It must not be fed after that.
         """
-        if self._skipped:
-            count = min(self._skipped, len(data))
-            self._skipped -= count
+        if self._bytes_to_skip:
+            count = min(self._bytes_to_skip, len(data))
+            self._bytes_to_skip -= count
             data = data[count:]
             if not data:
                 return []
-        self._held.append(data)
+        self._chunks.append(data)
         self._size += len(data)
         if self._size < self._wanted:
             return []
-        buffer = b"".join(self._held)
+        buffer = b"".join(self._chunks)
         packets: list[bytes] = []
         at = 0
         while True:
@@ -519,21 +519,24 @@ class Splitter:
             if rest < PREFIX_SIZE:
                 break
             length = int.from_bytes(buffer[at + 4 : at + 8], "big")
-            if not buffer.startswith(SIGNATURE, at) or not HEADER_SIZE <= length <= LARGEST_PACKET:
+            if (
+                not buffer.startswith(SIGNATURE, at)
+                or not HEADER_SIZE <= length <= MAX_PACKET_BYTES
+            ):
                 raise Malformed("Bad message length or signature received from Cluster bus.")
             self._wanted = length
             if rest < length:
                 break
             packets.append(buffer[at : at + length])
             at += length
-        self._held = [buffer[at:]]
+        self._chunks = [buffer[at:]]
         self._size = len(buffer) - at
         return packets
 
     def peek_sender(self) -> str:
         """Return the name in the header of the incomplete packet, which must have arrived."""
         header = b""
-        for part in self._held:
+        for part in self._chunks:
             header += part[:HEADER_SIZE]
             if len(header) >= HEADER_SIZE:
                 break
@@ -542,8 +545,8 @@ class Splitter:
 
     def skip(self) -> None:
         """Discard the incomplete packet, and the rest of it as it arrives."""
-        self._skipped = self._wanted - self._size
-        self._held = []
+        self._bytes_to_skip = self._wanted - self._size
+        self._chunks = []
         self._size = 0
         self._wanted = PREFIX_SIZE
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 # How many node timeouts the winner of an election has to take a new epoch, before names decide.
-PATIENCE: Final = 2
+COLLISION_TIMEOUT_FACTOR: Final = 2
 
 
 class Ownership:
@@ -51,21 +51,21 @@ class Ownership:
         state = self._state
         myself = state.myself
         was_mine = state.owners[slot] is myself
-        if not machine.outside.find_used(1 << slot):
+        if not machine.driver.find_nonempty_slots(1 << slot):
             state.migrating.pop(slot, None)
         state.move(1 << slot, node)
         node.gained_at = now
-        node.promised |= 1 << slot
+        node.unconfirmed_slots |= 1 << slot
         machine.save()
         machine.recheck_state()
         if node is myself:
             source = state.importing.pop(slot, None)
             if source is not None:
-                source.ceded |= 1 << slot
-                source.ceded_at = now
+                source.transferred_slots |= 1 << slot
+                source.transferred_at = now
                 if self.bump_epoch():
                     machine.log("notice", f"configEpoch updated after importing slot {slot}")
-                machine.spread_news()
+                machine.schedule_pong_broadcast()
         elif was_mine and not myself.slot_count and machine.settings.allow_replica_migration:
             machine.log(
                 "notice",
@@ -79,13 +79,13 @@ class Ownership:
         machine = self._machine
         myself = self._state.myself
         if source is not None:
-            source.ceded |= slots
-            source.ceded_at = machine.now
+            source.transferred_slots |= slots
+            source.transferred_at = machine.now
         self._state.move(slots, myself)
         myself.gained_at = machine.now
         self._take_epoch()
         machine.recheck_state()
-        machine.spread_news()
+        machine.schedule_pong_broadcast()
 
     def take_over(self) -> None:
         """Replace this replica's master (``clusterFailoverReplaceYourMaster``).
@@ -99,17 +99,17 @@ class Ownership:
         old = myself.master
         assert old is not None
         state.make_master(myself)
-        machine.outside.promote()
+        machine.driver.promote()
         for slot in iterate_slots(slot_bits(old.slots) & state.unclaimed):
             state.unassign(slot)
         state.move(slot_bits(old.slots), myself)
         machine.failures.update_cluster_state()
         machine.save()
-        machine.gossip.tell_all()
+        machine.gossip.broadcast_pong()
         machine.manual_failover.reset()
         machine.election.reset()
 
-    def check_data(self, used: int) -> None:
+    def verify_with_data(self, used: int) -> None:
         """Compare the slots that have keys after a start, as bits, with the owners.
 
         Outdated keys are deleted, as they would have been without the restart. A master takes over
@@ -121,11 +121,11 @@ class Ownership:
         myself = state.myself
         if not myself.is_master:
             return
-        concealed = machine.slot_moves.imported
+        hidden = machine.slot_moves.imported
         for slot in iterate_slots(used):
             owner = state.owners[slot]
-            is_outdated = state.left >> slot & 1
-            if owner is myself or slot in state.importing or concealed >> slot & 1:
+            is_outdated = state.stale_slots >> slot & 1
+            if owner is myself or slot in state.importing or hidden >> slot & 1:
                 continue
             if owner is None:
                 if is_outdated:
@@ -139,7 +139,7 @@ class Ownership:
             text = f"I have keys for slot {slot}, but the slot is assigned to another node. "
             if is_outdated:
                 machine.log("notice", text + "Deleting keys in the slot.")
-                machine.outside.delete_keys(1 << slot)
+                machine.driver.delete_keys(1 << slot)
             else:
                 machine.log("warning", text + "Setting it to importing state.")
                 state.importing[slot] = owner
@@ -152,28 +152,28 @@ class Ownership:
         (``clusterBumpConfigEpochWithoutConsensus``.)
         """
         myself = self._state.myself
-        if myself.config_epoch and myself.config_epoch == self._state.largest_epoch:
+        if myself.config_epoch and myself.config_epoch == self._state.max_epoch:
             return False
         self._take_epoch()
         return True
 
-    def outbid(self) -> None:
+    def bump_epoch_past_next(self) -> None:
         """Take an epoch greater than the next one, which another node may have taken unheard."""
-        self._state.current_epoch = self._state.largest_epoch + 1
+        self._state.current_epoch = self._state.max_epoch + 1
         self._take_epoch()
-        self._machine.spread_news()
+        self._machine.schedule_pong_broadcast()
 
     def _take_epoch(self) -> None:
         """Take the epoch after the largest known one."""
         state = self._state
-        state.current_epoch = state.largest_epoch + 1
+        state.current_epoch = state.max_epoch + 1
         state.myself.config_epoch = state.current_epoch
         self._machine.log("notice", f"New configEpoch set to {state.current_epoch}")
         self._machine.save()
 
     # Claims of other nodes.
 
-    def compare(self, sender: ClusterNode, packet: Packet) -> None:
+    def process_claim(self, sender: ClusterNode, packet: Packet) -> None:
         """Compare the slots in a PING, PONG or MEET with this node's view, and resolve conflicts.
 
         The slots are those of the sender, or of its master.
@@ -195,10 +195,10 @@ class Ownership:
         reclaims = sender.is_master and state.unclaimed & slot_bits(packet.slots) != 0
         if head is not None and (head.slots != packet.slots or reclaims):
             if sender.is_master:
-                self._accept(sender, packet.slots, is_new)
-            self._correct_sender(sender, packet)
-        if sender.ceded and sender.is_master:
-            self._secure_imports(sender)
+                self._apply_claim(sender, packet.slots, is_new)
+            self._send_update_if_outdated(sender, packet)
+        if sender.transferred_slots and sender.is_master:
+            self._protect_imports(sender)
         myself = state.myself
         if sender.is_master and myself.is_master and sender is not myself:
             if packet.config_epoch == myself.config_epoch:
@@ -206,7 +206,7 @@ class Ownership:
             else:
                 self._contested.pop(sender, None)  # the next collision gets its full time
 
-    def _correct_sender(self, sender: ClusterNode, packet: Packet) -> None:
+    def _send_update_if_outdated(self, sender: ClusterNode, packet: Packet) -> None:
         """Send an UPDATE if another master claims one of the sender's slots with a larger epoch."""
         for slot in iterate_slots(slot_bits(packet.slots) & ~slot_bits(sender.slots)):
             owner = self._state.owners[slot]
@@ -231,14 +231,14 @@ class Ownership:
             return
         machine = self._machine
         packet = machine.gossip.packet(message.UPDATE)
-        packet.about = about.name
-        packet.about_epoch = about.config_epoch
-        packet.about_slots = about.slots
+        packet.subject = about.name
+        packet.subject_epoch = about.config_epoch
+        packet.subject_slots = about.slots
         if about.claims is not None:
-            packet.about_slots = slot_bitmap(slot_bits(about.slots) & slot_bits(about.claims))
+            packet.subject_slots = slot_bitmap(slot_bits(about.slots) & slot_bits(about.claims))
         machine.send(to.link, packet)
 
-    def correct(self, about: ClusterNode, epoch: int, slots: bytes) -> None:
+    def process_update(self, about: ClusterNode, epoch: int, slots: bytes) -> None:
         """Process an UPDATE: ``about`` owns ``slots`` with that epoch."""
         if about.config_epoch >= epoch:
             return
@@ -248,11 +248,11 @@ class Ownership:
         about.config_epoch = epoch
         about.note_claims(slots)
         machine.save()
-        self._accept(about, slots, True)
-        if about.ceded:
-            self._secure_imports(about)
+        self._apply_claim(about, slots, True)
+        if about.transferred_slots:
+            self._protect_imports(about)
 
-    def _accept(self, claimant: ClusterNode, slots: bytes, is_new: bool) -> None:
+    def _apply_claim(self, claimant: ClusterNode, slots: bytes, is_new: bool) -> None:
         """Assign to the claimant the slots that its claim wins.
 
         The claim has the claimant's config epoch. ``is_new``: it is the first one with that epoch.
@@ -268,18 +268,18 @@ class Ownership:
             return
         mine = myself if myself.is_master else myself.master
         claims = slot_bits(slots)
-        if claimant.ceded:
+        if claimant.transferred_slots:
             claims &= ~self._find_imports(claimant, claims)
         self._free_unclaimed(claimant, claims, is_new)
         gained = self._find_gains(claims & ~slot_bits(claimant.slots), claimant.config_epoch)
         lost = gained & slot_bits(mine.slots) if mine is not None else 0
         taken = lost.bit_count()
-        stranded = 0
+        dirty_slots = 0
         if mine is myself:
-            stranded = machine.outside.find_used(lost | gained & state.left)
+            dirty_slots = machine.driver.find_nonempty_slots(lost | gained & state.stale_slots)
         if gained:
             state.move(gained, claimant)
-            state.left |= stranded
+            state.stale_slots |= dirty_slots
             claimant.gained_at = machine.now
             for slot in list(state.migrating):
                 if gained & 1 << slot:
@@ -287,7 +287,7 @@ class Ownership:
             machine.save()
             machine.recheck_state()
         claimed = claims.bit_count()
-        self._follow_slots(claimant, mine, taken, claimed, stranded)
+        self._follow_slots(claimant, mine, taken, claimed, dirty_slots)
 
     def _find_imports(self, source: ClusterNode, claims: int) -> int:
         """Return imported slots, as bits, that stay here although their source claims them.
@@ -306,28 +306,31 @@ class Ownership:
         contested = claims & mine
         for slot in state.migrating:
             contested &= ~(1 << slot)
-        is_late = machine.now - source.ceded_at > machine.settings.node_timeout
+        is_late = machine.now - source.transferred_at > machine.settings.node_timeout
         if (
             state.myself.is_replica
-            or source.demoted_at >= source.ceded_at
-            or contested & ~source.ceded
+            or source.demoted_at >= source.transferred_at
+            or contested & ~source.transferred_slots
             or (is_late and contested == mine)
         ):
-            source.ceded = 0
-        return contested & source.ceded
+            source.transferred_slots = 0
+        return contested & source.transferred_slots
 
-    def _secure_imports(self, source: ClusterNode) -> None:
+    def _protect_imports(self, source: ClusterNode) -> None:
         """Take a larger epoch than the source of imported slots, if this node has not.
 
         That ends its old claims to them. It is done once, lest two nodes outbid each other forever.
         """
         myself = self._state.myself
-        if source.ceded & slot_bits(myself.slots) and source.config_epoch >= myself.config_epoch:
+        if (
+            source.transferred_slots & slot_bits(myself.slots)
+            and source.config_epoch >= myself.config_epoch
+        ):
             self._take_epoch()
-            self._machine.spread_news()
-            source.ceded = 0
+            self._machine.schedule_pong_broadcast()
+            source.transferred_slots = 0
         if source.claims is not None:
-            source.ceded &= slot_bits(source.claims)
+            source.transferred_slots &= slot_bits(source.claims)
 
     def _free_unclaimed(self, claimant: ClusterNode, claims: int, is_new: bool) -> None:
         """Let any master claim the slots that the claimant owns here, but no longer claims.
@@ -343,7 +346,7 @@ class Ownership:
         held = slot_bits(claimant.slots)
         given_away = held & ~claims
         if machine.now - claimant.gained_at <= machine.settings.node_timeout:
-            given_away &= ~claimant.promised if is_new else 0
+            given_away &= ~claimant.unconfirmed_slots if is_new else 0
         unclaimed = state.unclaimed & ~(claims & held) | given_away
         if unclaimed != state.unclaimed:
             state.unclaimed = unclaimed
@@ -372,7 +375,7 @@ class Ownership:
         mine: ClusterNode | None,
         taken: int,
         claimed: int,
-        stranded: int,
+        dirty_slots: int,
     ) -> None:
         """Follow the slots that this node's master, or this node, has lost to the claimant."""
         machine = self._machine
@@ -387,8 +390,8 @@ class Ownership:
             )
             machine.replicate(claimant, machine.now)
             return
-        if stranded:
-            machine.outside.delete_keys(stranded)
+        if dirty_slots:
+            machine.driver.delete_keys(dirty_slots)
         master = myself.master
         if master is not None and master.master is not None and master.master is not myself:
             # The master has become a replica itself: replicate its master instead.
@@ -413,8 +416,8 @@ class Ownership:
         if slot_bits(slots) & slot_bits(myself.slots):
             if machine.election.won_epoch != myself.config_epoch:
                 since = self._contested.setdefault(sender, machine.now)
-                patience = PATIENCE * machine.settings.node_timeout
-                if machine.now - since < patience or sender.name <= myself.name:
+                timeout = COLLISION_TIMEOUT_FACTOR * machine.settings.node_timeout
+                if machine.now - since < timeout or sender.name <= myself.name:
                     return
         elif sender.name <= myself.name:
             return

@@ -14,7 +14,7 @@ from sentrio.cluster.machine.state import MIGRATE_TO, ClusterNode
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
-PATIENCE_MS: Final = 5_000
+MIGRATION_DELAY_MS: Final = 5_000
 
 
 class ReplicaMigration:
@@ -25,11 +25,11 @@ class ReplicaMigration:
         self._state = machine.state
 
     @property
-    def is_wanted(self) -> bool:
+    def has_orphaned_master(self) -> bool:
         """Return whether there is an orphaned master: one that has lost its working replicas."""
         return self._find_orphan() is not None
 
-    def consider(self) -> None:
+    def migrate_if_needed(self) -> None:
         """Migrate to an orphaned master, if there is one and this is the replica to do so."""
         machine = self._machine
         state = self._state
@@ -38,14 +38,14 @@ class ReplicaMigration:
         target = self._find_orphan()
         if target is None or mine is None or not settings.allow_replica_migration or not state.up:
             return
-        most = max((node.working_replicas for node in state.masters()), default=0)
-        if most < 2 or mine.working_replicas != most:
+        max_replicas = max((node.working_replicas for node in state.masters()), default=0)
+        if max_replicas < 2 or mine.working_replicas != max_replicas:
             return
         if mine.working_replicas <= settings.migration_barrier:
             return
-        if self._candidate(most) is not machine.myself:
+        if self._candidate(max_replicas) is not machine.myself:
             return
-        if machine.now - target.orphaned_at > PATIENCE_MS:
+        if machine.now - target.orphaned_at > MIGRATION_DELAY_MS:
             machine.log("notice", f"Migrating to orphaned master {target.name}")
             machine.replicate(target, machine.now)
 
@@ -69,12 +69,12 @@ class ReplicaMigration:
                 found = node
         return found
 
-    def _candidate(self, most: int) -> ClusterNode | None:
+    def _candidate(self, max_replicas: int) -> ClusterNode | None:
         """Return the replica with the smallest name whose master has ``most`` working replicas."""
         candidates = [
             replica
             for node in self._state.masters()
-            if node.working_replicas == most
+            if node.working_replicas == max_replicas
             for replica in node.replicas
             if not replica.failed
         ]

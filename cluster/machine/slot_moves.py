@@ -13,9 +13,9 @@ Valkey 9. Each message is a request, ``CLUSTER SYNCSLOTS`` and the word below::
 
 Both send an ACK each second. If anything goes wrong before FAILOVER-GRANTED, the source keeps the
 slots, and the target deletes what it has received. After it, only the target decides, within
-``GRANT_MS``. The source postpones writes for at least twice as long. It continues to serve the
-slots, in a new epoch, once it knows that the target has not taken them. So no write is accepted by
-both.
+``GRANT_TIMEOUT_MS``. The source postpones writes for at least twice as long. It continues to serve
+the slots, in a new epoch, once it knows that the target has not taken them. So no write is accepted
+by both.
 
 A target's replicas, and its append-only file, get ESTABLISH and all commands as well. FINISH tells
 them the result. If the target fails, restarts or becomes a replica before that, the move fails.
@@ -26,7 +26,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.message import PING
-from sentrio.cluster.machine.state import FAIL, PFAIL, ClusterNode, draw_name, slot_bits
+from sentrio.cluster.machine.state import FAIL, PFAIL, ClusterNode, random_name, slot_bits
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
@@ -60,9 +60,9 @@ LOST: Final = (
     "Connection lost to {0}. Check CLUSTER GETSLOTMIGRATIONS on the {0} node for more information."
 )
 
-GRANT_MS: Final = 5_000
+GRANT_TIMEOUT_MS: Final = 5_000
 """How long a target waits for FAILOVER-GRANTED, and how long a source waits for the request."""
-ACK_MS: Final = 1_000
+ACK_INTERVAL_MS: Final = 1_000
 
 
 class SlotMove:
@@ -81,11 +81,13 @@ class SlotMove:
         self.message = ""  # why it has failed
         self.created = 0
         self.updated = 0  # when the state last changed
-        self.heard = 0  # when the other side last sent something
-        self.acked = 0  # when this side last sent an ACK
-        self.asked = 0  # when the source asked whether the target has taken the slots; 0: not yet
-        self.paused = 0  # when the source began to postpone writes; 0: it has not
-        self.verdict = FAILED  # what follows CLEANING: FAILED or CANCELLED
+        self.last_received_at = 0  # when the other side last sent something
+        self.acked_at = 0  # when this side last sent an ACK
+        self.probed_at = (
+            0  # when the source asked whether the target has taken the slots; 0: not yet
+        )
+        self.paused_at = 0  # when the source began to postpone writes; 0: it has not
+        self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
 
     @property
     def has_ended(self) -> bool:
@@ -116,11 +118,11 @@ class MoveRefused(Exception):
     """The move cannot begin; the text is for the other node, or for the operator."""
 
 
-class NotYet(Exception):
+class TryAgain(Exception):
     """Keys of an earlier attempt, or of an earlier time as the owner, are still being deleted."""
 
 
-class MovesOutside:
+class MigrationDriver:
     """The interface by which moves act on the world: a server, or a simulation."""
 
     def connect(self, move: SlotMove, target: ClusterNode) -> None:
@@ -132,7 +134,7 @@ class MovesOutside:
     def disconnect(self, move: SlotMove) -> None:
         """Close the connection, without a further event."""
 
-    def tell(self, move: SlotMove, *words: str) -> None:
+    def send_message(self, move: SlotMove, *words: str) -> None:
         """Send a message after all data that was queued before."""
 
     def begin_snapshot(self, move: SlotMove) -> None:
@@ -162,10 +164,10 @@ class MovesOutside:
         Calls :meth:`SlotMoves.prepared` if it has, otherwise :meth:`SlotMoves.fail`.
         """
 
-    def conceal(self, move: SlotMove) -> None:
+    def hide_keys(self, move: SlotMove) -> None:
         """Hide the keys of the slots from clients, from now on."""
 
-    def reveal(self, move: SlotMove) -> None:
+    def unhide_keys(self, move: SlotMove) -> None:
         """Let clients see the keys of the slots again."""
 
     def report_end(self, move: SlotMove) -> None:
@@ -187,9 +189,9 @@ class SlotMoves:
     """All moves to and from this node, and the recent ones that have ended."""
 
     def __init__(self, machine: Machine) -> None:
-        self.outside = MovesOutside()  # replaced by the component that has the connections
-        self.most_ended = 1000  # cluster-slot-migration-log-max-len
-        self.patience = 60_000  # repl-timeout: how long the other side may be silent
+        self.driver = MigrationDriver()  # replaced by the component that has the connections
+        self.max_log_length = 1000  # cluster-slot-migration-log-max-len
+        self.timeout = 60_000  # repl-timeout: how long the other side may be silent
         # For tests: no export postpones writes, and no import takes the slots.
         self.prevents_pause = False
         self.prevents_failover = False
@@ -198,16 +200,16 @@ class SlotMoves:
         self._machine = machine
         self._state = machine.state
 
-    def under_way(self) -> list[SlotMove]:
+    def active(self) -> list[SlotMove]:
         """Return the moves that have not ended."""
         return [move for move in self.all if not move.has_ended]
 
     @property
-    def are_under_way(self) -> bool:
+    def any_in_progress(self) -> bool:
         return any(not move.has_ended for move in self.all)
 
     @property
-    def are_granted(self) -> bool:
+    def any_granted(self) -> bool:
         """Return whether another master may take slots of this one at any moment."""
         return any(move.is_export and move.state == GRANTED for move in self.all)
 
@@ -230,7 +232,7 @@ class SlotMoves:
         return slots
 
     @property
-    def cleaned(self) -> int:
+    def cleaning_slots(self) -> int:
         """The slots, as bits, whose keys from a failed import are being deleted."""
         slots = 0
         for move in self.all:
@@ -243,16 +245,16 @@ class SlotMoves:
     def export(self, ranges: list[tuple[int, int]], target: ClusterNode, now: int) -> SlotMove:
         """Begin to move slots of this node. The caller has checked them."""
         self._machine.now = now
-        name = draw_name(self._machine.random)
+        name = random_name(self._machine.random)
         move = SlotMove(name, True, ranges, self._machine.myself.name, target.name)
         self._add(move)
-        self.outside.connect(move, target)
+        self.driver.connect(move, target)
         return move
 
     def establish(
         self, name: str, ranges: list[tuple[int, int]], source: str, now: int
     ) -> SlotMove:
-        """Begin an import, which the source asks for. Raises MoveRefused and NotYet."""
+        """Begin an import, which the source asks for. Raises MoveRefused and TryAgain."""
         machine = self._machine
         machine.now = now
         state = self._state
@@ -260,32 +262,32 @@ class SlotMoves:
         owner = state.find(source)
         if machine.myself.is_replica:
             raise MoveRefused("Slot migration can only be used on primary nodes.")
-        if obstacle := self.find_obstacle_to_import():
-            raise MoveRefused(obstacle)
+        if reason := self.import_refusal_reason():
+            raise MoveRefused(reason)
         if owner is None:
             raise MoveRefused("Target node does not know the source node")
         if owner is machine.myself:
             raise MoveRefused("Source node is target node itself")
         if move.slots & ~slot_bits(owner.slots):
             raise MoveRefused("Target node does not agree about current slot ownership")
-        if move.slots & self.cleaned:
-            raise NotYet
+        if move.slots & self.cleaning_slots:
+            raise TryAgain
         if move.slots & self.imported:
             raise MoveRefused(
                 "Slot is already being imported on the target by a different migration"
             )
         if state.migrating or state.importing:
             raise MoveRefused("Slots are being manually migrated")
-        if not self.outside.is_empty(move):
-            state.left |= move.slots
+        if not self.driver.is_empty(move):
+            state.stale_slots |= move.slots
             machine.save()
-            raise NotYet
+            raise TryAgain
         self._add(move)
         machine.log("notice", f"New slot import job created: {move.title}.")
-        self.outside.conceal(move)
+        self.driver.hide_keys(move)
         return move
 
-    def find_obstacle_to_import(self) -> str:
+    def import_refusal_reason(self) -> str:
         """Return why this master must not take a slot now, or "" if it may.
 
         If a replica replaces it, that would get the slot without its keys. And the import's new
@@ -307,7 +309,7 @@ class SlotMoves:
         move = SlotMove(name, False, ranges, source, master.name)
         self._add(move)
         move.state = OBSERVED
-        self.outside.conceal(move)
+        self.driver.hide_keys(move)
 
     def observe_end(self, name: str, state: str, message: str, now: int) -> None:
         """Note how an observed import has ended. The keys of a failed one are deleted by now."""
@@ -315,34 +317,34 @@ class SlotMoves:
         for move in self.all:
             if move.name == name and move.state == OBSERVED:
                 move.message = message
-                self._change(move, state if state in FINAL else FAILED)
-                self.outside.reveal(move)
+                self._set_state(move, state if state in FINAL else FAILED)
+                self.driver.unhide_keys(move)
 
     def _add(self, move: SlotMove) -> None:
-        move.created = move.updated = move.heard = self._machine.now
+        move.created = move.updated = move.last_received_at = self._machine.now
         self.all.insert(0, move)
 
     # Events of the connection.
 
     def accepted(self, move: SlotMove, now: int) -> None:
         """Begin to send the keys."""
-        self._machine.now = move.heard = now
+        self._machine.now = move.last_received_at = now
         if self._machine.failures.may_lack_data:
             self.fail(move, RESTARTED.format("source"))
         elif move.state == CONNECTING:
             self._acknowledge(move)
-            self._change(move, WAITING_TO_SNAPSHOT)
-            self.outside.begin_snapshot(move)
+            self._set_state(move, WAITING_TO_SNAPSHOT)
+            self.driver.begin_snapshot(move)
 
     def snapshot_begun(self, move: SlotMove) -> None:
-        self._change(move, SNAPSHOTTING)
+        self._set_state(move, SNAPSHOTTING)
 
     def snapshot_sent(self, move: SlotMove, now: int) -> None:
         """Tell the target that changes follow."""
         self._machine.now = now
         if move.state == SNAPSHOTTING:
-            self.outside.tell(move, "SNAPSHOT-EOF")
-            self._change(move, REPLICATING)
+            self.driver.send_message(move, "SNAPSHOT-EOF")
+            self._set_state(move, REPLICATING)
 
     def lost(self, move: SlotMove, now: int) -> None:
         """Note that the connection is lost."""
@@ -358,19 +360,19 @@ class SlotMoves:
             return
         self.fail(move, LOST.format("target" if move.is_export else "source"))
 
-    def hear(self, move: SlotMove, word: str, now: int) -> None:
+    def receive(self, move: SlotMove, word: str, now: int) -> None:
         """Process a message of the other side."""
-        self._machine.now = move.heard = now
+        self._machine.now = move.last_received_at = now
         if move.has_ended or move.state == CLEANING or word == "ACK":
             if move.state == WAITING_FOR_ACK:
-                self._change(move, RECEIVING)
+                self._set_state(move, RECEIVING)
             return
-        if not move.is_export and not self.outside.is_intact(move):
+        if not move.is_export and not self.driver.is_intact(move):
             self.fail(move, FLUSHED)
             return
         if move.is_export:
             if word == "REQUEST-PAUSE" and move.state == REPLICATING:
-                self._change(move, WAITING_TO_PAUSE)
+                self._set_state(move, WAITING_TO_PAUSE)
                 self.pause_if_ready(move)
                 return
             if word == "REQUEST-FAILOVER" and move.state == PAUSED:
@@ -381,17 +383,17 @@ class SlotMoves:
                 target = self._state.find(move.target)
                 if target is not None:
                     # If these slots have come from there, its claims to them are valid again.
-                    target.ceded &= ~move.slots
-                self.outside.tell(move, "FAILOVER-GRANTED")
-                self._change(move, GRANTED)
+                    target.transferred_slots &= ~move.slots
+                self.driver.send_message(move, "FAILOVER-GRANTED")
+                self._set_state(move, GRANTED)
                 return
         elif word == "SNAPSHOT-EOF" and move.state == RECEIVING:
-            self._change(move, WAITING_FOR_PAUSED)
-            self.outside.prepare(move)
+            self._set_state(move, WAITING_FOR_PAUSED)
+            self.driver.prepare(move)
             return
         elif word == "PAUSED" and move.state == WAITING_FOR_PAUSED:
-            self.outside.tell(move, "REQUEST-FAILOVER")
-            self._change(move, REQUESTED)
+            self.driver.send_message(move, "REQUEST-FAILOVER")
+            self._set_state(move, REQUESTED)
             return
         elif word == "FAILOVER-GRANTED" and move.state == REQUESTED:
             self._take_over(move)
@@ -402,24 +404,24 @@ class SlotMoves:
         """Let the source postpone writes to the slots, once this node is able to take them."""
         self._machine.now = now
         if move.state == WAITING_FOR_PAUSED:
-            self.outside.tell(move, "REQUEST-PAUSE")
+            self.driver.send_message(move, "REQUEST-PAUSE")
 
     def pause_if_ready(self, move: SlotMove) -> None:
         """Postpone writes to the slots if the target has nearly everything."""
-        if self.prevents_pause or self._machine.outside.is_busy():
+        if self.prevents_pause or self._machine.driver.is_busy():
             return
-        if move.state == WAITING_TO_PAUSE and self.outside.is_caught_up(move):
-            self._change(move, PAUSED)
-            move.paused = move.updated
+        if move.state == WAITING_TO_PAUSE and self.driver.is_caught_up(move):
+            self._set_state(move, PAUSED)
+            move.paused_at = move.updated
             self._apply_pauses()
-            self.outside.tell(move, "PAUSED")
+            self.driver.send_message(move, "PAUSED")
 
     def _apply_pauses(self) -> None:
         slots = 0
         for move in self.all:
             if move.is_export and move.state in (PAUSED, GRANTED):
                 slots |= move.slots
-        self.outside.pause(slots)
+        self.driver.pause(slots)
 
     def _take_over(self, move: SlotMove) -> None:
         """Take the slots. Nothing is announced before that is on disk."""
@@ -427,58 +429,58 @@ class SlotMoves:
             return
         machine = self._machine
         source = self._state.find(move.source)
-        if machine.now - move.updated > GRANT_MS:
+        if machine.now - move.updated > GRANT_TIMEOUT_MS:
             self.fail(move, "The source has granted the failover too late")
             return
-        if obstacle := self.find_obstacle_to_import():
-            self.fail(move, obstacle)
+        if reason := self.import_refusal_reason():
+            self.fail(move, reason)
             return
-        self._change(move, GRANTED)
+        self._set_state(move, GRANTED)
         machine.ownership.take_slots(move.slots, source)
         machine.log(
             "notice",
             f"Slot migration {move.title} completed successfully. This node is now the owner of "
             "the slots",
         )
-        self._change(move, SUCCESS)
-        self.outside.reveal(move)
-        self.outside.report_end(move)
-        self.outside.disconnect(move)
+        self._set_state(move, SUCCESS)
+        self.driver.unhide_keys(move)
+        self.driver.report_end(move)
+        self.driver.disconnect(move)
 
     # Ending.
 
-    def fail(self, move: SlotMove, message: str, verdict: str = FAILED) -> None:
+    def fail(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
         """End a move. The source keeps the slots, and the target deletes what it has received."""
         if move.has_ended or move.state == CLEANING:
             return
         move.message = message
-        self.outside.disconnect(move)
+        self.driver.disconnect(move)
         if move.is_export:
-            self._change(move, verdict)
+            self._set_state(move, final_state)
             self._apply_pauses()
         else:
-            move.verdict = verdict
-            self._change(move, CLEANING)
-            self.outside.discard(move)
+            move.final_state = final_state
+            self._set_state(move, CLEANING)
+            self.driver.discard(move)
 
     def discarded(self, move: SlotMove) -> None:
         """Note that the keys of a failed import have been deleted."""
         if move.state == CLEANING:
-            self._change(move, move.verdict)
-            self.outside.reveal(move)
-            self.outside.report_end(move)
+            self._set_state(move, move.final_state)
+            self.driver.unhide_keys(move)
+            self.driver.report_end(move)
 
     def cancel(self, now: int, name: str | None = None) -> int:
         """Cancel the move with that name, or all, and return how many could be cancelled."""
         self._machine.now = now
         count = 0
-        for move in self.under_way():
+        for move in self.active():
             if move.state not in (GRANTED, CLEANING, OBSERVED) and name in (None, move.name):
                 self.fail(move, "", CANCELLED)
                 count += 1
         return count
 
-    def _change(self, move: SlotMove, state: str) -> None:
+    def _set_state(self, move: SlotMove, state: str) -> None:
         machine = self._machine
         machine.log(
             "notice", f"Slot migration {move.title} state transition: {move.state} -> {state}"
@@ -491,50 +493,50 @@ class SlotMoves:
                 f"Slot migration {move.title} finished. State: {state}, Message: {move.message}",
             )
             ended = [old for old in self.all if old.has_ended]
-            for old in ended[self.most_ended :]:
+            for old in ended[self.max_log_length :]:
                 self.all.remove(old)
 
     def _acknowledge(self, move: SlotMove) -> None:
-        move.acked = self._machine.now
-        self.outside.tell(move, "ACK")
+        move.acked_at = self._machine.now
+        self.driver.send_message(move, "ACK")
 
     # Time, and changes of the cluster.
 
     def advance(self) -> None:
         """Send ACKs, and end moves that take too long. Called in each tick."""
         now = self._machine.now
-        for move in self.under_way():
+        for move in self.active():
             state = move.state
             if state == CLEANING:
                 continue
-            if not move.is_export and not self.outside.is_intact(move):
-                self._lose_data(move)
+            if not move.is_export and not self.driver.is_intact(move):
+                self._end_flushed_import(move)
                 continue
             if state == OBSERVED:
                 continue
             if state == WAITING_TO_PAUSE:
                 self.pause_if_ready(move)
-            elif state == PAUSED and now - move.updated > GRANT_MS:
+            elif state == PAUSED and now - move.updated > GRANT_TIMEOUT_MS:
                 self.fail(move, "Unpaused before migration completed")
-            elif state == GRANTED and now - move.updated > 2 * GRANT_MS:
-                self._decide(move)
-            elif state != GRANTED and now - move.heard > self.patience:
+            elif state == GRANTED and now - move.updated > 2 * GRANT_TIMEOUT_MS:
+                self._resolve_grant(move)
+            elif state != GRANTED and now - move.last_received_at > self.timeout:
                 self.fail(move, "Timed out after too long with no interaction")
-            elif now - move.acked >= ACK_MS and state not in (
+            elif now - move.acked_at >= ACK_INTERVAL_MS and state not in (
                 *(CONNECTING, SNAPSHOTTING, WAITING_FOR_ACK),
             ):
                 self._acknowledge(move)
 
-    def _lose_data(self, move: SlotMove) -> None:
+    def _end_flushed_import(self, move: SlotMove) -> None:
         """End an import whose data were deleted, or replaced by a full resync."""
         if move.state == OBSERVED:
             move.message = FLUSHED
-            self._change(move, FAILED)
-            self.outside.reveal(move)
+            self._set_state(move, FAILED)
+            self.driver.unhide_keys(move)
         else:
             self.fail(move, FLUSHED)
 
-    def _decide(self, move: SlotMove) -> None:
+    def _resolve_grant(self, move: SlotMove) -> None:
         """Keep slots that the target was allowed to take, if it has not.
 
         The target says so by answering a ping that was sent after its time. Or it is unreachable,
@@ -542,33 +544,33 @@ class SlotMoves:
         """
         target = self._state.find(move.target)
         if target is None or (target.flags & (FAIL | PFAIL) and self._state.up):
-            self._keep(move)
-        elif not move.asked:
+            self._keep_slots(move)
+        elif not move.probed_at:
             if target.link is not None and target.link.open:
                 self._machine.gossip.ping(target.link, PING)
-                move.asked = self._machine.now
+                move.probed_at = self._machine.now
         elif not target.ping_sent:
-            self._keep(move)
+            self._keep_slots(move)
 
-    def _keep(self, move: SlotMove) -> None:
+    def _keep_slots(self, move: SlotMove) -> None:
         self._machine.log(
             "warning",
             f"The target of slot migration {move.title} has not claimed the slots in time. This "
             "node keeps them.",
         )
-        self._machine.ownership.outbid()
+        self._machine.ownership.bump_epoch_past_next()
         self.fail(move, "The target has not claimed the slots in time")
 
     def review(self) -> None:
         """End moves that a change of owners or roles has decided. Called after each event."""
         state = self._state
         myself = state.myself
-        for move in self.under_way():
+        for move in self.active():
             if move.state == CLEANING:
                 continue
             if move.state == OBSERVED:
-                if myself.is_master and not self.outside.is_loading():
-                    self._inherit(move)
+                if myself.is_master and not self.driver.is_loading():
+                    self._resolve_inherited_import(move)
                 continue
             if myself.is_replica and not move.is_export:
                 self.fail(move, "A failover occurred during slot import")
@@ -581,15 +583,17 @@ class SlotMoves:
                 self.fail(move, "Slots are no longer owned by source node")
             elif move.state == GRANTED and not mine:
                 if myself.is_master:
-                    state.left |= move.slots  # even those without keys, which an old file may have
+                    state.stale_slots |= (
+                        move.slots
+                    )  # even those without keys, which an old file may have
                     self._machine.save()
-                self._change(move, SUCCESS)
+                self._set_state(move, SUCCESS)
                 self._apply_pauses()
-                self.outside.disconnect(move)
+                self.driver.disconnect(move)
             elif move.state != GRANTED or myself.is_replica:
                 self.fail(move, "Slots are no longer owned by myself")
 
-    def _inherit(self, move: SlotMove) -> None:
+    def _resolve_inherited_import(self, move: SlotMove) -> None:
         """Decide about an import of this node's former master, or of its former self.
 
         If this node has any of the slots, the import had succeeded, and the others have moved on.
@@ -599,12 +603,12 @@ class SlotMoves:
         if lost == move.slots:
             self.fail(move, "A failover occurred during slot import")
             return
-        self._change(move, SUCCESS)
-        self.outside.reveal(move)
+        self._set_state(move, SUCCESS)
+        self.driver.unhide_keys(move)
         if lost:
-            self._state.left |= lost
+            self._state.stale_slots |= lost
             machine.save()
-            machine.outside.delete_keys(lost)
+            machine.driver.delete_keys(lost)
 
 
 def parse_ranges(bounds: list[int]) -> list[tuple[int, int]]:

@@ -39,9 +39,9 @@ MIGRATE_TO: Final = 1 << 8  # a master to which replicas may migrate
 NOFAILOVER: Final = 1 << 9
 EXTENSIONS: Final = 1 << 10
 VALKEY: Final = 1 << 11  # set by Valkey's nodes, which can take a message with a shorter header
-ADDRESSES: Final = 1 << 16  # known by SAYS_ADDRESSES; not a flag on the bus
+ADDRESSES: Final = 1 << 16  # known by MFLAG_ADDRESSES; not a flag on the bus
 
-NOWHERE: Final[Address] = ("", 0, 0, 0)
+NO_ADDRESS: Final[Address] = ("", 0, 0, 0)
 
 FLAG_NAMES: Final = (
     (MYSELF, "myself"),
@@ -58,7 +58,7 @@ FLAG_NAMES: Final = (
 _FLAG_TEXTS: Final[dict[int, str]] = {}
 
 
-def draw_name(random: Random) -> str:
+def random_name(random: Random) -> str:
     """Return a random name for a node or a shard: 40 hexadecimal digits."""
     return f"{random.getrandbits(4 * NAME_LENGTH):0{NAME_LENGTH}x}"
 
@@ -119,13 +119,13 @@ class ClusterNode:
         self.claims: bytes | None = None
         # Slots, as bits, that CLUSTER SETSLOT has assigned to the node here, and that the node has
         # not claimed since.
-        self.promised = 0
+        self.unconfirmed_slots = 0
         # Slots, as bits, that CLUSTER SETSLOT has moved from the node to this one, and that the
         # node has claimed in each packet since. And when CLUSTER SETSLOT last did so.
-        self.ceded = 0
-        self.ceded_at = 0
-        # Cache of `slot_ranges`: the ranges of the bitmap `_ranged`.
-        self._ranged = NO_SLOTS
+        self.transferred_slots = 0
+        self.transferred_at = 0
+        # Cache of `slot_ranges`: the ranges of the bitmap `_cached_bitmap`.
+        self._cached_bitmap = NO_SLOTS
         self._ranges = SlotRanges([])
 
         # The master of a replica. None for a master, and while a replica's master is unknown.
@@ -187,8 +187,8 @@ class ClusterNode:
     def note_claims(self, slots: bytes) -> None:
         """Record the slots, as a bitmap, that the node claims as a master."""
         self.claims = slots
-        if self.promised:
-            self.promised &= ~slot_bits(slots)
+        if self.unconfirmed_slots:
+            self.unconfirmed_slots &= ~slot_bits(slots)
 
     def iterate_slots(self) -> Iterator[int]:
         """Iterate over the node's slots in order."""
@@ -197,8 +197,8 @@ class ClusterNode:
     @property
     def slot_ranges(self) -> SlotRanges:
         """The node's slots as ranges: the same object until they change."""
-        if self._ranged is not self.slots:
-            self._ranged = self.slots
+        if self._cached_bitmap is not self.slots:
+            self._cached_bitmap = self.slots
             self._ranges = SlotRanges(find_ranges(slot_bits(self.slots)))
         return self._ranges
 
@@ -262,7 +262,7 @@ class State:
         # Slots, as bits, that this master has lost with their keys. If it has keys there, even from
         # an old file, they are outdated. That ends when the slot, or an import of it, returns. A
         # promoted replica does not know which keys are outdated, so it deletes none.
-        self.left = 0
+        self.stale_slots = 0
 
         # Open slots of this node (CLUSTER SETSLOT): the target of each slot that is being
         # migrated, and the source of each slot that is being imported.
@@ -401,7 +401,7 @@ class State:
         assert self.owners[slot] is None
         self.owners[slot] = node
         if node is self.myself:
-            self.left &= ~(1 << slot)
+            self.stale_slots &= ~(1 << slot)
         _flip_slot(node, slot)
         node.slot_count += 1
         self.assigned += 1
@@ -429,7 +429,7 @@ class State:
         """
         self.unclaimed &= ~bits
         if node is self.myself:
-            self.left &= ~bits
+            self.stale_slots &= ~bits
         bits &= ~slot_bits(node.slots)
         if not bits:
             return
@@ -464,7 +464,7 @@ class State:
     # Epochs.
 
     @property
-    def largest_epoch(self) -> int:
+    def max_epoch(self) -> int:
         """The largest epoch known, config epochs included."""
         return max(self.current_epoch, *(node.config_epoch for node in self.nodes.values()))
 
@@ -507,7 +507,7 @@ class State:
             for replica in node.replicas:
                 assert replica.master is node, (node, replica)
         assert self.myself.flags & MYSELF
-        assert not self.left & slot_bits(self.myself.slots)
-        assert not self.left or self.myself.is_master
+        assert not self.stale_slots & slot_bits(self.myself.slots)
+        assert not self.stale_slots or self.myself.is_master
         for node in self.others():
             assert not node.flags & MYSELF, node

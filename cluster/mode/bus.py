@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.message import Malformed, Splitter, decode
+from sentrio.cluster.machine.message import Malformed, PacketSplitter, decode
 from sentrio.cluster.machine.state import ClusterLink, ClusterNode
 from sentrio.node.system.network import describe_failure, find_writer, receive_when_ready, socket_of
 from sentrio.node.system.save_barrier import SaveBarrier
@@ -49,7 +49,7 @@ class BusLink(ClusterLink):
         self.write: Callable[[bytes], int] | None = None
         self.queue: deque[bytes] = deque()  # packets that the writing task has not taken yet
         self.queued = 0  # bytes not written yet, including those that the task is writing
-        self.splitter = Splitter()
+        self.splitter = PacketSplitter()
         self.wake = trio.Event()  # set when `queue` has packets
         self.scope = trio.CancelScope()  # of the link's tasks
 

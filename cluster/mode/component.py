@@ -1,6 +1,6 @@
 """The cluster component: connects the machine with the server.
 
-The component is the machine's :class:`.machine.machine.Outside`. It gives the machine time, the
+The component is the machine's :class:`.machine.machine.Driver`. It gives the machine time, the
 bus, replication and the keys of a slot, and has its state saved (:mod:`.saving`).
 """
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.machine import TICKS_PER_SECOND, Machine, Outside, Settings
+from sentrio.cluster.machine.machine import TICKS_PER_SECOND, Driver, Machine, Settings
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import (
     MASTER,
@@ -20,7 +20,7 @@ from sentrio.cluster.machine.state import (
     ClusterLink,
     ClusterNode,
     State,
-    draw_name,
+    random_name,
     slot_bits,
 )
 from sentrio.cluster.mode.bus import Bus
@@ -73,7 +73,7 @@ DIRECTIVES: Final = (
 )
 
 
-class Cluster(Component, Outside):
+class Cluster(Component, Driver):
     """The node's part in the cluster.
 
     It is made before the data is loaded, from the cluster configuration file.
@@ -106,7 +106,7 @@ class Cluster(Component, Outside):
         self.file = ConfigFile(
             self._config.path("cluster-config-file"), server.files, self._log.warning
         )
-        self._config.keep_in_place("cluster-config-file")
+        self._config.pin_path("cluster-config-file")
         state = self._load()
         self.redirector = Redirector(self.engine, state)
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
@@ -165,13 +165,13 @@ class Cluster(Component, Outside):
             for node in state.masters():
                 if not node.shard:  # the file of a 7.0 node
                     for member in state.shard_of(node):
-                        member.shard = node.shard = node.shard or draw_name(random)
+                        member.shard = node.shard = node.shard or random_name(random)
             return state
-        myself = ClusterNode(draw_name(random), MYSELF | MASTER, self.now())
+        myself = ClusterNode(random_name(random), MYSELF | MASTER, self.now())
         self._log.notice(f"No cluster configuration found, I'm {myself.name}")
         state = State(myself)
         try:
-            myself.shard = draw_name(random)
+            myself.shard = random_name(random)
             self.file.save(format_state(state), 1)
         except OSError as error:
             self._log.warning(f"Fatal: can't update cluster config file {name}: {explain(error)}")
@@ -311,7 +311,7 @@ class Cluster(Component, Outside):
 
     def _check_data(self) -> None:
         """Compare the loaded keys with the slots, and give the replicas time to compare theirs."""
-        self.machine.ownership.check_data(self.contents.used())
+        self.machine.ownership.verify_with_data(self.contents.used())
         self.machine.failures.await_replicas(self.now())
 
     def _refuse_unsafe_shutdown(self, request: ShutdownRequest) -> None:
@@ -401,7 +401,7 @@ class Cluster(Component, Outside):
     def resume_writes(self) -> None:
         self._pause.end(BY_FAILOVER)
 
-    def find_used(self, slots: int) -> int:
+    def find_nonempty_slots(self, slots: int) -> int:
         return self.contents.used(slots)
 
     def count_keys(self, slot: int) -> int:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
-from sentrio.cluster.machine.message import LARGEST_NUMBER, NAME_LENGTH
+from sentrio.cluster.machine.message import MAX_EPOCH_OR_OFFSET, NAME_LENGTH
 from sentrio.cluster.machine.slot_moves import combine_ranges
 from sentrio.cluster.machine.state import (
     EXTENSIONS,
@@ -56,8 +56,8 @@ FLAGS: Final = {
     "noflags": 0,
 }
 
-# Packets carry epochs up to LARGEST_NUMBER, but this node may have taken some after that.
-LARGEST_EPOCH: Final = LARGEST_NUMBER + (1 << 32)
+# Packets carry epochs up to MAX_EPOCH_OR_OFFSET, but this node may have taken some after that.
+LARGEST_EPOCH: Final = MAX_EPOCH_OR_OFFSET + (1 << 32)
 
 LEFT: Final = "left"  # the variable with State.left
 REACH: Final = "reach:"  # begins the variables with what nodes announce to clients
@@ -86,8 +86,8 @@ def format_state(state: State) -> bytes:
     """Return the content of the file."""
     text = describe_nodes(state, aux=True, tls=state.tls)
     text += f"vars currentEpoch {state.current_epoch} lastVoteEpoch {state.last_vote_epoch}"
-    if state.left:
-        ranges = ",".join([f"{first}-{last}" for first, last in find_ranges(state.left)])
+    if state.stale_slots:
+        ranges = ",".join([f"{first}-{last}" for first, last in find_ranges(state.stale_slots)])
         text += f" {LEFT} {ranges}"
     for node in state.nodes.values():
         if node.client_addresses.text and not node.in_handshake:
@@ -233,9 +233,9 @@ def _parse_vars(state: State, words: list[str]) -> None:
         state.current_epoch, parse_number(values.get("currentEpoch", "0"), LARGEST_EPOCH)
     )
     state.last_vote_epoch = parse_number(values.get("lastVoteEpoch", "0"), LARGEST_EPOCH)
-    state.current_epoch = max(state.current_epoch, state.largest_epoch)
+    state.current_epoch = max(state.current_epoch, state.max_epoch)
     if LEFT in values:
-        state.left = combine_ranges([parse_range(text) for text in values[LEFT].split(",")])
+        state.stale_slots = combine_ranges([parse_range(text) for text in values[LEFT].split(",")])
     for name, value in values.items():
         node = state.nodes.get(name.removeprefix(REACH)) if name.startswith(REACH) else None
         if node is not None:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 # The sections about data, and those directives in them that concern a router, too.
 NODE_SECTIONS: Final = (
-    *(directives.OBSERVATION, directives.MEMORY, directives.ENCODINGS),
+    *(directives.MONITORING, directives.MEMORY, directives.ENCODINGS),
     *(section for _, section in (*durability.SECTIONS, *replication.SECTIONS, *cluster.SECTIONS)),
 )
 HONOURED: Final = frozenset(

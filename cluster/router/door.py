@@ -49,8 +49,8 @@ class Door:
             return user, password
         if not self._default.accepts(password):
             return None
-        is_default = config.octets("masteruser") in (b"", DEFAULT)
-        return DEFAULT, (config.octets("masterauth") if is_default else b"") or password
+        is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)
+        return DEFAULT, (config.raw_bytes("masterauth") if is_default else b"") or password
 
     def admit(self, session: Session) -> None:
         """Let a client in whose login a node has accepted."""

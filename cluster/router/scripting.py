@@ -39,9 +39,9 @@ from sentrio.node.protocol.resp import (
     encode,
 )
 from sentrio.node.scripting.api import TARGETS, Api
-from sentrio.node.scripting.flags import NO_WRITES, read_script_line
-from sentrio.node.scripting.runner import Run, Runner, Script, explain_failure
-from sentrio.node.scripting.scripts import LEAST_MEMORY, NO_SCRIPT
+from sentrio.node.scripting.flags import NO_WRITES, parse_script_shebang
+from sentrio.node.scripting.runner import Runner, Script, ScriptRun, explain_failure
+from sentrio.node.scripting.scripts import MIN_MEMORY_LIMIT_BYTES, NO_SCRIPT
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
@@ -69,7 +69,7 @@ class RemoteRunner(Runner):
     ) -> None:
         """``start`` begins a task."""
         super().__init__(guard.dispatcher.engine)
-        self.memory_limit = LEAST_MEMORY
+        self.memory_limit = MIN_MEMORY_LIMIT_BYTES
         self._guard = guard
         self._splitting = splitting
         self._start = start
@@ -172,7 +172,7 @@ class RemoteRunner(Runner):
             return Error(b"ERR Error compiling script (new function): " + error.text)
         count = int(argv[2])
         read_only = bool(wait.command.flags & READONLY or (script.flags or 0) & NO_WRITES)
-        self.run = Run(script, argv, client.session, read_only, False)
+        self.run = ScriptRun(script, argv, client.session, read_only, False)
         machine = script.interpreter.machine
         machine.limit = self.memory_limit
         machine.pause_at = self.engine.clock.monotonic_ns() + SLICE_NS
@@ -227,7 +227,7 @@ class RemoteRunner(Runner):
         script = self._scripts.get(digest)
         if script is not None:
             return script
-        flags, body = read_script_line(text)
+        flags, body = parse_script_shebang(text)
         if self._interpreter is None or len(self._scripts) > MOST_TEXTS:
             api = Api(self)
             functions = api.script_functions | api.eval_functions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.config import directives, dormant
+from sentrio.node.config import directives, ignored
 from sentrio.node.config.directive import Directive, Memory
 from sentrio.node.config.syntax import format_memory
 
@@ -54,7 +54,7 @@ full name.
 
 """
 
-_DORMANT: Final = """\
+_IGNORED: Final = """\
 ## Accepted without effect
 
 These directives of Redis and Valkey have no effect here. They are checked, returned by CONFIG GET
@@ -100,6 +100,6 @@ def write() -> str:
     """Return the whole page."""
     parts = [_INTRODUCTION, "## Directives\n\n"]
     parts += [_table(title, section) for title, section in directives.SECTIONS]
-    parts.append(_DORMANT)
-    parts += [_table(title, section) for title, section in dormant.SECTIONS]
+    parts.append(_IGNORED)
+    parts += [_table(title, section) for title, section in ignored.SECTIONS]
     return "".join(parts).rstrip("\n") + "\n"

@@ -27,12 +27,12 @@ UNKNOWN_COMMAND: Final = b"Unknown command or category name in ACL"
 SYNTAX: Final = b"Syntax error"
 FIRST_OF_SUBCOMMAND: Final = b"Allowing first-arg of a subcommand is not supported"
 DATABASE_OUT_OF_RANGE: Final = b"The provided database ID is out of range"
-_USELESS: Final = (
+_REDUNDANT: Final = (
     b"Adding a pattern after the * pattern (or the '%b' flag) is not valid and does not have any "
     b"effect. Try '%b' to start with an empty list of %b"
 )
-USELESS_KEYS: Final = _USELESS % (b"allkeys", b"resetkeys", b"patterns")
-USELESS_CHANNELS: Final = _USELESS % (b"allchannels", b"resetchannels", b"channels")
+REDUNDANT_KEY_PATTERN: Final = _REDUNDANT % (b"allkeys", b"resetkeys", b"patterns")
+REDUNDANT_CHANNEL_PATTERN: Final = _REDUNDANT % (b"allchannels", b"resetchannels", b"channels")
 
 
 class RuleError(Exception):
@@ -116,7 +116,7 @@ class Selector:
     """One set of rules. At first it allows nothing but, if ``all_channels``, all channels."""
 
     __slots__ = (
-        "allows_new",
+        "allows_by_default",
         "exceptions",
         "first_arguments",
         "rules",
@@ -131,7 +131,7 @@ class Selector:
 
     def __init__(self, all_channels: bool = False) -> None:
         # Commands, by full name (``config|get``).
-        self.allows_new = False  # those that are no exceptions are allowed: +@all
+        self.allows_by_default = False  # those that are no exceptions are allowed: +@all
         self.exceptions: set[bytes] = set()
         # Commands that are allowed only with one of these first arguments, in lower case.
         self.first_arguments: dict[bytes, list[bytes]] = {}
@@ -150,7 +150,7 @@ class Selector:
     def copy(self) -> Selector:
         """Return an independent selector with the same rules."""
         other = Selector(self.all_channels)
-        other.allows_new = self.allows_new
+        other.allows_by_default = self.allows_by_default
         other.exceptions = set(self.exceptions)
         other.first_arguments = {name: list(words) for name, words in self.first_arguments.items()}
         other.rules = list(self.rules)
@@ -164,7 +164,7 @@ class Selector:
     def is_unlimited(self) -> bool:
         """True if the selector allows everything."""
         return (
-            self.allows_new
+            self.allows_by_default
             and not self.exceptions
             and self.all_keys
             and self.all_channels
@@ -191,7 +191,7 @@ class Selector:
             self.channels = {}
             self._channels = None
         elif word in (b"allcommands", b"+@all", b"nocommands", b"-@all"):
-            self.allows_new = word in (b"allcommands", b"+@all")
+            self.allows_by_default = word in (b"allcommands", b"+@all")
             self.exceptions = set()
             self.first_arguments = {}
             self.rules = []
@@ -212,7 +212,7 @@ class Selector:
 
     def _add_keys(self, rule: bytes) -> None:
         if self.all_keys:
-            raise RuleError(USELESS_KEYS)
+            raise RuleError(REDUNDANT_KEY_PATTERN)
         access = BOTH
         pattern = rule[1:]
         if rule[:1] == b"%":
@@ -232,7 +232,7 @@ class Selector:
 
     def _add_channels(self, pattern: bytes) -> None:
         if self.all_channels:
-            raise RuleError(USELESS_CHANNELS)
+            raise RuleError(REDUNDANT_CHANNEL_PATTERN)
         if _has_space(pattern):
             raise RuleError(SYNTAX)
         self.channels[pattern] = None
@@ -280,7 +280,7 @@ class Selector:
     def _set(self, command: Command, allowed: bool) -> None:
         """Allow or forbid a command with its subcommands."""
         self.first_arguments.pop(command.name, None)
-        if allowed == self.allows_new:
+        if allowed == self.allows_by_default:
             self.exceptions.discard(command.name)
         else:
             self.exceptions.add(command.name)
@@ -301,7 +301,7 @@ class Selector:
 
     def allows(self, name: bytes) -> bool:
         """Return whether the command with this full name is allowed with any arguments."""
-        return (name in self.exceptions) != self.allows_new
+        return (name in self.exceptions) != self.allows_by_default
 
     def allows_request(self, command: Command, argv: Sequence[bytes]) -> bool:
         """Return whether a command is allowed, whatever keys and channels it names."""
@@ -340,7 +340,7 @@ class Selector:
 
     def describe_commands(self) -> bytes:
         """Return the rules for commands, as ACL GETUSER does."""
-        return b" ".join([b"+@all" if self.allows_new else b"-@all", *self.rules])
+        return b" ".join([b"+@all" if self.allows_by_default else b"-@all", *self.rules])
 
     def describe_keys(self) -> bytes:
         """Return the patterns of keys."""

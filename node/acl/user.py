@@ -33,7 +33,7 @@ CHANNEL: Final = 4
 _EACH: Final = 1 << 2
 _PAIRS: Final = 2 << 2
 _ALWAYS: Final = 3 << 2  # it is allowed
-_BY_ALL: Final = _ALWAYS + 1  # look at everything
+_FULL_CHECK: Final = _ALWAYS + 1  # look at everything
 
 # The positions of channels: of the first one, and whether more follow, and whether they are
 # patterns. Ending a subscription is always allowed.
@@ -63,12 +63,12 @@ class Denial:
     subject  the command's full name, the key, the channel, or the argument that names the database
     """
 
-    __slots__ = ("kind", "subject", "place")
+    __slots__ = ("kind", "subject", "position")
 
-    def __init__(self, kind: int, subject: bytes, place: int = 0) -> None:
+    def __init__(self, kind: int, subject: bytes, position: int = 0) -> None:
         self.kind = kind
         self.subject = subject
-        self.place = place  # of the subject in the request
+        self.position = position  # of the subject in the request
 
     def explain(self, user: bytes) -> bytes:
         """Return the text of the error. It does not repeat keys, which may be secret."""
@@ -101,7 +101,7 @@ class User:
         "passwords",
         "selectors",
         "unlimited",
-        "_ways",
+        "_strategies",
         "_patterns",
     )
 
@@ -114,7 +114,7 @@ class User:
         self.passwords: dict[bytes, None] = {}  # their SHA-256 in hexadecimal digits
         self.selectors = [Selector(all_channels)]  # the first is always there
         self.unlimited = False  # the user may do everything, and requests are not checked
-        self._ways: dict[Command, int] = {}
+        self._strategies: dict[Command, int] = {}
         # Of commands with one key, the patterns that allow it.
         self._patterns: dict[Command, Patterns] = {}
 
@@ -136,7 +136,7 @@ class User:
     def _prepare(self) -> None:
         """Forget what was found out about commands, after the rules have changed."""
         self.unlimited = any(selector.is_unlimited for selector in self.selectors)
-        self._ways = {}
+        self._strategies = {}
         self._patterns = {}
 
     # Passwords.
@@ -219,42 +219,42 @@ class User:
 
     def check(self, command: Command, argv: list[bytes], database: int) -> Denial | None:
         """Return what the user lacks for a request in a database, or None if it is allowed."""
-        way = self._ways.get(command, -1)
-        if way < 0:
-            way = self._ways[command] = self._find_way(command)
-            if way < _EACH:
-                self._patterns[command] = self.selectors[0].find_patterns(way)
-        if way == _ALWAYS:
+        strategy = self._strategies.get(command, -1)
+        if strategy < 0:
+            strategy = self._strategies[command] = self._choose_strategy(command)
+            if strategy < _EACH:
+                self._patterns[command] = self.selectors[0].find_patterns(strategy)
+        if strategy == _ALWAYS:
             return None
-        if way < _EACH:
-            if self.selectors[0].allows_key(argv[1], way):
+        if strategy < _EACH:
+            if self.selectors[0].allows_key(argv[1], strategy):
                 return None
-        elif way < _ALWAYS and self._allows_each(argv, way // _EACH, way % _EACH):
+        elif strategy < _ALWAYS and self._allows_each(argv, strategy // _EACH, strategy % _EACH):
             return None
         return self._check_all(command, argv, database)
 
     def _allows_each(self, argv: list[bytes], step: int, access: int) -> bool:
         """Return whether the first selector allows every ``step``-th argument as a key."""
         first = self.selectors[0]
-        for place in range(1, len(argv), step):  # noqa: SIM110 a loop costs less than a generator
-            if not first.allows_key(argv[place], access):
+        for position in range(1, len(argv), step):
+            if not first.allows_key(argv[position], access):
                 return False
         return True
 
-    def _find_way(self, command: Command) -> int:
+    def _choose_strategy(self, command: Command) -> int:
         """Return how the first selector decides about a command."""
         first = self.selectors[0]
         if self.unlimited:
             return _ALWAYS
         if first.databases is not None or not (command.is_free or first.allows(command.name)):
-            return _BY_ALL
+            return _FULL_CHECK
         if command.name in _CHANNELS and not first.all_channels:
-            return _BY_ALL
+            return _FULL_CHECK
         keys = [keys for keys in command.spec.keys if "not_key" not in keys.flags]
         if first.all_keys or not (keys or command.spec.key_finder):
             return _ALWAYS
         if len(keys) != 1 or not _begins_request(keys[0], command.spec.key_finder is not None):
-            return _BY_ALL
+            return _FULL_CHECK
         only = keys[0]
         # If the flags depend on the arguments, these are all that are possible. So whatever is
         # allowed by them is allowed.
@@ -263,7 +263,7 @@ class User:
             return access
         if only.last == -1 and only.limit == 0 and only.step <= 2:
             return access + only.step * _EACH
-        return _BY_ALL
+        return _FULL_CHECK
 
     def _check_all(self, command: Command, argv: Sequence[bytes], database: int) -> Denial | None:
         """Ask each selector. Return the greatest denial, of equal ones the last in the request."""
@@ -279,15 +279,15 @@ class User:
             if denial is None and not selector.all_keys:
                 if keys is None:
                     keys = find_keys(command, argv)
-                for place, access in keys:
-                    if not selector.allows_key(argv[place], access):
-                        denial = Denial(KEY, argv[place], place)
+                for position, access in keys:
+                    if not selector.allows_key(argv[position], access):
+                        denial = Denial(KEY, argv[position], position)
                         break
             if denial is None and not selector.all_channels:
                 denial = _check_channels(selector, command, argv)
             if denial is None:
                 return None
-            if worst is None or (denial.kind, denial.place) > (worst.kind, worst.place):
+            if worst is None or (denial.kind, denial.position) > (worst.kind, worst.position):
                 worst = denial
         return worst
 
@@ -318,10 +318,10 @@ class User:
         """Return the line that defines the user in a file."""
         own, *others = [selector.describe() for selector in self.selectors]
         words = [b"user", self.name, *self.flags(), *(b"#" + each for each in self.passwords), own]
-        return b" ".join([*words, *map(_enclose, others)])
+        return b" ".join([*words, *map(_parenthesize, others)])
 
 
-def _enclose(selector: bytes) -> bytes:
+def _parenthesize(selector: bytes) -> bytes:
     """Put a selector in parentheses, quoting words that would end it or open a quotation."""
     words = [
         quote(word) if word.endswith(b")") or b'"' in word or b"'" in word else word
@@ -384,7 +384,7 @@ def find_keys(command: Command, argv: Sequence[bytes]) -> list[tuple[int, int]]:
     refuses the request.
     """
     try:
-        return [(place, find_access(flags)) for place, flags in command.keys_with_flags(argv)]
+        return [(position, find_access(flags)) for position, flags in command.keys_with_flags(argv)]
     except ValueError:
         return []
 
@@ -404,18 +404,18 @@ def _check_databases(
 ) -> Denial | None:
     """Check the databases that a request names, and the selected one if it is used."""
     name = command.name
-    places: Sequence[int] = ()
+    positions: Sequence[int] = ()
     if name in (b"select", b"swapdb"):
-        places = range(1, len(argv))
+        positions = range(1, len(argv))
     elif name == b"move":
-        places = (2,)
+        positions = (2,)
     elif name == b"copy":
-        places = [at + 1 for at in range(3, len(argv) - 1) if argv[at].lower() == b"db"]
-    numbers = [parse_integer(argv[place]) for place in places]
+        positions = [at + 1 for at in range(3, len(argv) - 1) if argv[at].lower() == b"db"]
+    numbers = [parse_integer(argv[position]) for position in positions]
     if None not in numbers:  # otherwise, the command will refuse the request
-        for place, number in zip(places, numbers, strict=True):
+        for position, number in zip(positions, numbers, strict=True):
             if number not in databases:
-                return Denial(DATABASE, argv[place], place)
+                return Denial(DATABASE, argv[position], position)
     if name == b"flushall":
         return Denial(DATABASE, argv[0])
     if name not in (b"select", b"swapdb") and command.uses_data and current not in databases:
@@ -424,11 +424,11 @@ def _check_databases(
 
 
 def _check_channels(selector: Selector, command: Command, argv: Sequence[bytes]) -> Denial | None:
-    about = _CHANNELS.get(command.name)
-    if about is None:
+    layout = _CHANNELS.get(command.name)
+    if layout is None:
         return None
-    has_more, are_patterns = about
-    for place in range(1, len(argv) if has_more else 2):
-        if not selector.allows_channel(argv[place], are_patterns):
-            return Denial(CHANNEL, argv[place], place)
+    has_more, are_patterns = layout
+    for position in range(1, len(argv) if has_more else 2):
+        if not selector.allows_channel(argv[position], are_patterns):
+            return Denial(CHANNEL, argv[position], position)
     return None

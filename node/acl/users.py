@@ -92,21 +92,23 @@ class Users:
             line = raw.strip(b" \t\r\n")
             if not line:
                 continue
-            place = b"%b:%d" % (origin, index + 1)
+            location = b"%b:%d" % (origin, index + 1)
             words = line.split(b" ")
             if words[0] != b"user" or len(words) < 2:
-                errors.append(place + b" should start with user keyword followed by the username. ")
+                errors.append(
+                    location + b" should start with user keyword followed by the username. "
+                )
                 continue
             name = words[1]
             if has_bad_name(name):
-                errors.append(b"%b: %b. " % (place, BAD_NAME))
+                errors.append(b"%b: %b. " % (location, BAD_NAME))
                 continue
             if name in found:
                 text = b"WARNING: Duplicate user '%b' found on line %d. "
                 errors.append(text % (name, index + 1))
                 continue
             user = found[name] = User(name, self.all_channels)
-            errors += [b"%b: %b. " % (place, text) for text in self._define(user, words[2:])]
+            errors += [b"%b: %b. " % (location, text) for text in self._define(user, words[2:])]
         if errors:
             raise UsersFileError(b"".join(errors) + UNCHANGED)
         if DEFAULT not in found:

@@ -1,6 +1,7 @@
 """Configuration: directives, the syntax of redis.conf, and an atomic CONFIG SET."""
 
-from sentrio.node.config import directives, dormant
+from sentrio.node.config import directives
+from sentrio.node.config import ignored as ignored
 from sentrio.node.config.directive import (
     Bool,
     ConfigError,
@@ -46,6 +47,6 @@ __all__ = [
 def make_config(directory: str = "") -> Config:
     """Return a Config with all directives of a data node at their defaults."""
     config = Config(directory)
-    for _, section in directives.SECTIONS + dormant.SECTIONS:
+    for _, section in directives.SECTIONS + ignored.SECTIONS:
         config.declare(section)
     return config

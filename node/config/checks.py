@@ -9,8 +9,8 @@ from sentrio.node.config.directive import ConfigError
 from sentrio.node.protocol.client_addresses import IPV4_BITS, IPV6_BITS, is_ip
 from sentrio.node.protocol.ports import MAX_PORT
 
-MAX_HOST_NAME: Final = 256
-MAX_ADDRESS: Final = 46  # NET_IP_STR_LEN
+MAX_HOSTNAME_LENGTH: Final = 256
+MAX_ADDRESS_LENGTH: Final = 46  # NET_IP_STR_LEN
 TITLE_VARIABLES: Final = (
     "title",
     "listen-addr",
@@ -47,8 +47,8 @@ def check_log_folder(name: str) -> None:
 
 def check_host_name(name: str) -> None:
     """Check for letters, digits, hyphens and dots, fewer than 256 in total."""
-    if len(name) >= MAX_HOST_NAME:
-        raise ConfigError(f"Hostnames must be less than {MAX_HOST_NAME} characters")
+    if len(name) >= MAX_HOSTNAME_LENGTH:
+        raise ConfigError(f"Hostnames must be less than {MAX_HOSTNAME_LENGTH} characters")
     if not all(char.isascii() and (char.isalnum() or char in "-.") for char in name):
         raise ConfigError("Hostnames may only contain alphanumeric characters, hyphens or dots")
 
@@ -58,8 +58,8 @@ def check_address(address: str) -> None:
 
     Redis accepts any text here, and may then be unable to read its own nodes.conf.
     """
-    if len(address) >= MAX_ADDRESS:
-        raise ConfigError(f"Addresses must be less than {MAX_ADDRESS} characters")
+    if len(address) >= MAX_ADDRESS_LENGTH:
+        raise ConfigError(f"Addresses must be less than {MAX_ADDRESS_LENGTH} characters")
     if not all(char.isascii() and (char.isalnum() or char in ".:-_%") for char in address):
         raise ConfigError("An IP address or a host name is expected")
 
@@ -88,8 +88,8 @@ def check_node_name(name: str) -> None:
     """Check for printable ASCII that needs no quoting in nodes.conf and in messages."""
     if not all("!" <= char <= "~" and char not in _AUXILIARY for char in name):
         raise ConfigError("Announced human node name contained invalid character")
-    if len(name) >= MAX_HOST_NAME:
-        raise ConfigError(f"Hostnames must be less than {MAX_HOST_NAME} characters")
+    if len(name) >= MAX_HOSTNAME_LENGTH:
+        raise ConfigError(f"Hostnames must be less than {MAX_HOSTNAME_LENGTH} characters")
 
 
 def check_title_template(template: str) -> None:

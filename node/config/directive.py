@@ -54,7 +54,7 @@ class Directive:
         "deny_loading",
         "help",
         "hidden",
-        "meaning",
+        "has_effect",
         "multiple",
         "mutable",
         "name",
@@ -78,7 +78,7 @@ class Directive:
         sensitive: bool = False,
         deny_loading: bool = False,
         multiple: bool = False,
-        meaning: bool = True,
+        has_effect: bool = True,
     ) -> None:
         self.name = name
         self.default = default
@@ -90,7 +90,7 @@ class Directive:
         self.sensitive = sensitive
         self.deny_loading = deny_loading
         self.multiple = multiple
-        self.meaning = meaning
+        self.has_effect = has_effect
         self.volatile = False
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
@@ -122,7 +122,7 @@ class Directive:
 
     def ignores(self, value: Value) -> bool:
         """Return whether the value was changed from the default although it has no effect."""
-        return not self.meaning and value != self.default
+        return not self.has_effect and value != self.default
 
     def bounds(self) -> str:
         """Describe the allowed values for the reference."""
@@ -146,7 +146,7 @@ class Bool(Directive):
         mutable: bool = True,
         hidden: bool = False,
         deny_loading: bool = False,
-        meaning: bool = True,
+        has_effect: bool = True,
         check: Callable[[bool], None] | None = None,
     ) -> None:
         super().__init__(
@@ -157,7 +157,7 @@ class Bool(Directive):
             mutable=mutable,
             hidden=hidden,
             deny_loading=deny_loading,
-            meaning=meaning,
+            has_effect=has_effect,
         )
         self.check = check
 
@@ -197,11 +197,17 @@ class Integer(Directive):
         aliases: tuple[str, ...] = (),
         mutable: bool = True,
         hidden: bool = False,
-        meaning: bool = True,
+        has_effect: bool = True,
         clamp: tuple[int, int] | None = None,
     ) -> None:
         super().__init__(
-            name, default, help, aliases=aliases, mutable=mutable, hidden=hidden, meaning=meaning
+            name,
+            default,
+            help,
+            aliases=aliases,
+            mutable=mutable,
+            hidden=hidden,
+            has_effect=has_effect,
         )
         self.lower = lower
         self.upper = upper
@@ -212,9 +218,9 @@ class Integer(Directive):
         number = parse_integer(words[0])
         if number is None:
             raise ConfigError("argument couldn't be parsed into an integer")
-        return self.admit(number)
+        return self.validate(number)
 
-    def admit(self, number: int) -> int:
+    def validate(self, number: int) -> int:
         """Return the number limited to `clamp`. Raises ConfigError if it is out of bounds."""
         if not self.lower <= number <= self.upper:
             raise ConfigError(f"argument must be between {self.lower} and {self.upper} inclusive")
@@ -275,7 +281,7 @@ class Memory(Integer):
         *,
         aliases: tuple[str, ...] = (),
         mutable: bool = True,
-        meaning: bool = True,
+        has_effect: bool = True,
         clamp: tuple[int, int] | None = None,
         percent: bool = False,
     ) -> None:
@@ -287,7 +293,7 @@ class Memory(Integer):
             help,
             aliases=aliases,
             mutable=mutable,
-            meaning=meaning,
+            has_effect=has_effect,
             clamp=clamp,
         )
         self.percent = percent
@@ -304,7 +310,7 @@ class Memory(Integer):
         if size is None:
             kind = "memory or percent" if self.percent else "memory"
             raise ConfigError(f"argument must be a {kind} value")
-        return self.admit(size)
+        return self.validate(size)
 
     def write(self, value: Value) -> str:
         """Return the number of bytes, or the percentage with its sign."""
@@ -345,7 +351,7 @@ class Enum(Directive):
         mutable: bool = True,
         hidden: bool = False,
         deny_loading: bool = False,
-        meaning: bool = True,
+        has_effect: bool = True,
         synonyms: tuple[tuple[str, str], ...] = (),
         listed: tuple[str, ...] = (),
     ) -> None:
@@ -357,7 +363,7 @@ class Enum(Directive):
             mutable=mutable,
             hidden=hidden,
             deny_loading=deny_loading,
-            meaning=meaning,
+            has_effect=has_effect,
         )
         self.choices = choices
         self.synonyms = synonyms
@@ -396,10 +402,10 @@ class Flags(Directive):
         help: str,
         *,
         mutable: bool = True,
-        meaning: bool = True,
+        has_effect: bool = True,
         check: Callable[[tuple[str, ...]], None] | None = None,
     ) -> None:
-        super().__init__(name, (), help, mutable=mutable, multiple=True, meaning=meaning)
+        super().__init__(name, (), help, mutable=mutable, multiple=True, has_effect=has_effect)
         self.none = none
         self.choices = choices
         self.check = check
@@ -444,7 +450,7 @@ class Text(Directive):
         protected: bool = False,
         sensitive: bool = False,
         deny_loading: bool = False,
-        meaning: bool = True,
+        has_effect: bool = True,
         absent_if_empty: bool = False,
         volatile: bool = False,
         check: Callable[[str], None] | None = None,
@@ -459,7 +465,7 @@ class Text(Directive):
             protected=protected,
             sensitive=sensitive,
             deny_loading=deny_loading,
-            meaning=meaning,
+            has_effect=has_effect,
         )
         self.absent_if_empty = absent_if_empty
         self.volatile = volatile

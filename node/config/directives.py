@@ -333,7 +333,7 @@ LOGGING: Final[list[Directive]] = [
     ),
 ]
 
-OBSERVATION: Final[list[Directive]] = [
+MONITORING: Final[list[Directive]] = [
     Integer(
         "busy-reply-threshold",
         5000,
@@ -593,7 +593,7 @@ SECTIONS: Final[list[tuple[str, list[Directive]]]] = [
     *tls.SECTIONS,
     ("Process", PROCESS),
     ("Log", LOGGING),
-    ("Observation", OBSERVATION),
+    ("Observation", MONITORING),
     *telemetry.SECTIONS,
     ("Memory and expiry", MEMORY),
     ("Encodings", ENCODINGS),

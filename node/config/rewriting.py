@@ -35,18 +35,20 @@ def _keep(words: Sequence[bytes]) -> str:
 class _Draft:
     """The new file's lines while it is being built.
 
-    `places` contains, by subject, the indexes of old lines that are not replaced yet. `signed` is
-    true if the file contains the signature.
+    `positions` contains, by subject, the indexes of old lines that are not replaced yet. `signed`
+    is true if the file contains the signature.
     """
 
-    __slots__ = ("lines", "places", "signed")
+    __slots__ = ("lines", "positions", "signed")
 
     def __init__(self) -> None:
         self.lines: list[bytes] = []
-        self.places: dict[str, list[int]] = {}
+        self.positions: dict[str, list[int]] = {}
         self.signed = False
 
-    def read(self, config: Config, content: bytes, about: Callable[[Sequence[bytes]], str]) -> None:
+    def read(
+        self, config: Config, content: bytes, subject_of: Callable[[Sequence[bytes]], str]
+    ) -> None:
         """Copy the old file and record the lines of each directive."""
         if not content:
             return
@@ -60,13 +62,13 @@ class _Draft:
             name = decode(words[0]).lower() if words else ""
             directive = config.find(name)
             if directive is not None:
-                self.places.setdefault(directive.name, []).append(len(self.lines))
+                self.positions.setdefault(directive.name, []).append(len(self.lines))
             elif name not in STATEMENTS:
                 line = b"# ??? " + line
             elif name == "user" and config.user_sources:
-                self.places.setdefault(name, []).append(len(self.lines))
-            elif words and (subject := about(words)):
-                self.places.setdefault(subject, []).append(len(self.lines))
+                self.positions.setdefault(name, []).append(len(self.lines))
+            elif words and (subject := subject_of(words)):
+                self.positions.setdefault(subject, []).append(len(self.lines))
             self.lines.append(line)
 
     def put(self, subject: str, line: bytes, force: bool) -> None:
@@ -74,9 +76,9 @@ class _Draft:
 
         If there is none, append the line if `force` is true.
         """
-        places = self.places.get(subject)
-        if places:
-            self.lines[places.pop(0)] = line
+        positions = self.positions.get(subject)
+        if positions:
+            self.lines[positions.pop(0)] = line
         elif force:
             if not self.signed:
                 self.lines.append(SIGNATURE)
@@ -85,9 +87,9 @@ class _Draft:
 
     def finish(self) -> bytes:
         """Return the content of the new file."""
-        for places in self.places.values():
-            for place in places:
-                self.lines[place] = b""
+        for positions in self.positions.values():
+            for position in positions:
+                self.lines[position] = b""
         content = bytearray()
         empty = False
         for line in self.lines:
@@ -115,15 +117,15 @@ def merge(
     config: Config,
     content: bytes,
     lines: Sequence[Line],
-    about: Callable[[Sequence[bytes]], str] = _keep,
+    subject_of: Callable[[Sequence[bytes]], str] = _keep,
 ) -> bytes:
     """Return the new content of the config file, given its present content and the new lines.
 
-    `about` returns the subject of a statement that is not a directive, given its words. Statements
-    without a subject are kept.
+    `subject_of` returns the subject of a statement that is not a directive, given its words.
+    Statements without a subject are kept.
     """
     draft = _Draft()
-    draft.read(config, content, about)
+    draft.read(config, content, subject_of)
     for subject, line, force in lines:
         draft.put(subject, line, force)
     return draft.finish()

@@ -118,13 +118,13 @@ class Config:
         self._directory = directory or str(Path.cwd())
         self._directives: dict[str, Directive] = {}
         self._primary: dict[str, Directive] = {}
-        # Never modified in place: `_hold` replaces the whole mapping.
+        # Never modified in place: `_store` replaces the whole mapping.
         self._values: Mapping[str, Value] = {}
         self._listeners: dict[str, list[Listener]] = {}
         self._set_listeners: dict[str, Callable[[], None]] = {}
         self._statements: list[Statement] = []
         # By directive: where its last line is, and how many statements were read before it.
-        self._places: dict[str, tuple[str, int]] = {}
+        self._locations: dict[str, tuple[str, int]] = {}
         # They return the `user` lines for CONFIG REWRITE, and whether to add each if the file has
         # none. Without a source, those of the file stay.
         self.user_sources: list[Callable[[], Sequence[tuple[bytes, bool]]]] = []
@@ -142,11 +142,11 @@ class Config:
         self._early_warnings = []
 
     @property
-    def held(self) -> Mapping[str, Value]:
+    def snapshot(self) -> Mapping[str, Value]:
         """The values of all directives: the same object until one of them changes."""
         return self._values
 
-    def _hold(self, values: Mapping[str, Value]) -> None:
+    def _store(self, values: Mapping[str, Value]) -> None:
         self._values = {**self._values, **values}
 
     # Declaring
@@ -160,7 +160,7 @@ class Config:
                 self._directives[name] = directive
             self._primary[directive.name] = directive
             defaults[directive.name] = directive.default
-        self._hold(defaults)
+        self._store(defaults)
 
     def directives(self) -> list[Directive]:
         """Return all directives in the order of their declaration."""
@@ -198,7 +198,7 @@ class Config:
         assert isinstance(value, str)
         return value
 
-    def octets(self, name: str) -> bytes:
+    def raw_bytes(self, name: str) -> bytes:
         """Return a text directive as the original bytes from the file or the command."""
         return encode(self.text(name))
 
@@ -234,7 +234,7 @@ class Config:
         """Return the absolute path of the file that a text directive names, relative to `dir`."""
         return str(Path(self.text("dir"), self.text(name)))
 
-    def keep_in_place(self, name: str) -> None:
+    def pin_path(self, name: str) -> None:
         """Make an immutable directive name its file by its full path once `dir` changes.
 
         Otherwise a restart after CONFIG REWRITE would look for the file in the new folder.
@@ -242,7 +242,7 @@ class Config:
         path = self.path(name)
         self.on_change("dir", lambda: self.adopt(name, path))
 
-    def written(self, name: str) -> bytes:
+    def formatted(self, name: str) -> bytes:
         """Return the value as CONFIG GET replies it."""
         directive = self._directives[name]
         return encode(directive.write(self.value(directive.name)))
@@ -263,17 +263,17 @@ class Config:
                 directive = self.find(decode(pattern))
                 if directive is not None and pattern.lower() not in seen:
                     seen.add(pattern.lower())
-                    found[pattern] = self.written(directive.name)
+                    found[pattern] = self.formatted(directive.name)
                 continue
             matches = compile(pattern)
             for name, directive in self._directives.items():
                 octets = encode(name)
                 if matches(octets) and not directive.hidden and octets not in seen:
                     seen.add(octets)
-                    found[octets] = self.written(directive.name)
+                    found[octets] = self.formatted(directive.name)
         return found
 
-    def idle(self) -> list[str]:
+    def ignored_directives(self) -> list[str]:
         """Return the directives that differ from their defaults but have no effect here."""
         return [
             directive.name
@@ -316,33 +316,33 @@ class Config:
         directives = self._admit(pairs, local, loading)
         before = {directive.name: self.value(directive.name) for directive in directives}
         changed: list[str] = []
-        told: list[Listener] = []
-        suspect = ""
+        notified: list[Listener] = []
+        culprit = ""
         try:
             for directive, (name, text) in zip(directives, pairs, strict=True):
-                suspect = name.lower()
+                culprit = name.lower()
                 words = [text]
                 if directive.multiple:
                     words = text.split(" ") if text else []
                 value = directive.parse(words, before[directive.name])
-                self._hold({directive.name: value})
+                self._store({directive.name: value})
                 if value != before[directive.name] or directive.volatile:
                     changed.append(directive.name)
-            for suspect in changed:
-                for listener in self._listeners.get(suspect, ()):
-                    if listener not in told:
-                        told.append(listener)
+            for culprit in changed:
+                for listener in self._listeners.get(culprit, ()):
+                    if listener not in notified:
+                        notified.append(listener)
                         listener()
         except Exception as error:
-            if told:
+            if notified:
                 self.warn(
                     "Failed applying new configuration. Possibly related to new "
-                    f"{suspect} setting. Restoring previous settings."
+                    f"{culprit} setting. Restoring previous settings."
                 )
-            self._hold(before)
-            self._tell_again(told)
+            self._store(before)
+            self._notify_again(notified)
             if isinstance(error, ConfigError):
-                raise SetError(_refusal(suspect, str(error))) from None
+                raise SetError(_refusal(culprit, str(error))) from None
             raise
         self.loaded.update(directive.name for directive in directives)
         for directive in directives:
@@ -354,26 +354,26 @@ class Config:
     ) -> list[Directive]:
         directives: list[Directive] = []
         refusal = ""
-        too_early = False
+        is_denied_while_loading = False
         for name, _ in pairs:
             directive = self.find(name)
             if directive is None:
-                if not refusal and not too_early:
+                if not refusal and not is_denied_while_loading:
                     shown = name.partition("\0")[0]
                     refusal = f"Unknown option or number of arguments for CONFIG SET - '{shown}'"
                 break
-            if refusal or too_early:
+            if refusal or is_denied_while_loading:
                 continue
             if not directive.mutable:
                 refusal = _refusal(name, "can't set immutable config")
             elif directive.protected and not self._allows_protected(local):
                 refusal = _refusal(name, "can't set protected config")
             elif loading and directive.deny_loading:
-                too_early = True
+                is_denied_while_loading = True
             elif directive in directives:
                 refusal = _refusal(name, "duplicate parameter")
             directives.append(directive)
-        if too_early:
+        if is_denied_while_loading:
             raise LoadingError
         if refusal:
             raise SetError(refusal)
@@ -383,7 +383,7 @@ class Config:
         allowed = self.text("enable-protected-configs")
         return allowed == "yes" or (allowed == "local" and local)
 
-    def _tell_again(self, listeners: list[Listener]) -> None:
+    def _notify_again(self, listeners: list[Listener]) -> None:
         for listener in listeners:
             try:
                 listener()
@@ -395,7 +395,7 @@ class Config:
 
         The bounds are not checked, and no listener is called.
         """
-        self._hold({self._directives[name].name: value})
+        self._store({self._directives[name].name: value})
 
     # Reading files and the command line
 
@@ -427,7 +427,7 @@ class Config:
 
     def overrides(self, name: str, statement: Statement) -> bool:
         """Return whether a directive was set after a statement, in another file or as an option."""
-        origin, before = self._places.get(name, ("", 0))
+        origin, before = self._locations.get(name, ("", 0))
         return origin != statement.origin and statement in self._statements[:before]
 
     def _read_one(self, path: str, depth: int) -> None:
@@ -469,9 +469,9 @@ class Config:
             if directive.multiple and len(words) == 1 and words[0]:
                 # All arguments may stand in one pair of quotes.
                 words = tuple(map(decode, split_words(encode(words[0])) or ()))
-            self._hold({directive.name: directive.accumulate(words, current, first)})
+            self._store({directive.name: directive.accumulate(words, current, first)})
             self.loaded.add(directive.name)
-            self._places[directive.name] = (statement.origin, len(self._statements))
+            self._locations[directive.name] = (statement.origin, len(self._statements))
         elif name in DEPRECATED and len(words) == 1:
             return
         elif name == "include" and len(words) == 1:

@@ -96,7 +96,7 @@ class SavePoints(Directive):
 
     def ignores(self, value: Value) -> bool:
         """Like the base method, but having no save points is never ignored."""
-        return not self.meaning and value not in (self.default, ())
+        return not self.has_effect and value not in (self.default, ())
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
         """Return one line for each pair."""

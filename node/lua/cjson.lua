@@ -344,18 +344,18 @@ end
 
 -- Options: each function sets those that are given, and returns all of its own.
 
-local function take_arguments(most, ...)
-    if select("#", ...) > most then
-        checks.fail_argument(most + 1, "found too many arguments")
+local function take_arguments(maximum, ...)
+    if select("#", ...) > maximum then
+        checks.fail_argument(maximum + 1, "found too many arguments")
     end
     return ...
 end
 
-local function set_integer(options, name, least, most, number, ...)
+local function set_integer(options, name, minimum, maximum, number, ...)
     if select(number, ...) ~= nil then
         local value = checks.int(number, ...)
-        if value < least or value > most then
-            checks.fail_argument(1, format("expected integer between %d and %d", least, most))
+        if value < minimum or value > maximum then
+            checks.fail_argument(1, format("expected integer between %d and %d", minimum, maximum))
         end
         options[name] = value
     end
@@ -387,24 +387,24 @@ local function new()
         return new()
     end
 
-    local function offer_integer(field, name, least, most)
+    local function define_integer_option(field, name, minimum, maximum)
         cjson[name] = function(...)
-            return (set_integer(options, field, least, most, 1, take_arguments(1, ...)))
+            return (set_integer(options, field, minimum, maximum, 1, take_arguments(1, ...)))
         end
     end
 
-    local function offer_choice(field, name, words)
+    local function define_choice_option(field, name, words)
         cjson[name] = function(...)
             return (set_choice(options, field, words, 1, take_arguments(1, ...)))
         end
     end
 
-    offer_integer("encode_depth", "encode_max_depth", 1, 2 ^ 31 - 1)
-    offer_integer("decode_depth", "decode_max_depth", 1, 2 ^ 31 - 1)
-    offer_integer("precision", "encode_number_precision", 1, 14)
-    offer_choice("keep_buffer", "encode_keep_buffer", SWITCH)
-    offer_choice("encode_invalid", "encode_invalid_numbers", SWITCH_OR_NULL)
-    offer_choice("decode_invalid", "decode_invalid_numbers", SWITCH)
+    define_integer_option("encode_depth", "encode_max_depth", 1, 2 ^ 31 - 1)
+    define_integer_option("decode_depth", "decode_max_depth", 1, 2 ^ 31 - 1)
+    define_integer_option("precision", "encode_number_precision", 1, 14)
+    define_choice_option("keep_buffer", "encode_keep_buffer", SWITCH)
+    define_choice_option("encode_invalid", "encode_invalid_numbers", SWITCH_OR_NULL)
+    define_choice_option("decode_invalid", "decode_invalid_numbers", SWITCH)
 
     function cjson.encode_sparse_array(...)
         take_arguments(3, ...)

@@ -5,7 +5,7 @@ local byte, char, concat, floor, next, select, type, unpack =
     string.byte, string.char, table.concat, math.floor, next, select, type, unpack
 local to_bytes, split = numbers.to_bytes, numbers.split
 
-local MOST_NESTED = 16
+local MAX_NESTING = 16
 -- Lua's stack has this many places. Arguments and results take one each.
 local STACK = 8000
 
@@ -91,7 +91,7 @@ local function pack_value(parts, count, value, nested)
         parts[count] = pack_number(value)
     elseif kind == "boolean" then
         parts[count] = value and "\195" or "\194"
-    elseif kind ~= "table" or nested == MOST_NESTED then
+    elseif kind ~= "table" or nested == MAX_NESTING then
         parts[count] = "\192"
     else
         local length, is_array = count_elements(value)

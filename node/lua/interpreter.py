@@ -21,7 +21,7 @@ if USE_C:
     from sentrio.node.native.lua_libraries import Machine
 
 NEVER: Final = (1 << 63) - 1
-USUAL_STACK_BYTES: Final = 8 * 1024 * 1024
+DEFAULT_STACK_BYTES: Final = 8 * 1024 * 1024
 
 
 class Interpreter:
@@ -112,6 +112,6 @@ def _choose_stack_limit() -> int:
     where its pattern was checked. The rest is for Python, and for the calls that Lua limits itself.
     """
     size = resource.getrlimit(resource.RLIMIT_STACK)[0]
-    if not 0 < size < USUAL_STACK_BYTES:
-        size = USUAL_STACK_BYTES
+    if not 0 < size < DEFAULT_STACK_BYTES:
+        size = DEFAULT_STACK_BYTES
     return size * 3 // 8

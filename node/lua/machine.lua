@@ -8,12 +8,12 @@ local INSTRUCTIONS = 10000
 
 local api, scripts = {}, {}
 local machine = { api = api, rawget = rawget, limit = 0, stack_limit = 0 }
-local look_at_clock, end_script, explain, globals
+local check_clock, end_script, explain, globals
 
 -- Hooks belong to one coroutine.
 function coroutine.create(start)
     local thread = create(start)
-    sethook(thread, look_at_clock, "", INSTRUCTIONS)
+    sethook(thread, check_clock, "", INSTRUCTIONS)
     return thread
 end
 
@@ -51,10 +51,10 @@ end
 function machine.watch(pause)
     end_script = function(problem)
         -- A script may catch the error, but gets no further.
-        sethook(look_at_clock, "l", 1)
+        sethook(check_clock, "l", 1)
         error({ err = problem or pause() }, 0)
     end
-    look_at_clock = function()
+    check_clock = function()
         local problem = getinfo(2, "S").source ~= "=machine" and pause()
         if problem then
             end_script(problem)
@@ -104,7 +104,7 @@ function machine.run(number, is_passing, keys, arguments)
         globals.KEYS, globals.ARGV = keys, arguments
         start = script
     end
-    sethook(look_at_clock, "", INSTRUCTIONS)
+    sethook(check_clock, "", INSTRUCTIONS)
     local succeeded, result = xpcall(start, explain)
     sethook()
     if succeeded or type(result) ~= "table" then

@@ -54,17 +54,17 @@ local function round(value)
 end
 
 -- Return a number's sign, exponent and fraction, as a format of IEEE 754 has them.
-local function to_fields(value, fraction_bits, largest_exponent)
+local function to_fields(value, fraction_bits, max_exponent)
     local sign = (value < 0 or value == 0 and 1 / value < 0) and 1 or 0
     if value ~= value then
-        return 1, largest_exponent, 2 ^ (fraction_bits - 1)
+        return 1, max_exponent, 2 ^ (fraction_bits - 1)
     elseif value == 0 then
         return sign, 0, 0
     elseif value == 1 / 0 or value == -1 / 0 then
-        return sign, largest_exponent, 0
+        return sign, max_exponent, 0
     end
     local fraction, exponent = frexp(value < 0 and -value or value)
-    exponent = exponent + (largest_exponent - 1) / 2 - 1
+    exponent = exponent + (max_exponent - 1) / 2 - 1
     if exponent <= 0 then -- A subnormal number.
         fraction, exponent = round(ldexp(fraction, fraction_bits + exponent)), 0
     else
@@ -73,21 +73,21 @@ local function to_fields(value, fraction_bits, largest_exponent)
     if fraction == 2 ^ fraction_bits then -- Rounded up to the next power of two.
         fraction, exponent = 0, exponent + 1
     end
-    if exponent >= largest_exponent then
-        return sign, largest_exponent, 0
+    if exponent >= max_exponent then
+        return sign, max_exponent, 0
     end
     return sign, exponent, fraction
 end
 
 -- Return the number with these fields.
-local function from_fields(sign, exponent, fraction, fraction_bits, largest_exponent)
+local function from_fields(sign, exponent, fraction, fraction_bits, max_exponent)
     local value
-    if exponent == largest_exponent then
+    if exponent == max_exponent then
         value = fraction == 0 and 1 / 0 or 0 / 0
     elseif exponent == 0 then
-        value = ldexp(fraction, 1 - (largest_exponent - 1) / 2 - fraction_bits)
+        value = ldexp(fraction, 1 - (max_exponent - 1) / 2 - fraction_bits)
     else
-        value = ldexp(1 + fraction / 2 ^ fraction_bits, exponent - (largest_exponent - 1) / 2)
+        value = ldexp(1 + fraction / 2 ^ fraction_bits, exponent - (max_exponent - 1) / 2)
     end
     return sign == 1 and -value or value
 end

@@ -22,8 +22,8 @@ from sentrio.node.lua.conversion import (
 )
 from sentrio.node.protocol.resp import Error, Reply
 
-DEEPEST: Final = 200
-LOWEST: Final = -(1 << 63)
+MAX_REPLY_DEPTH: Final = 200
+INT64_MIN: Final = -(1 << 63)
 # What a value of a result counts towards the limit, beside its text. As in machine.c.
 VALUE_BYTES: Final = 16
 TABLE_BYTES: Final = 56
@@ -51,7 +51,7 @@ class PortableMachine:
         self._machine = machine
         self._run: lua51.LuaFunction = machine[b"run"]
         self._get: lua51.LuaFunction = machine[b"rawget"]
-        machine[b"watch"](self._watch)
+        machine[b"watch"](self._check_clock)
 
     @property
     def used(self) -> int:
@@ -64,8 +64,8 @@ class PortableMachine:
         def call(count: int, arguments: lua51.LuaTable) -> tuple[object, bool]:
             if not self.pause_at:
                 return None, True
-            given = [self._take_argument(arguments[at + 1], kind, 2) for at in range(count)]
-            reply = self._give(function(given))
+            given = [self._from_lua_argument(arguments[at + 1], kind, 2) for at in range(count)]
+            reply = self._to_lua(function(given))
             return reply, not self.pause_at
 
         self._machine[b"define"](name, call, bool(kind & RAISING), bool(kind & SILENT))
@@ -81,7 +81,7 @@ class PortableMachine:
         self.resp3 = False
         self._machine[b"limit"] = self.limit
         self._machine[b"stack_limit"] = self.stack_limit
-        tables = self._give(keys), self._give(arguments)
+        tables = self._to_lua(keys), self._to_lua(arguments)
         self._runtime.set_max_memory(self.limit, total=True)
         try:
             succeeded, result, *details = self._run(number, passing, *tables)
@@ -92,7 +92,7 @@ class PortableMachine:
         if succeeded:
             self._copied = 0
             try:
-                return self._take(result, DEEPEST)
+                return self._to_reply(result, MAX_REPLY_DEPTH)
             except MemoryError:
                 return NO_MEMORY
         if not details:  # the explanation has failed
@@ -101,20 +101,22 @@ class PortableMachine:
         text = result if isinstance(result, bytes) else b"ERR unknown error"
         return text, bool(is_counted), source, line or 0
 
-    def _watch(self) -> bytes | None:
+    def _check_clock(self) -> bytes | None:
         if time.monotonic_ns() < self.pause_at:
             return None
         return self._pause()
 
-    def _give(self, value: Value) -> object:
+    def _to_lua(self, value: Value) -> object:
         """Return a value for Lua, with tables in place of lists and dictionaries."""
         if isinstance(value, list):
-            return self._runtime.table_from([self._give(item) for item in value])
+            return self._runtime.table_from([self._to_lua(item) for item in value])
         if isinstance(value, dict):
-            return self._runtime.table_from({key: self._give(each) for key, each in value.items()})
+            return self._runtime.table_from(
+                {key: self._to_lua(each) for key, each in value.items()}
+            )
         return value
 
-    def _take_argument(self, value: Any, kind: int, depth: int) -> object:
+    def _from_lua_argument(self, value: Any, kind: int, depth: int) -> object:
         """Return an argument of a function as :data:`.interpreter.Function` gets it."""
         if isinstance(value, bytes):
             return value
@@ -131,7 +133,9 @@ class PortableMachine:
             return int(self._machine[b"keep"](value))
         if type_ == "table" and depth:
             return {
-                self._take_argument(key, kind, 0): self._take_argument(each, kind, depth - 1)
+                self._from_lua_argument(key, kind, 0): self._from_lua_argument(
+                    each, kind, depth - 1
+                )
                 for key, each in value.items()
             }
         return None
@@ -142,50 +146,52 @@ class PortableMachine:
         if 0 < self.limit < self._copied:
             raise MemoryError
 
-    def _take(self, value: Any, depth: int) -> Reply:
+    def _to_reply(self, value: Any, depth: int) -> Reply:
         """Return the reply that a script's result stands for. Raises MemoryError."""
         self._count_copy(VALUE_BYTES + (len(value) if isinstance(value, bytes) else 0))
         if isinstance(value, bool):
             return value if self.resp3 else (1 if value else None)
         if isinstance(value, (int, float)):
-            return int(value) if -(2.0**63) <= value < 2.0**63 else LOWEST
+            return int(value) if -(2.0**63) <= value < 2.0**63 else INT64_MIN
         if isinstance(value, bytes):
             return value
         if lua51.lua_type(value) != "table":
             return None
         if not depth:
             return Error(b"ERR reached lua stack limit")
-        return self._take_table(value, depth - 1)
+        return self._table_to_reply(value, depth - 1)
 
-    def _take_table(self, table: lua51.LuaTable, depth: int) -> Reply:
+    def _table_to_reply(self, table: lua51.LuaTable, depth: int) -> Reply:
         get = self._get
         self._count_copy(TABLE_BYTES)
         if isinstance(get(table, b"err"), bytes):
             kind = b"counted_err" if get(table, b"ignore_error_stats_update") else b"err"
-            return self._make(kind, self._take(get(table, b"err"), depth))
+            return self._make(kind, self._to_reply(get(table, b"err"), depth))
         if isinstance(get(table, b"ok"), bytes):
-            return self._make(b"ok", self._take(get(table, b"ok"), depth))
+            return self._make(b"ok", self._to_reply(get(table, b"ok"), depth))
         number = get(table, b"double")
         if isinstance(number, (int, float)) and not isinstance(number, bool):
             return float(number)
         for kind in (b"map", b"set"):
             if lua51.lua_type(get(table, kind)) == "table":
-                return self._make(kind, self._take_fields(get(table, kind), depth, kind == b"map"))
+                return self._make(
+                    kind, self._fields_to_replies(get(table, kind), depth, kind == b"map")
+                )
         if isinstance(get(table, b"big_number"), bytes):
-            return self._make(b"big_number", self._take(get(table, b"big_number"), depth))
+            return self._make(b"big_number", self._to_reply(get(table, b"big_number"), depth))
         if lua51.lua_type(get(table, b"verbatim_string")) == "table":
-            parts = self._take_fields(get(table, b"verbatim_string"), depth, True)
+            parts = self._fields_to_replies(get(table, b"verbatim_string"), depth, True)
             return self._make(b"verbatim_string", parts)
         items: list[Reply] = []
         while (item := get(table, len(items) + 1)) is not None:
-            items.append(self._take(item, depth))
+            items.append(self._to_reply(item, depth))
         return items
 
-    def _take_fields(self, table: lua51.LuaTable, depth: int, values: bool) -> list[Reply]:
+    def _fields_to_replies(self, table: lua51.LuaTable, depth: int, values: bool) -> list[Reply]:
         """Return a table's keys, with each one's value after it if wanted."""
         items = []
         for key, value in table.items():
-            items.append(self._take(key, depth))
+            items.append(self._to_reply(key, depth))
             if values:
-                items.append(self._take(value, depth))
+                items.append(self._to_reply(value, depth))
         return items

@@ -65,7 +65,7 @@ local function loadable_text(...)
     return text, name
 end
 
-local function loadable_pieces(...)
+local function loadable_reader(...)
     local read, name = ...
     if type(read) ~= "function" then
         return ...
@@ -77,12 +77,12 @@ local function loadable_pieces(...)
     end
     local first = true
     return function()
-        local piece = read()
-        if first and type(piece) == "string" and byte(piece) == 27 then
-            piece = " " .. piece
+        local chunk = read()
+        if first and type(chunk) == "string" and byte(chunk) == 27 then
+            chunk = " " .. chunk
         end
         first = false
-        return piece
+        return chunk
     end, name
 end
 
@@ -126,7 +126,7 @@ local function seal(additions)
     setmetatable(globals, { __index = miss, __metatable = protect({ __index = miss }) })
     local view = protect(globals)
     globals._G = view
-    globals.load = guards.compiling(load, loadable_pieces, view, "load")
+    globals.load = guards.compiling(load, loadable_reader, view, "load")
     globals.loadstring = guards.compiling(loadstring, loadable_text, view, "loadstring")
     -- lupa looks for a global `debug` before each call, and an error there would end the process.
     -- So the runtime's own globals are not the view, but nothing.

@@ -560,9 +560,9 @@ class MasterLink:
         return Introduction(
             port,
             READABLE_VERSION,
-            config.octets("replica-announce-ip"),
-            config.octets("masteruser"),
-            config.octets("masterauth"),
+            config.raw_bytes("replica-announce-ip"),
+            config.raw_bytes("masteruser"),
+            config.raw_bytes("masterauth"),
             self.node_id.encode(),
             b"" if self._engine.cluster is None else self._engine.cluster.node_id.encode(),
             self.safeguard.make_claim(),

@@ -381,7 +381,13 @@ class Replication(Component):
         if self.is_replica or self.master_side.replicas:
             return object()  # never cached: sentinels choose a replica by these fields
         history = self.history
-        return history.id, history.offset, history.backlog, self.failover.state, self._config.held
+        return (
+            history.id,
+            history.offset,
+            history.backlog,
+            self.failover.state,
+            self._config.snapshot,
+        )
 
     def _collect(self) -> Fields:
         history = self.history

@@ -31,7 +31,7 @@ def name_flags(flags: int) -> list[bytes]:
     return [name for name, flag in FLAGS.items() if flags & flag]
 
 
-def read_script_line(text: bytes) -> tuple[int | None, bytes]:
+def parse_script_shebang(text: bytes) -> tuple[int | None, bytes]:
     """Return the flags of a script's first line, and the script with that line empty.
 
     The flags are None if the script does not begin with ``#!``. Raises ReplyError.

@@ -25,9 +25,9 @@ from sentrio.node.protocol.words import split_words
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, dump_libraries, is_common, load_libraries
 from sentrio.node.scripting.api import LEVELS, TARGETS, VERSION, Api, as_text
-from sentrio.node.scripting.flags import FLAGS, NO_WRITES, name_flags, read_script_line
+from sentrio.node.scripting.flags import FLAGS, NO_WRITES, name_flags, parse_script_shebang
 from sentrio.node.scripting.runner import Script
-from sentrio.node.scripting.scripts import CHANGED_KEYS, READ_KEYS, READING, WRITING, Scripts
+from sentrio.node.scripting.scripts import CHANGED_KEYS, READ_FLAGS, READ_KEYS, WRITE_FLAGS, Scripts
 from sentrio.node.services.diagnostics.figures import ScriptUsage
 
 if TYPE_CHECKING:
@@ -41,13 +41,13 @@ NAME: Final = re.compile(rb"[A-Za-z0-9_]+\Z")
 NAME_RULE: Final = (
     b"can only contain letters, numbers, or underscores(_) and must be at least one character long"
 )
-MANAGING: Final = "noscript write denyoom"
+LOAD_FLAGS: Final = "noscript write denyoom"
 ALL_SHARDS: Final = ("request_policy:all_shards", "response_policy:all_succeeded")
 
 # What is left of `redis` while a library is loaded.
 LOADING_NAMES: Final = (b"register_function", b"log", *LEVELS, *VERSION)
 # How long the text of a library may run, in nanoseconds (FUNCTION LOAD).
-LOADING_NS: Final = 500_000_000
+LOAD_TIMEOUT_NS: Final = 500_000_000
 
 HELP: Final = (
     "DELETE <library>",
@@ -97,7 +97,7 @@ class Functions(Component):
         self._loading: Library | None = None  # the library whose text is running
         # The functions that the interpreter keeps for it: its text, and those given to
         # `register_function`, successfully or not.
-        self._given: list[int] = []
+        self._handles: list[int] = []
         for name in (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro"):
             self.engine.table.flag_readers[name] = self._read_flags
 
@@ -134,7 +134,7 @@ class Functions(Component):
             flags = None if script is None else script.flags
         else:
             with contextlib.suppress(ReplyError):
-                flags, _ = read_script_line(argv[1])
+                flags, _ = parse_script_shebang(argv[1])
         if flags is None:
             return command.flags
         return command.flags & ~MAY_REPLICATE | (0 if flags & NO_WRITES else WRITE)
@@ -165,7 +165,7 @@ class Functions(Component):
 
         ``is_replayed``: a master has accepted it, so it may take any time and memory here.
         """
-        name, body = read_library_line(text)
+        name, body = parse_library_shebang(text)
         if is_new and name in self.libraries:
             raise ReplyError(b"ERR Library '%b' already exists" % name)
         if self.interpreter is None:
@@ -182,9 +182,9 @@ class Functions(Component):
         except CompileError as error:
             raise ReplyError(b"ERR Error compiling function: " + error.text) from None
         library = self._loading = Library(name, text)
-        self._given = [number]
+        self._handles = [number]
         machine = interpreter.machine
-        deadline = self.engine.clock.monotonic_ns() + LOADING_NS
+        deadline = self.engine.clock.monotonic_ns() + LOAD_TIMEOUT_NS
         machine.pause_at = NEVER_NS if is_replayed else deadline
         machine.limit = 0 if is_replayed else self._runner.memory_limit
         try:
@@ -192,7 +192,7 @@ class Functions(Component):
         finally:
             self._loading = None
         used = set() if type(result) is tuple else {s.number for s in library.functions.values()}
-        for given in self._given:
+        for given in self._handles:
             if given not in used:
                 interpreter.forget(given)
         if type(result) is tuple:
@@ -208,7 +208,7 @@ class Functions(Component):
         interpreter = self.interpreter
         if library is None or interpreter is None:  # a function has kept it in a local variable
             return _error(b"redis.register_function can only be called on FUNCTION LOAD command")
-        self._given += find_functions(arguments)
+        self._handles += find_functions(arguments)
         given = read_registration(arguments)
         if isinstance(given, bytes):
             return _error(given)
@@ -227,7 +227,7 @@ class Functions(Component):
         if old is not None and not replacing:
             self._release(library)
             raise ReplyError(b"ERR Library %b already exists" % library.name)
-        taken = self.functions.keys() - _fold(old)
+        taken = self.functions.keys() - _by_lower_name(old)
         for name in library.functions:
             if name.lower() in taken:
                 self._release(library)
@@ -235,11 +235,11 @@ class Functions(Component):
         if old is not None:
             self._remove(old)
         self.libraries[library.name] = library
-        self.functions.update(_fold(library))
+        self.functions.update(_by_lower_name(library))
 
     def _remove(self, library: Library) -> None:
         del self.libraries[library.name]
-        for name in _fold(library):
+        for name in _by_lower_name(library):
             del self.functions[name]
         self._release(library)
 
@@ -260,7 +260,7 @@ class Functions(Component):
     @GROUP.command(
         "function|load",
         -3,
-        MANAGING,
+        LOAD_FLAGS,
         since="7.0.0",
         complexity="O(1) (considering compilation time is redundant)",
         summary="Creates a library.",
@@ -367,7 +367,7 @@ class Functions(Component):
     @GROUP.command(
         "function|restore",
         -3,
-        MANAGING,
+        LOAD_FLAGS,
         since="7.0.0",
         complexity="O(N) where N is the number of functions on the payload",
         summary="Restores all libraries from a payload.",
@@ -473,7 +473,7 @@ class Functions(Component):
     @GROUP.command(
         "fcall",
         -3,
-        WRITING,
+        WRITE_FLAGS,
         keys=[CHANGED_KEYS],
         since="7.0.0",
         complexity="Depends on the function that is executed.",
@@ -487,7 +487,7 @@ class Functions(Component):
     @GROUP.command(
         "fcall_ro",
         -3,
-        READING,
+        READ_FLAGS,
         keys=[READ_KEYS],
         since="7.0.0",
         complexity="Depends on the function that is executed.",
@@ -503,7 +503,7 @@ def _error(text: bytes) -> Value:
     return {b"err": b"ERR " + text}
 
 
-def _fold(library: Library | None) -> dict[bytes, Script]:
+def _by_lower_name(library: Library | None) -> dict[bytes, Script]:
     """Return a library's functions by name in lower case: calls ignore the case."""
     if library is None:
         return {}
@@ -526,7 +526,7 @@ def describe(library: Library, with_code: bool) -> Reply:
     return Map([*fields, b"library_code", library.text] if with_code else fields)
 
 
-def read_library_line(text: bytes) -> tuple[bytes, bytes]:
+def parse_library_shebang(text: bytes) -> tuple[bytes, bytes]:
     """Return the name in a library's first line, and the library with that line empty.
 
     Raises ReplyError.

@@ -67,13 +67,13 @@ _CHECKS: Final = Group("scripting")
 
 
 @_CHECKS.command("script", 1, since="", summary="")
-def _stand_in(ctx: Session, argv: list[bytes]) -> Reply:
+def _placeholder(ctx: Session, argv: list[bytes]) -> Reply:
     """Stand for a script when guards are asked about it."""
 
 
 def _make_check(flags: int | None) -> Command:
     """Return a command with the flags that follow from a script's."""
-    command = Command(_CHECKS.specs[0], _stand_in)
+    command = Command(_CHECKS.specs[0], _placeholder)
     if flags is not None:
         if not flags & NO_WRITES:
             command.flags |= WRITE | (0 if flags & ALLOW_OOM else DENYOOM)
@@ -106,7 +106,7 @@ class Script:
         self.check = _make_check(flags)  # what guards are asked about
 
 
-class Run:
+class ScriptRun:
     """The state of a running script."""
 
     __slots__ = (
@@ -146,7 +146,7 @@ class Runner:
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
-        self.run: Run | None = None  # the running or suspended script
+        self.run: ScriptRun | None = None  # the running or suspended script
         # The client of commands that scripts call.
         self.client = Session(engine, 0, engine.keyspace.databases[0])
         self.client.socket.address = b"?:0"
@@ -174,17 +174,17 @@ class Runner:
 
         The reply is NO_REPLY if the script takes long, and the client gets it later.
         """
-        refusal = self._refuse(caller, argv, script, read_only)
+        refusal = self._check_script(caller, argv, script, read_only)
         if refusal is not None:
             return self._fail(caller, refusal, False)
         read_only = read_only or bool(script.flags and script.flags & NO_WRITES)
-        run = Run(script, argv, caller, read_only, self.engine.is_full)
+        run = ScriptRun(script, argv, caller, read_only, self.engine.is_full)
         caller.asking = False
         return self.engine.suspension.run(
             caller, argv, partial(self._execute, run, keys, arguments)
         )
 
-    def _execute(self, run: Run, keys: list[bytes], arguments: list[bytes]) -> Reply:
+    def _execute(self, run: ScriptRun, keys: list[bytes], arguments: list[bytes]) -> Reply:
         engine = self.engine
         caller = run.caller
         client = self.client
@@ -200,8 +200,8 @@ class Runner:
         began = engine.ended_ns
         self._pause_ns = machine.pause_at = began + FIRST_SLICE_NS
         machine.limit = self.memory_limit
-        is_alone = not engine.propagation.in_unit
-        if is_alone:
+        opens_unit = not engine.propagation.in_unit
+        if opens_unit:
             engine.propagation.begin_unit()
         self.run = run
         if keys and engine.cluster is not None:
@@ -211,7 +211,7 @@ class Runner:
         finally:
             self.run = None
             client.caller = None
-            if is_alone:
+            if opens_unit:
                 engine.propagation.end_unit()
         if machine.used > self.memory_limit // 2:
             script.interpreter.collect()
@@ -252,7 +252,7 @@ class Runner:
 
     # Checks before a script.
 
-    def _refuse(
+    def _check_script(
         self, caller: Session, argv: list[bytes], script: Script, read_only: bool
     ) -> bytes | None:
         """Return the error of a script that cannot run now, or None.
@@ -311,7 +311,7 @@ class Runner:
                 command, b"ERR Write commands are not allowed from read-only scripts."
             )
         if engine.guards.is_active:
-            problem = self._check(run, command, argv)
+            problem = self._check_command(run, command, argv)
             if problem is not None:
                 return self._reject(command, problem)
         if flags & WRITE:
@@ -353,7 +353,7 @@ class Runner:
         self.engine.statistics.count_error(text)
         return make_error(text)
 
-    def _check(self, run: Run, command: Command, argv: list[bytes]) -> bytes | None:
+    def _check_command(self, run: ScriptRun, command: Command, argv: list[bytes]) -> bytes | None:
         """Return why a command cannot run now, or None.
 
         Once a script has written, it should not stop in the middle because the disk is full, for
@@ -370,7 +370,7 @@ class Runner:
                 if not run.script.flags or not run.script.flags & ALLOW_OOM:
                     return OOM
         if self.growth_limit and command.flags & (DENYOOM | MAY_REPLICATE):
-            if self._has_outgrown(run, command, argv):
+            if self._exceeds_growth_limit(run, command, argv):
                 return OOM
         cluster = engine.cluster
         if cluster is None:
@@ -391,7 +391,7 @@ class Runner:
                 run.slot = slot
         return None
 
-    def _has_outgrown(self, run: Run, command: Command, argv: list[bytes]) -> bool:
+    def _exceeds_growth_limit(self, run: ScriptRun, command: Command, argv: list[bytes]) -> bool:
         """Count a request that may need memory. Return whether the script has taken too much.
 
         Nothing is evicted while a script runs, and its changes are logged only at its end. The

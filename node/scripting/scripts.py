@@ -1,7 +1,7 @@
 """EVAL and its relatives, SCRIPT, and the task that continues scripts that take long.
 
 Behaviour follows Redis's eval.c. Scripts are kept until SCRIPT FLUSH if they came by SCRIPT LOAD.
-Of those that came by EVAL, the latest :data:`MOST_EVALUATED` are kept, as in Redis 7.4.
+Of those that came by EVAL, the latest :data:`MAX_EVAL_SCRIPTS` are kept, as in Redis 7.4.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from sentrio.node.lua.conversion import CompileError
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 from sentrio.node.scripting.api import TARGETS, Api
-from sentrio.node.scripting.flags import read_script_line
+from sentrio.node.scripting.flags import parse_script_shebang
 from sentrio.node.scripting.runner import Runner, Script, describe_busy
 from sentrio.node.server.server import ShutdownRequest, ShutdownTooEarly
 from sentrio.node.system.usage import total_memory
@@ -32,16 +32,16 @@ if TYPE_CHECKING:
 GROUP: Final = Group("scripting")
 GROUP.container("script", since="2.6.0", summary="A container for Lua scripts management commands.")
 
-MOST_EVALUATED: Final = 500
+MAX_EVAL_SCRIPTS: Final = 500
 
 # A script may always use this much memory, in bytes.
-LEAST_MEMORY: Final = 32 * 1024 * 1024
+MIN_MEMORY_LIMIT_BYTES: Final = 32 * 1024 * 1024
 
 SERVER_EXITS: Final = b"ERR The server exits."
 NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
 
-WRITING: Final = "noscript stale skip_monitor may_replicate no_mandatory_keys"
-READING: Final = "noscript stale skip_monitor readonly no_mandatory_keys"
+WRITE_FLAGS: Final = "noscript stale skip_monitor may_replicate no_mandatory_keys"
+READ_FLAGS: Final = "noscript stale skip_monitor readonly no_mandatory_keys"
 UNKNOWN_USE: Final = "We cannot tell how the keys will be used so we assume the worst, "
 CHANGED_KEYS: Final = KeySpec(
     "RW access update", index=2, keynum=0, first=1, notes=UNKNOWN_USE + "RW and UPDATE"
@@ -83,8 +83,8 @@ class Scripts(Component):
         self._evaluated: dict[bytes, None] = {}  # those of EVAL, the latest last
         self.evicted = 0  # how many of them have been removed
         self._suspended = trio.Event()
-        self.engine.suspension.on_suspend.append(self._continue)
-        server.shutdown_checks.append(self._finish)
+        self.engine.suspension.on_suspend.append(self._on_suspend)
+        server.shutdown_checks.append(self._check_shutdown)
         server.config.on_change(("maxmemory",), self._configure)
         self._configure()
 
@@ -106,13 +106,13 @@ class Scripts(Component):
                 self._hub.urgent.add(self)
                 while suspension.is_active:
                     await trio.lowlevel.checkpoint()
-                    self._watch()
+                    self._check_busy_threshold()
                     suspension.resume()
                 self._hub.urgent.discard(self)
         finally:
             self._abandon()
 
-    def _continue(self) -> None:
+    def _on_suspend(self) -> None:
         """Begin to continue a script that has just been suspended."""
         run = self.runner.run
         if run is not None:
@@ -122,11 +122,11 @@ class Scripts(Component):
     def _configure(self) -> None:
         """Limit the memory of scripts to that of all data, or to a part of the machine's."""
         maxmemory = min(self._config.integer("maxmemory"), MAX_INTEGER)
-        self.runner.memory_limit = max(maxmemory or total_memory() // 4, LEAST_MEMORY)
+        self.runner.memory_limit = max(maxmemory or total_memory() // 4, MIN_MEMORY_LIMIT_BYTES)
         self.engine.output_limits.script_reply = self.runner.memory_limit
         self.runner.growth_limit = self.runner.memory_limit if maxmemory else 0
 
-    def _finish(self, request: ShutdownRequest) -> None:
+    def _check_shutdown(self, request: ShutdownRequest) -> None:
         """Let the suspended script end before a shutdown, which would save half of its changes.
 
         End it at once if it has changed nothing. Raises ShutdownTooEarly.
@@ -139,22 +139,22 @@ class Scripts(Component):
             suspension.defer_if_active(ended.set)
             raise ShutdownTooEarly(ended)
 
-    def _watch(self) -> None:
+    def _check_busy_threshold(self) -> None:
         """Refuse requests, instead of letting them wait, if the script takes too long."""
         engine = self.engine
         suspension = engine.suspension
         run = self.runner.run
         if run is None or suspension.is_refusing:
             return
-        taken = (engine.clock.monotonic_ns() - suspension.began_ns) // 1_000_000
+        elapsed_ms = (engine.clock.monotonic_ns() - suspension.began_ns) // 1_000_000
         threshold = self._config.integer("busy-reply-threshold")
-        if threshold == 0 or taken < threshold:  # 0: never
+        if threshold == 0 or elapsed_ms < threshold:  # 0: never
             return
         suspension.is_refusing = True
         kind = "FUNCTION" if run.script.is_function else "SCRIPT"
         self._log.warning(
-            f"Slow script detected: still in execution after {taken} milliseconds. You can try "
-            f"killing the script using the {kind} KILL command. Script name is: "
+            f"Slow script detected: still in execution after {elapsed_ms} milliseconds. You can "
+            f"try killing the script using the {kind} KILL command. Script name is: "
             f"{run.script.name.decode(errors='replace')}."
         )
         engine.blocking.resume_postponed()
@@ -179,7 +179,7 @@ class Scripts(Component):
         if script is None:
             script = self._compile(text, digest)
             self._evaluated[digest] = None
-            if len(self._evaluated) > MOST_EVALUATED:
+            if len(self._evaluated) > MAX_EVAL_SCRIPTS:
                 self._remove(next(iter(self._evaluated)))
                 self.evicted += 1
         elif digest in self._evaluated:
@@ -188,7 +188,7 @@ class Scripts(Component):
         return script
 
     def _compile(self, text: bytes, digest: bytes) -> Script:
-        flags, body = read_script_line(text)
+        flags, body = parse_script_shebang(text)
         if self.interpreter is None:
             api = Api(self.runner)
             self.interpreter = api.make_interpreter(
@@ -228,7 +228,7 @@ class Scripts(Component):
     @GROUP.command(
         "eval",
         -3,
-        WRITING,
+        WRITE_FLAGS,
         keys=[CHANGED_KEYS],
         since="2.6.0",
         complexity=COMPLEXITY,
@@ -242,7 +242,7 @@ class Scripts(Component):
     @GROUP.command(
         "evalsha",
         -3,
-        WRITING,
+        WRITE_FLAGS,
         keys=[CHANGED_KEYS],
         since="2.6.0",
         complexity=COMPLEXITY,
@@ -256,7 +256,7 @@ class Scripts(Component):
     @GROUP.command(
         "eval_ro",
         -3,
-        READING,
+        READ_FLAGS,
         keys=[READ_KEYS],
         since="7.0.0",
         complexity=COMPLEXITY,
@@ -270,7 +270,7 @@ class Scripts(Component):
     @GROUP.command(
         "evalsha_ro",
         -3,
-        READING,
+        READ_FLAGS,
         keys=[READ_KEYS],
         since="7.0.0",
         complexity=COMPLEXITY,

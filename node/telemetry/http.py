@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import h11
 
-LARGEST_HEAD: Final = 8192
+MAX_HEAD_BYTES: Final = 8192
 """The limit for a request's first line and headers, in bytes."""
 
 OK: Final = 200
@@ -34,7 +34,7 @@ PLAIN: Final = "text/plain; charset=utf-8"
 METHODS: Final = ("GET", "HEAD")
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     """An HTTP response."""
 
     status: int
@@ -47,10 +47,10 @@ class HttpError(Exception):
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
-        self.answer = Answer(status, f"{text}\n".encode())
+        self.answer = HttpResponse(status, f"{text}\n".encode())
 
 
-class Conversation:
+class HttpConnection:
     """The state of one connection.
 
     ``begun`` is true once a part of the next request has arrived, ``over`` when the connection has
@@ -58,19 +58,19 @@ class Conversation:
     """
 
     def __init__(self) -> None:
-        self._connection = h11.Connection(h11.SERVER, max_incomplete_event_size=LARGEST_HEAD)
+        self._connection = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_BYTES)
         self._method = ""
-        self.begun = False
-        self.over = False
+        self.request_started = False
+        self.must_close = False
 
     def receive(self, data: bytes) -> None:
         """Take bytes from the client. No bytes mean that it has closed its side."""
         if data:
-            self.begun = True
+            self.request_started = True
         try:
             self._connection.receive_data(data)
         except h11.RemoteProtocolError:
-            self.over = True
+            self.must_close = True
 
     def next_path(self) -> str | None:
         """Return the path of the next request, without the query. None: receive more data first.
@@ -81,10 +81,10 @@ class Conversation:
         connection = self._connection
         if connection.our_state is h11.DONE and connection.their_state is h11.DONE:
             connection.start_next_cycle()
-            self.begun = bool(connection.trailing_data[0])
+            self.request_started = bool(connection.trailing_data[0])
         path = None
         try:
-            while not self.over:
+            while not self.must_close:
                 event = connection.next_event()
                 if event is h11.NEED_DATA or event is h11.PAUSED:
                     return None
@@ -98,19 +98,19 @@ class Conversation:
                 elif isinstance(event, h11.EndOfMessage):
                     return path
                 else:
-                    self.over = True
+                    self.must_close = True
         except h11.RemoteProtocolError as error:
             raise HttpError(error.error_status_hint, str(error)) from None
         return None
 
-    def answer(self, answer: Answer, last: bool = False) -> bytes:
+    def answer(self, answer: HttpResponse, last: bool = False) -> bytes:
         """Return the bytes of a response. Afterwards ``over`` says whether to close the connection.
 
         The result is empty if the client can no longer receive a response.
         """
         connection = self._connection
         if connection.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
-            self.over = True
+            self.must_close = True
             return b""
         headers = [
             ("Content-Type", answer.type),
@@ -135,5 +135,5 @@ class Conversation:
             parts.append(connection.send(h11.Data(data=answer.body)))
         parts.append(connection.send(h11.EndOfMessage()))
         if connection.states[h11.SERVER] is not h11.DONE:
-            self.over = True
+            self.must_close = True
         return b"".join(part for part in parts if part)

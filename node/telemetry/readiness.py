@@ -8,7 +8,7 @@ from typing import Final
 SENTINEL_MODE: Final = "sentinel"
 
 
-def find_obstacle(info: Mapping[str, object]) -> str:
+def unready_reason(info: Mapping[str, object]) -> str:
     """Return why clients should not be sent to this server now, or an empty string if they should.
 
     ``info`` has fields of INFO, and in cluster mode those of CLUSTER INFO. A server is ready when

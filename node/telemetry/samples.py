@@ -52,7 +52,7 @@ def read_fields(fields: Fields) -> Iterator[Sample]:
         elif field.startswith("slave") and field[len("slave") :].isdigit():
             yield from _read_replica(_pairs(str(value)))
         elif field.startswith("master") and field[len("master") :].isdigit():
-            yield from _read_watched(_pairs(str(value)))
+            yield from _read_monitored_master(_pairs(str(value)))
 
 
 def read_identity(info: Mapping[str, object], now: float) -> Iterator[Sample]:
@@ -93,32 +93,32 @@ def read_databases(counts: Sequence[tuple[int, int, int, int]]) -> Iterator[Samp
         yield Sample("db_avg_ttl_seconds", ttl / 1000, labels)
 
 
-def _read_command(name: str, figures: Mapping[str, str]) -> Iterator[Sample]:
+def _read_command(name: str, stats: Mapping[str, str]) -> Iterator[Sample]:
     labels = {"cmd": name}
-    calls, microseconds = float(figures["calls"]), float(figures["usec"])
+    calls, microseconds = float(stats["calls"]), float(stats["usec"])
     yield Sample("commands_total", calls, labels)
     yield Sample("commands_duration_seconds_total", microseconds / 1e6, labels)
-    yield Sample("commands_rejected_calls_total", float(figures["rejected_calls"]), labels)
-    yield Sample("commands_failed_calls_total", float(figures["failed_calls"]), labels)
+    yield Sample("commands_rejected_calls_total", float(stats["rejected_calls"]), labels)
+    yield Sample("commands_failed_calls_total", float(stats["failed_calls"]), labels)
     if calls:
         yield Sample("latency_percentiles_usec", microseconds, labels, "_sum")
         yield Sample("latency_percentiles_usec", calls, labels, "_count")
 
 
-def _read_replica(about: Mapping[str, str]) -> Iterator[Sample]:
-    labels = {f"slave_{name}": about.get(name, "") for name in ("ip", "port", "state")}
-    yield Sample("connected_slave_offset_bytes", float(about["offset"]), labels)
-    yield Sample("connected_slave_lag_seconds", float(about["lag"]), labels)
+def _read_replica(values: Mapping[str, str]) -> Iterator[Sample]:
+    labels = {f"slave_{name}": values.get(name, "") for name in ("ip", "port", "state")}
+    yield Sample("connected_slave_offset_bytes", float(values["offset"]), labels)
+    yield Sample("connected_slave_lag_seconds", float(values["lag"]), labels)
 
 
-def _read_watched(about: Mapping[str, str]) -> Iterator[Sample]:
-    labels = {"master_name": about["name"], "master_address": about["address"]}
-    status = about["status"]
+def _read_monitored_master(values: Mapping[str, str]) -> Iterator[Sample]:
+    labels = {"master_name": values["name"], "master_address": values["address"]}
+    status = values["status"]
     yield Sample(
         "sentinel_master_status", float(status == "ok"), {**labels, "master_status": status}
     )
-    yield Sample("sentinel_master_slaves", float(about["slaves"]), labels)
-    yield Sample("sentinel_master_sentinels", float(about["sentinels"]), labels)
+    yield Sample("sentinel_master_slaves", float(values["slaves"]), labels)
+    yield Sample("sentinel_master_sentinels", float(values["sentinels"]), labels)
 
 
 def _pairs(text: str) -> dict[str, str]:

@@ -22,22 +22,22 @@ from sentrio.node.telemetry.http import (
     OK,
     REQUEST_TIMEOUT,
     UNAVAILABLE,
-    Answer,
-    Conversation,
+    HttpConnection,
     HttpError,
+    HttpResponse,
 )
 
 if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.telemetry.samples import Sample
 
-MOST_CONNECTIONS: Final = 32
-IDLE_SECONDS: Final = 300.0
+MAX_CONNECTIONS: Final = 32
+IDLE_TIMEOUT_SECONDS: Final = 300.0
 """The limit for idle connections. Prometheus keeps its connection open between scrapes."""
-HEAD_SECONDS: Final = 10.0
+REQUEST_TIMEOUT_SECONDS: Final = 10.0
 """The limit for receiving a request, and for sending its response."""
-READ_SIZE: Final = 8192
-PORTION_SECONDS: Final = 0.0005
+READ_BYTES: Final = 8192
+TIME_SLICE_SECONDS: Final = 0.0005
 
 INDEX: Final = b"""\
 /metrics  metrics in Prometheus's text format
@@ -48,7 +48,7 @@ INDEX: Final = b"""\
 Pause = Callable[[], Awaitable[None]]
 
 
-class Portions:
+class TimeSlicer:
     """Divides work into portions, between which other tasks run."""
 
     def __init__(self) -> None:
@@ -56,7 +56,7 @@ class Portions:
 
     async def pause(self) -> None:
         """Let other tasks run if the current portion has taken long enough. Call this often."""
-        if time.perf_counter() - self._began >= PORTION_SECONDS:
+        if time.perf_counter() - self._began >= TIME_SLICE_SECONDS:
             await trio.lowlevel.checkpoint()
             self._began = time.perf_counter()
 
@@ -73,18 +73,18 @@ class Service:
     """Serves listening sockets until it is cancelled.
 
     ``collect`` returns the samples of a scrape. It receives a pause function, which it must await
-    between small steps. ``find_obstacle`` returns why the server is not ready, or an empty string.
+    between small steps. ``unready_reason`` returns why the server is not ready, or an empty string.
     """
 
     def __init__(
         self,
         log: Log,
         collect: Callable[[Pause], Awaitable[list[Sample]]],
-        find_obstacle: Callable[[], str],
+        unready_reason: Callable[[], str],
     ) -> None:
         self._log = log
         self._collect = collect
-        self._find_obstacle = find_obstacle
+        self._unready_reason = unready_reason
         self.connections: dict[_Connection, None] = {}  # by last use, the oldest first
         self._one_scrape = trio.Lock()
         self._descriptors: set[int] = set()  # all open sockets, for `abandon`
@@ -117,7 +117,7 @@ class Service:
                 self._log.verbose(f"Error accepting a connection for metrics: {error.strerror}")
                 await trio.sleep(0.1)  # probably out of file descriptors
                 continue
-            if len(self.connections) >= MOST_CONNECTIONS:
+            if len(self.connections) >= MAX_CONNECTIONS:
                 self._make_room()
             connection = _Connection()
             self.connections[connection] = None
@@ -136,26 +136,26 @@ class Service:
         self._descriptors.add(descriptor)
         try:
             with connection.scope, contextlib.suppress(trio.BrokenResourceError):
-                await self._converse(connection, stream)
+                await self._serve_requests(connection, stream)
         finally:
             self._descriptors.discard(descriptor)
             self.connections.pop(connection, None)
             await trio.aclose_forcefully(stream)
 
-    async def _converse(self, connection: _Connection, stream: trio.SocketStream) -> None:
-        conversation = Conversation()
-        while not conversation.over:
+    async def _serve_requests(self, connection: _Connection, stream: trio.SocketStream) -> None:
+        protocol = HttpConnection()
+        while not protocol.must_close:
             try:
-                path = await self._await_path(connection, conversation, stream)
-                answer = None if path is None else await self._answer(path)
+                path = await self._await_path(connection, protocol, stream)
+                answer = None if path is None else await self._respond(path)
             except HttpError as refusal:
-                data = conversation.answer(refusal.answer, last=True)
-                conversation.over = True
+                data = protocol.answer(refusal.answer, last=True)
+                protocol.must_close = True
             else:
                 if answer is None:
                     return
-                data = conversation.answer(answer)
-            with trio.move_on_after(HEAD_SECONDS) as limit:
+                data = protocol.answer(answer)
+            with trio.move_on_after(REQUEST_TIMEOUT_SECONDS) as limit:
                 await stream.send_all(data)
             if limit.cancelled_caught:
                 return
@@ -165,46 +165,48 @@ class Service:
                 self.connections[connection] = None
 
     async def _await_path(
-        self, connection: _Connection, conversation: Conversation, stream: trio.SocketStream
+        self, connection: _Connection, protocol: HttpConnection, stream: trio.SocketStream
     ) -> str | None:
         """Return the path of the next request, or None if there will be none. Raises HttpError."""
-        path = conversation.next_path()
-        connection.idle = not conversation.begun
-        deadline = trio.current_time() + (IDLE_SECONDS if connection.idle else HEAD_SECONDS)
-        while path is None and not conversation.over:
+        path = protocol.next_path()
+        connection.idle = not protocol.request_started
+        deadline = trio.current_time() + (
+            IDLE_TIMEOUT_SECONDS if connection.idle else REQUEST_TIMEOUT_SECONDS
+        )
+        while path is None and not protocol.must_close:
             with trio.move_on_at(deadline) as limit:
-                data = bytes(await stream.receive_some(READ_SIZE))
+                data = bytes(await stream.receive_some(READ_BYTES))
             if limit.cancelled_caught:
                 if connection.idle:
                     return None
                 raise HttpError(REQUEST_TIMEOUT, "The request was not received in time.")
             if connection.idle and data:
                 connection.idle = False
-                deadline = trio.current_time() + HEAD_SECONDS
-            conversation.receive(data)
-            path = conversation.next_path()
+                deadline = trio.current_time() + REQUEST_TIMEOUT_SECONDS
+            protocol.receive(data)
+            path = protocol.next_path()
         connection.idle = False
         return path
 
-    async def _answer(self, path: str) -> Answer:
+    async def _respond(self, path: str) -> HttpResponse:
         if path == "/metrics":
             async with self._one_scrape:
-                return Answer(OK, await self._scrape(), CONTENT_TYPE)
+                return HttpResponse(OK, await self._scrape(), CONTENT_TYPE)
         if path == "/healthz":
-            return Answer(OK, b"ok\n")
+            return HttpResponse(OK, b"ok\n")
         if path == "/readyz":
-            obstacle = self._find_obstacle()
-            if obstacle:
-                return Answer(UNAVAILABLE, f"not ready: {obstacle}\n".encode())
-            return Answer(OK, b"ok\n")
+            reason = self._unready_reason()
+            if reason:
+                return HttpResponse(UNAVAILABLE, f"not ready: {reason}\n".encode())
+            return HttpResponse(OK, b"ok\n")
         if path == "/":
-            return Answer(OK, INDEX)
-        return Answer(NOT_FOUND, b"Not found. Available: /metrics, /healthz, /readyz.\n")
+            return HttpResponse(OK, INDEX)
+        return HttpResponse(NOT_FOUND, b"Not found. Available: /metrics, /healthz, /readyz.\n")
 
     async def _scrape(self) -> bytes:
-        portions = Portions()
+        slicer = TimeSlicer()
         parts: list[bytes] = []
-        for part in render(await self._collect(portions.pause)):
+        for part in render(await self._collect(slicer.pause)):
             parts.append(part)
-            await portions.pause()
+            await slicer.pause()
         return b"".join(parts)

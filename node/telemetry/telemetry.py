@@ -17,7 +17,7 @@ from sentrio.node.engine.component import Component
 from sentrio.node.server.server import CannotListen
 from sentrio.node.services.diagnostics.latency import Latency
 from sentrio.node.services.diagnostics.slowlog import SlowLog
-from sentrio.node.telemetry.readiness import find_obstacle
+from sentrio.node.telemetry.readiness import unready_reason
 from sentrio.node.telemetry.samples import Sample, read_databases, read_fields, read_identity
 
 if TYPE_CHECKING:
@@ -41,13 +41,13 @@ class Telemetry(Component):
         self._server = server
         self._config = server.config
         self.fields: list[Callable[[], Fields]] = []
-        self.sources: list[Callable[[], Iterable[Sample]]] = [self._tell_databases]
+        self.sources: list[Callable[[], Iterable[Sample]]] = [self._sample_databases]
         self._slow_log = slow_log
         self._latency = latency
         if slow_log is not None:
-            self.sources.append(self._tell_slow)
+            self.sources.append(self._sample_slow_log)
         if latency is not None:
-            self.sources.append(self._tell_spikes)
+            self.sources.append(self._sample_latency_spikes)
         self._service: Service | None = None
         self._listeners: list[socket.socket] = []
         self._nursery: trio.Nursery | None = None
@@ -85,7 +85,7 @@ class Telemetry(Component):
             # Servers without a metrics port save the memory of the HTTP libraries.
             from sentrio.node.telemetry.service import Service
 
-            self._service = Service(self.engine.log, self.collect, self._find_obstacle)
+            self._service = Service(self.engine.log, self.collect, self._unready_reason)
         self._scope = trio.CancelScope()
         nursery.start_soon(self._serve, self._service, self._listeners, self._scope)
 
@@ -123,11 +123,11 @@ class Telemetry(Component):
             await pause()
         return samples
 
-    def _find_obstacle(self) -> str:
+    def _unready_reason(self) -> str:
         info: dict[str, object] = {}
         for collect in self._collectors("server", "persistence", "replication", "sentinel"):
             info.update(collect())
-        return find_obstacle(info)
+        return unready_reason(info)
 
     def _collectors(self, *wanted: str) -> Iterable[Callable[[], Fields]]:
         """Yield functions that collect fields: of the named sections, or of everything."""
@@ -137,7 +137,7 @@ class Telemetry(Component):
                     yield section.collect
         yield from self.fields
 
-    def _tell_databases(self) -> Iterable[Sample]:
+    def _sample_databases(self) -> Iterable[Sample]:
         return read_databases(
             [
                 (db.index, db.count, db.volatile, db.average_ttl)
@@ -145,7 +145,7 @@ class Telemetry(Component):
             ]
         )
 
-    def _tell_slow(self) -> Iterable[Sample]:
+    def _sample_slow_log(self) -> Iterable[Sample]:
         assert self._slow_log is not None
         entries = self._slow_log.slow.entries
         yield Sample("slowlog_length", len(entries))
@@ -153,7 +153,7 @@ class Telemetry(Component):
         taken = entries[0].value / 1e6 if entries else 0.0
         yield Sample("last_slow_execution_duration_seconds", taken)
 
-    def _tell_spikes(self) -> Iterable[Sample]:
+    def _sample_latency_spikes(self) -> Iterable[Sample]:
         assert self._latency is not None
         for name, event in self._latency.events.items():
             at, milliseconds = event.samples[-1]

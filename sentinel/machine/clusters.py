@@ -1,7 +1,7 @@
 """The monitoring of clusters: each shard is a monitored master, added and updated automatically.
 
 Theory of operation.  An operator names one node of a cluster. From then on the sentinel asks all
-nodes for their views of the cluster (:mod:`.inquiry`), merges the views into a topology
+nodes for their views of the cluster (:mod:`.polling`), merges the views into a topology
 (:mod:`.topology`), and names the shards (:mod:`.shards`). Each shard that owns slots is then a
 monitored master like any other, with the same PING, INFO and hellos, the same SDOWN and ODOWN, and
 the same election and selection of a replica. The differences are:
@@ -23,16 +23,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.sentinel.machine import election
-from sentrio.sentinel.machine.inquiry import Inquiry
-from sentrio.sentinel.machine.shards import Changes, Shard
+from sentrio.sentinel.machine.polling import ViewPoller
+from sentrio.sentinel.machine.shards import MonitoredShard, ShardChanges
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     SEND_SLAVEOF_NOONE,
     SEPARATOR,
+    FailoverRecord,
     InstanceAddress,
     Master,
     MonitoredCluster,
-    Record,
     Replica,
 )
 from sentrio.sentinel.machine.topology import (
@@ -47,7 +47,9 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
     from sentrio.sentinel.machine.machine import Machine
 
-SUSPICION_PERIOD: Final = 200  # milliseconds in which all nodes are asked again at most once
+MIN_POLL_ALL_INTERVAL_MS: Final = (
+    200  # milliseconds in which all nodes are asked again at most once
+)
 
 
 class ClusterMonitor:
@@ -55,7 +57,7 @@ class ClusterMonitor:
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
-        self.inquiry = Inquiry(machine, self)
+        self.poller = ViewPoller(machine, self)
 
     # Commands of operators.
 
@@ -68,7 +70,7 @@ class ClusterMonitor:
         cluster = machine.state.add_cluster(name, address, quorum)
         cluster.options.down_after = machine.settings.default_down_after
         cluster.options.failover_timeout = machine.settings.default_failover_timeout
-        self.tell(cluster, "+monitor-cluster", f" quorum {quorum}")
+        self.emit_event(cluster, "+monitor-cluster", f" quorum {quorum}")
         machine.save()
         machine.wake()
         return cluster
@@ -77,18 +79,18 @@ class ClusterMonitor:
         """Stop monitoring a cluster. Raises KeyError if there is no such cluster."""
         machine = self._machine
         cluster = machine.state.clusters[name]
-        self.inquiry.release_probes(cluster)
+        self.poller.release_probes(cluster)
         for master in cluster.masters(machine.state):
             machine.remove(master.name, machine.now)
-        self.tell(cluster, "-monitor-cluster")
+        self.emit_event(cluster, "-monitor-cluster")
         del machine.state.clusters[name]
         machine.save()
 
-    def tell(self, cluster: MonitoredCluster, event: str, more: str = "") -> None:
+    def emit_event(self, cluster: MonitoredCluster, event: str, more: str = "") -> None:
         """Emit an event about a cluster as a whole."""
         machine = self._machine
-        place = f"{machine.state.show(cluster.address)} {cluster.address.port}"
-        machine.announce("warning", event, cluster, f"cluster {cluster.name} {place}{more}")
+        place = f"{machine.state.announced_host(cluster.address)} {cluster.address.port}"
+        machine.emit_raw_event("warning", event, cluster, f"cluster {cluster.name} {place}{more}")
 
     def changed(self, cluster: MonitoredCluster, *, credentials: bool = False) -> None:
         """Apply options of a cluster and its shards that SENTINEL SET has changed.
@@ -108,7 +110,7 @@ class ClusterMonitor:
     def tick(self) -> None:
         """Ask the nodes of all clusters for their views, and publish hellos, each if it is due."""
         for cluster in self._machine.state.clusters.values():
-            self.inquiry.advance(cluster)
+            self.poller.advance(cluster)
             self._machine.hello.publish_in_cluster(cluster)
 
     def suspect(self, master: Master) -> None:
@@ -117,10 +119,10 @@ class ClusterMonitor:
         now = self._machine.now
         if cluster is not None:
             cluster.dirty = True
-            self.inquiry.doubt(cluster)
-            if not 0 <= now - cluster.suspected < SUSPICION_PERIOD:
-                cluster.suspected = now
-                self.inquiry.ask_all(cluster)
+            self.poller.refresh_soon(cluster)
+            if not 0 <= now - cluster.suspected_at < MIN_POLL_ALL_INTERVAL_MS:
+                cluster.suspected_at = now
+                self.poller.ask_all(cluster)
 
     # Hellos of other sentinels.
 
@@ -140,11 +142,11 @@ class ClusterMonitor:
         # If the node is not the shard's master here, one of the two sentinels is out of date. Names
         # are then not compared.
         if shard.master == node.id:
-            names = cluster.registry.hear(hello.master_name, node.id, cluster.shard_ids)
+            names = cluster.registry.reconcile_name(hello.master_name, node.id, cluster.shard_ids)
             self._rename(cluster, names)
         return masters.get(shard.name)
 
-    def hear_configuration(self, master: Master, hello: Hello) -> None:
+    def process_configuration(self, master: Master, hello: Hello) -> None:
         """Process another sentinel's report of a shard's master and its config epoch.
 
         If it differs, ask the cluster. Adopt it only if this sentinel can reach none of the nodes.
@@ -184,21 +186,21 @@ class ClusterMonitor:
         for node_id in (*difference.promoted, *difference.demoted, *difference.repointed):
             cluster.shard_ids.pop(node_id, None)
         cluster.topology = topology
-        had = {shard.name: shard.slots for shard in cluster.registry.shards.values()}
+        old_slots = {shard.name: shard.slots for shard in cluster.registry.shards.values()}
         changes = cluster.registry.update(topology, cluster.shard_ids)
         if difference or changes:
-            self._tidy(cluster)
+            self._prune(cluster)
             machine.save()
         if difference or changes or find_outdated(views):
-            self.inquiry.doubt(cluster)
+            self.poller.refresh_soon(cluster)
         for shard in changes.removed:
-            self._end(cluster, shard)
+            self._remove_shard(cluster, shard)
         for shard in cluster.registry.shards.values():
             self._follow_shard(cluster, shard)
-        self._tell_slots(cluster, had)
-        self.go_on(cluster)
+        self._emit_slot_changes(cluster, old_slots)
+        self.advance_takeovers(cluster)
 
-    def _tidy(self, cluster: MonitoredCluster) -> None:
+    def _prune(self, cluster: MonitoredCluster) -> None:
         """Discard records of nodes that have left the cluster."""
         known = cluster.topology.nodes
         for node_id in cluster.shard_ids.keys() - known.keys():
@@ -209,7 +211,7 @@ class ClusterMonitor:
             if not any(key == str(probe.address) for probe in cluster.probes.values()):
                 del cluster.polls[key]
 
-    def go_on(self, cluster: MonitoredCluster) -> None:
+    def advance_takeovers(self, cluster: MonitoredCluster) -> None:
         """Go on with takeovers in progress, since a node has sent its view."""
         machine = self._machine
         if machine.tilt:
@@ -229,14 +231,14 @@ class ClusterMonitor:
             if node is not None:
                 instance.node_id = node.id
         cluster.dirty = True
-        self.inquiry.doubt(cluster)
+        self.poller.refresh_soon(cluster)
 
-    def _end(self, cluster: MonitoredCluster, shard: Shard) -> None:
+    def _remove_shard(self, cluster: MonitoredCluster, shard: MonitoredShard) -> None:
         cluster.failovers.pop(shard.name, None)
         if shard.name in self._machine.state.masters:
             self._machine.remove(shard.name, self._machine.now)
 
-    def _rename(self, cluster: MonitoredCluster, changes: Changes) -> None:
+    def _rename(self, cluster: MonitoredCluster, changes: ShardChanges) -> None:
         """Rename the monitored masters as their shards were. Two may swap their names."""
         if not changes.renamed:
             return
@@ -250,12 +252,12 @@ class ClusterMonitor:
             if master is not None:
                 master.name = name
                 masters[name] = master
-                machine.tell("warning", "+shard-renamed", master, f" was {old}")
+                machine.emit_event("warning", "+shard-renamed", master, f" was {old}")
         machine.save()
 
-    def _tell_slots(self, cluster: MonitoredCluster, had: dict[str, int]) -> None:
+    def _emit_slot_changes(self, cluster: MonitoredCluster, old_slots: dict[str, int]) -> None:
         """Emit +slots for each shard whose slots have changed. ``had`` are the former slots."""
-        for name, slots in had.items():
+        for name, slots in old_slots.items():
             shard = cluster.registry.shards.get(name)
             master = self._machine.state.masters.get(name)
             if shard is None or master is None or not slots or shard.slots == slots:
@@ -264,22 +266,22 @@ class ClusterMonitor:
             for sign, some in (("+", shard.slots & ~slots), ("-", slots & ~shard.slots)):
                 if some:
                     text += f" {sign}{format_slots(some).replace(' ', ',')}"
-            self._machine.tell("notice", "+slots", master, text)
+            self._machine.emit_event("notice", "+slots", master, text)
 
     # One shard.
 
-    def _follow_shard(self, cluster: MonitoredCluster, shard: Shard) -> None:
+    def _follow_shard(self, cluster: MonitoredCluster, shard: MonitoredShard) -> None:
         machine = self._machine
         node = cluster.topology.nodes.get(shard.master)
         if node is None or not node.port or not node.host:
             return
         master = machine.state.masters.get(shard.name)
         address = self._address(node)
-        if self._is_held(cluster, shard, address):
+        if self._is_address_in_failover(cluster, shard, address):
             cluster.dirty = True
             return
         if master is None:
-            master = self._begin(cluster, shard, node)
+            master = self._add_shard(cluster, shard, node)
         if not self._may_follow(master, node):
             cluster.dirty = True
             return
@@ -287,7 +289,7 @@ class ClusterMonitor:
             self._switch(cluster, master, node, address)
         elif master.node_id != node.id:
             # Another node has replaced the old master at the same address.
-            self._note(cluster, master, node)
+            self._record_failover(cluster, master, node)
             master.node_id = node.id
             machine.save()
         if master.config_epoch != shard.epoch:
@@ -295,7 +297,9 @@ class ClusterMonitor:
             machine.save()
         self._follow_replicas(cluster, master, shard)
 
-    def _is_held(self, cluster: MonitoredCluster, shard: Shard, address: InstanceAddress) -> bool:
+    def _is_address_in_failover(
+        self, cluster: MonitoredCluster, shard: MonitoredShard, address: InstanceAddress
+    ) -> bool:
         """Return whether another shard has a failover in progress for a master at this address.
 
         Sentinels vote by address, so two masters with one address could get two votes per epoch.
@@ -307,7 +311,9 @@ class ClusterMonitor:
             for master in cluster.masters(self._machine.state)
         )
 
-    def _begin(self, cluster: MonitoredCluster, shard: Shard, node: MergedNode) -> Master:
+    def _add_shard(
+        self, cluster: MonitoredCluster, shard: MonitoredShard, node: MergedNode
+    ) -> Master:
         """Start to monitor a shard."""
         machine = self._machine
         address = self._address(node)
@@ -346,18 +352,20 @@ class ClusterMonitor:
         """Monitor a shard's master at another address, and record its failover if it is new."""
         machine = self._machine
         if master.node_id != node.id:
-            self._note(cluster, master, node)
+            self._record_failover(cluster, master, node)
         old = master.address
         machine.master_switch.switch(master, address)
         machine.master_switch.run_script(master, "observer", "start", old, address)
         master.node_id = node.id
 
-    def _note(self, cluster: MonitoredCluster, master: Master, node: MergedNode) -> None:
-        cluster.failovers[master.name] = Record(
+    def _record_failover(self, cluster: MonitoredCluster, master: Master, node: MergedNode) -> None:
+        cluster.failovers[master.name] = FailoverRecord(
             self._machine.now, master.node_id, node.id, node.epoch, led=False
         )
 
-    def _follow_replicas(self, cluster: MonitoredCluster, master: Master, shard: Shard) -> None:
+    def _follow_replicas(
+        self, cluster: MonitoredCluster, master: Master, shard: MonitoredShard
+    ) -> None:
         """Add, move and remove replicas, so that there is one for each other node of the shard."""
         machine = self._machine
         wanted: dict[str, InstanceAddress] = {}
@@ -390,7 +398,7 @@ class ClusterMonitor:
     def _drop(self, master: Master, replica: Replica) -> None:
         """Remove a replica that has left the shard or its address."""
         machine = self._machine
-        machine.tell("notice", "-slave", replica)
+        machine.emit_event("notice", "-slave", replica)
         machine.discovery.forget_replica(replica)
         machine.save()
 

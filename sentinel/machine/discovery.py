@@ -37,7 +37,7 @@ class Discovery:
             replica = self._state.add_replica(master, address, machine.now)
         except ValueError:
             return None
-        machine.tell("notice", "+slave", replica)
+        machine.emit_event("notice", "+slave", replica)
         machine.save()
         machine.wake()
         return replica
@@ -63,7 +63,7 @@ class Discovery:
             return known
         if known is not None:
             self.forget_peer(known)
-            machine.tell(
+            machine.emit_event(
                 "notice",
                 "+sentinel-address-switch",
                 master,
@@ -73,7 +73,7 @@ class Discovery:
             self._remove_former(master, address)
         peer = self._state.add_peer(master, run_id, address, machine.now)
         if known is None:
-            machine.tell("notice", "+sentinel", peer)
+            machine.emit_event("notice", "+sentinel", peer)
         else:
             self._move_others(peer)
         machine.save()
@@ -84,7 +84,7 @@ class Discovery:
         """Remove the sentinel that was at a new sentinel's address from all masters."""
         for other in master.peers.values():
             if other.address.is_same(address):
-                self._machine.tell("notice", "+sentinel-invalid-addr", other)
+                self._machine.emit_event("notice", "+sentinel-invalid-addr", other)
                 for each in self._state.masters.values():
                     former = each.peers.get(other.run_id)
                     if former is not None:
@@ -106,7 +106,7 @@ class Discovery:
             moved += 1
         if moved:
             text = f" {moved} additional matching instances"
-            machine.tell("notice", "+sentinel-address-update", peer, text)
+            machine.emit_event("notice", "+sentinel-address-update", peer, text)
 
     def forget_peer(self, peer: Peer) -> None:
         """Remove a sentinel from its master."""

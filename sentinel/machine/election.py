@@ -34,10 +34,10 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 # Milliseconds.
-MAX_DESYNC: Final = 1_000  # the random part of the delay after a vote for another sentinel
-JITTER: Final = 20  # the random part of the time of a turn
-RETRY_PAUSE: Final = 200  # the longest pause after a lost election; doubles with each one
-MOST_DOUBLINGS: Final = 8
+MAX_DESYNC_MS: Final = 1_000  # the random part of the delay after a vote for another sentinel
+JITTER_MS: Final = 20  # the random part of the time of a turn
+RETRY_BACKOFF_MS: Final = 200  # the longest pause after a lost election; doubles with each one
+MAX_BACKOFF_DOUBLINGS: Final = 8
 
 # Why the last attempt ended. Each allows another one before twice the failover-timeout, under the
 # condition in `Election._may_start`.
@@ -72,14 +72,14 @@ class Election:
         master.leader = run_id
         master.leader_epoch = epoch
         machine.save()
-        machine.announce("warning", "+vote-for-leader", master, f"{run_id} {epoch}")
+        machine.emit_raw_event("warning", "+vote-for-leader", master, f"{run_id} {epoch}")
         if run_id != self._state.my_id:
             # Leave the other sentinel time for its failover before beginning one.
-            master.failover_start = machine.now + machine.random.randrange(MAX_DESYNC)
-            master.gave_up = VOTED
+            master.failover_start = machine.now + machine.random.randrange(MAX_DESYNC_MS)
+            master.abort_reason = VOTED
             master.turn_at = 0
 
-    def hear_candidate(self, master: Master, run_id: str) -> None:
+    def record_candidate(self, master: Master, run_id: str) -> None:
         """Record that a candidate considers the master down, since it asks for a vote."""
         peer = master.peers.get(run_id)
         if peer is not None:
@@ -117,12 +117,12 @@ class Election:
         master.failover_epoch = epoch
         master.flags |= FAILOVER_IN_PROGRESS
         master.turn_at = 0
-        master.gave_up = ""
+        master.abort_reason = ""
         machine.save()
-        machine.announce("warning", "+new-epoch", master, f"{epoch}")
-        machine.tell("warning", "+try-failover", master)
+        machine.emit_raw_event("warning", "+new-epoch", master, f"{epoch}")
+        machine.emit_event("warning", "+try-failover", master)
         self.vote(master, epoch, self._state.my_id)
-        machine.failures.ask(master, now_all=True)
+        machine.failures.ask(master, force=True)
 
     def _may_start(self, master: Master) -> bool:
         """Return whether another failover may begin.
@@ -136,18 +136,18 @@ class Election:
         now = self._machine.now
         if now - start >= master.options.failover_timeout * 2:
             return True
-        reason = master.gave_up
+        reason = master.abort_reason
         idle = now - max(start, master.failover_state_since)
         if reason == NOT_ELECTED:
             return True  # `_delay` adds a pause
         if reason == NO_MAJORITY:
-            return idle >= self._settings.election_timeout and self._is_majority_there(master)
+            return idle >= self._settings.election_timeout and self._is_majority_reachable(master)
         if reason == NO_GOOD_REPLICA:
-            return idle >= MAX_DESYNC and bool(
+            return idle >= MAX_DESYNC_MS and bool(
                 select_replica(master, self._settings, now) is not None
             )
         if reason == REPLICA_FAILED:
-            return idle >= MAX_DESYNC
+            return idle >= MAX_DESYNC_MS
         if reason == VOTED:
             leader = master.peers.get(master.leader)
             return (leader is None or leader.has(S_DOWN)) and now - start >= self.timeout_of(master)
@@ -177,16 +177,16 @@ class Election:
         ]
         ids.sort()
         rank = (ids.index(self._state.my_id) + self._state.current_epoch) % len(ids)
-        delay = rank * self._settings.election_turn + (random.randrange(JITTER) if rank else 0)
-        if master.gave_up == NOT_ELECTED:
-            longest = RETRY_PAUSE << min(master.vain_attempts, MOST_DOUBLINGS)
-            delay += random.randrange(longest)
+        delay = rank * self._settings.election_turn + (random.randrange(JITTER_MS) if rank else 0)
+        if master.abort_reason == NOT_ELECTED:
+            max_backoff = RETRY_BACKOFF_MS << min(master.lost_elections, MAX_BACKOFF_DOUBLINGS)
+            delay += random.randrange(max_backoff)
         return delay
 
     def is_leader(self, master: Master) -> bool:
         """Return whether this sentinel has won its failover's epoch (``sentinelGetLeader``)."""
         epoch = master.failover_epoch
-        needed = self._needed(master)
+        needed = self._votes_needed(master)
         return self._votes_for_me(master, epoch) >= needed
 
     def _votes_for_me(self, master: Master, epoch: int) -> int:
@@ -195,11 +195,11 @@ class Election:
         votes = count_sentinels(p for p in peers if p.leader == me and p.leader_epoch == epoch)
         return votes + (master.leader == me and master.leader_epoch == epoch)
 
-    def _needed(self, master: Master) -> int:
+    def _votes_needed(self, master: Master) -> int:
         voters = len(master.peers) + 1
         return max(voters // 2 + 1, master.options.quorum)
 
-    def is_hopeless(self, master: Master) -> bool:
+    def cannot_win(self, master: Master) -> bool:
         """Return whether so many sentinels have refused their vote that this one cannot win."""
         epoch = master.failover_epoch
         refused = 0
@@ -210,13 +210,13 @@ class Election:
             elif not peer.has(S_DOWN) and peer.link.commands_open:
                 left += peer.leader != self._state.my_id or peer.leader_epoch != epoch
         votes = self._votes_for_me(master, epoch)
-        return refused > 0 and votes + left < self._needed(master)
+        return refused > 0 and votes + left < self._votes_needed(master)
 
-    def _is_majority_there(self, master: Master) -> bool:
-        there = 1 + sum(
+    def _is_majority_reachable(self, master: Master) -> bool:
+        reachable = 1 + sum(
             peer.link.commands_open and not peer.has(S_DOWN) for peer in master.peers.values()
         )
-        return there >= self._needed(master)
+        return reachable >= self._votes_needed(master)
 
     def timeout_of(self, master: Master) -> int:
         """Return the milliseconds after which an election without a winner ends."""

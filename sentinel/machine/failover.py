@@ -49,11 +49,11 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 # Milliseconds.
-FRESHNESS_PATIENCE: Final = 500  # to wait for the replicas' offsets after the master's failure
-REPEAT_AFTER: Final = 1_000  # before a promotion without effect is begun again
+FRESH_INFO_TIMEOUT_MS: Final = 500  # to wait for the replicas' offsets after the master's failure
+RETRY_INTERVAL_MS: Final = 1_000  # before a promotion without effect is begun again
 
 
-class Failover:
+class FailoverLeader:
     """Leads failovers."""
 
     def __init__(self, machine: Machine) -> None:
@@ -96,7 +96,7 @@ class Failover:
 
         ``reason`` is a constant of :mod:`.election`, which decides when the next attempt may begin.
         """
-        self._machine.tell("warning", event, master)
+        self._machine.emit_event("warning", event, master)
         self._handovers.cancel(master)
         master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER | COORDINATED_FAILOVER)
         if master.promoted is not None:
@@ -105,53 +105,53 @@ class Failover:
         self._enter(master, NONE)
         if master.leader == self._machine.state.my_id:
             # Otherwise it has voted for another sentinel meanwhile, and `vote` has set the reason.
-            master.gave_up = reason
+            master.abort_reason = reason
 
     def _wait_start(self, master: Master) -> None:
         machine = self._machine
         if not machine.election.is_leader(master) and not master.has(FORCE_FAILOVER):
             timeout = machine.election.timeout_of(master)
-            if machine.election.is_hopeless(master):
-                master.vain_attempts += 1
+            if machine.election.cannot_win(master):
+                master.lost_elections += 1
                 self.abort(master, "-failover-abort-not-elected", election.NOT_ELECTED)
             elif machine.now - master.failover_start > timeout:
                 self.abort(master, "-failover-abort-not-elected", election.NO_MAJORITY)
             return
-        master.vain_attempts = 0
-        machine.tell("warning", "+elected-leader", master)
+        master.lost_elections = 0
+        machine.emit_event("warning", "+elected-leader", master)
         if machine.crash_after_election:
-            machine.outside.crash()
+            machine.driver.crash()
         self._enter(master, SELECT_SLAVE)
-        machine.tell("warning", "+failover-state-select-slave", master)
+        machine.emit_event("warning", "+failover-state-select-slave", master)
 
     def _select(self, master: Master) -> None:
         machine = self._machine
-        if self._awaits_news(master):
+        if self._awaits_fresh_info(master):
             return
         replica = select_replica(master, self._settings, machine.now)
         if replica is None:
             self.abort(master, "-failover-abort-no-good-slave", election.NO_GOOD_REPLICA)
             return
-        machine.tell("warning", "+selected-slave", replica)
+        machine.emit_event("warning", "+selected-slave", replica)
         replica.flags |= PROMOTED
         master.promoted = replica
         self._enter(master, SEND_SLAVEOF_NOONE)
-        machine.tell("notice", "+failover-state-send-slaveof-noone", replica)
+        machine.emit_event("notice", "+failover-state-send-slaveof-noone", replica)
 
-    def _awaits_news(self, master: Master) -> bool:
+    def _awaits_fresh_info(self, master: Master) -> bool:
         """Return whether to wait for the current offset of a replica that could be selected."""
         machine = self._machine
-        if self._age(master) >= FRESHNESS_PATIENCE:
+        if self._age(master) >= FRESH_INFO_TIMEOUT_MS:
             return False
         since = master.s_down_since if master.has(S_DOWN) else master.failover_start
         waiting = False
         for replica in master.replicas.values():
             if is_reachable(replica, self._settings, machine.now):
                 if replica.info_refreshed < since:
-                    machine.monitoring.ask_information(replica)
+                    machine.monitoring.request_info(replica)
                     waiting = True
         if waiting:
-            machine.wake_at(master.failover_state_since + FRESHNESS_PATIENCE)
+            machine.wake_at(master.failover_state_since + FRESH_INFO_TIMEOUT_MS)
         return waiting
 
     def _send(self, master: Master) -> None:
@@ -163,7 +163,7 @@ class Failover:
         ):
             self.abort(master, "-failover-abort-slave-timeout", election.REPLICA_FAILED)
         elif replica.link.commands_open:
-            machine.tell("notice", "+failover-state-wait-promotion", replica)
+            machine.emit_event("notice", "+failover-state-wait-promotion", replica)
             self._enter(master, WAIT_PROMOTION)
             replica.promotion_sent_at = machine.now
             master.awaits_replies = False
@@ -183,7 +183,7 @@ class Failover:
             self._handovers.advance(replica)
         elif (
             replica.link.commands_open
-            and machine.now - replica.promotion_sent_at >= REPEAT_AFTER
+            and machine.now - replica.promotion_sent_at >= RETRY_INTERVAL_MS
             and replica.info_refreshed > replica.promotion_sent_at
             and replica.role_reported == "slave"
         ):
@@ -197,10 +197,10 @@ class Failover:
         master.config_epoch = self.promotion_of(master).epoch(replica)
         self._enter(master, RECONF_SLAVES)
         machine.save()
-        machine.tell("warning", "+promoted-slave", replica)
+        machine.emit_event("warning", "+promoted-slave", replica)
         if machine.crash_after_promotion:
-            machine.outside.crash()
-        machine.tell("warning", "+failover-state-reconf-slaves", master)
+            machine.driver.crash()
+        machine.emit_event("warning", "+failover-state-reconf-slaves", master)
         self._handovers.complete(replica)
         if master.link.commands_open and master.is_identified:
             # Its clients would otherwise go on writing to it until it is found to be a replica.
@@ -226,7 +226,7 @@ class Failover:
             if replica.has(RECONF_SENT):
                 if machine.now - replica.reconf_sent_at > self._settings.slave_reconf_timeout:
                     # `Roles` corrects it later, like any replica that follows another master.
-                    machine.tell("notice", "-slave-reconf-sent-timeout", replica)
+                    machine.emit_event("notice", "-slave-reconf-sent-timeout", replica)
                     replica.flags = replica.flags & ~RECONF_SENT | RECONF_DONE
                     in_progress -= 1
                 continue
@@ -240,7 +240,7 @@ class Failover:
             replica.flags |= RECONF_SENT
             replica.reconf_sent_at = machine.now
             in_progress += 1
-            machine.tell("notice", "+slave-reconf-sent", replica)
+            machine.emit_event("notice", "+slave-reconf-sent", replica)
             promotion.point(replica, promoted.address)
         self._detect_end(master, promoted, promotion)
 
@@ -256,20 +256,20 @@ class Failover:
         if not timeout and not promoted.has(S_DOWN) and not promotion.is_settled(master, left):
             return
         if timeout:
-            machine.tell("warning", "+failover-end-for-timeout", master)
-        machine.tell("warning", "+failover-end", master)
+            machine.emit_event("warning", "+failover-end-for-timeout", master)
+        machine.emit_event("warning", "+failover-end", master)
         self._enter(master, UPDATE_CONFIG)
         if timeout and promotion.repairs:
             for replica in left:
                 is_due = not replica.has(RECONF_SENT) and replica.is_identified
                 if is_due and replica.link.commands_open:
                     promotion.point(replica, promoted.address)
-                    machine.tell("notice", "+slave-reconf-sent-be", replica)
+                    machine.emit_event("notice", "+slave-reconf-sent-be", replica)
                     replica.flags |= RECONF_SENT
 
     def end(self, master: Master) -> None:
         """End a failover with the new master at once, without waiting for the other replicas."""
-        self._machine.tell("warning", "+failover-end", master)
+        self._machine.emit_event("warning", "+failover-end", master)
         self._enter(master, UPDATE_CONFIG)
         self.finish(master)
 

@@ -31,9 +31,9 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
-FORGOTTEN_AFTER_ASKS: Final = 5  # ask periods after which a peer's last report no longer counts
-SHORTEST_ASK_PAUSE: Final = 25  # milliseconds
-VERDICT_FIELDS: Final = 3
+REPORT_VALIDITY_PERIODS: Final = 5  # ask periods after which a peer's last report no longer counts
+MIN_ASK_INTERVAL_MS: Final = 25  # milliseconds
+REPLY_FIELDS: Final = 3
 
 
 class FailureDetector:
@@ -45,7 +45,7 @@ class FailureDetector:
 
     # SDOWN.
 
-    def judge(self, instance: Instance) -> None:
+    def check_subjectively_down(self, instance: Instance) -> None:
         """Set or clear an instance's SDOWN (``sentinelCheckSubjectivelyDown``)."""
         machine = self._machine
         now = machine.now
@@ -53,11 +53,11 @@ class FailureDetector:
             if not instance.has(S_DOWN) and not machine.stalled:
                 instance.flags |= S_DOWN
                 instance.s_down_since = now
-                machine.tell("warning", "+sdown", instance)
+                machine.emit_event("warning", "+sdown", instance)
                 if isinstance(instance, Master):
-                    machine.monitoring.ask_replicas(instance)
+                    machine.monitoring.request_replica_info(instance)
         elif instance.has(S_DOWN):
-            machine.tell("warning", "-sdown", instance)
+            machine.emit_event("warning", "-sdown", instance)
             instance.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
 
     def _is_down(self, instance: Instance) -> bool:
@@ -80,8 +80,8 @@ class FailureDetector:
             for replica in instance.replicas.values()
         ):
             return True
-        patience = instance.options.down_after + self._settings.info_period * 2
-        if instance.role_reported == "slave" and now - instance.role_reported_since > patience:
+        timeout = instance.options.down_after + self._settings.info_period * 2
+        if instance.role_reported == "slave" and now - instance.role_reported_since > timeout:
             return True
         return (
             instance.has(MASTER_REBOOT)
@@ -90,7 +90,7 @@ class FailureDetector:
 
     # ODOWN.
 
-    def judge_together(self, master: Master) -> None:
+    def check_objectively_down(self, master: Master) -> None:
         """Set or clear a master's ODOWN (``sentinelCheckObjectivelyDown``)."""
         machine = self._machine
         votes = 0
@@ -99,40 +99,40 @@ class FailureDetector:
         if votes and votes >= master.options.quorum:
             if not master.has(O_DOWN):
                 text = f" #quorum {votes}/{master.options.quorum}"
-                machine.tell("warning", "+odown", master, text)
+                machine.emit_event("warning", "+odown", master, text)
                 master.flags |= O_DOWN
                 master.o_down_since = machine.now
         elif master.has(O_DOWN):
-            machine.tell("warning", "-odown", master)
+            machine.emit_event("warning", "-odown", master)
             master.flags &= ~O_DOWN
 
     # Asking the other sentinels for their reports and votes.
 
-    def ask(self, master: Master, *, now_all: bool = False) -> None:
+    def ask(self, master: Master, *, force: bool = False) -> None:
         """Ask the other sentinels whether a master is down, each if its next request is due.
 
-        With ``now_all``, ask all of them now. While this sentinel is a candidate, the same request
+        With ``force``, ask all of them now. While this sentinel is a candidate, the same request
         asks for a vote. (``sentinelAskMasterStateToOtherSentinels``.)
         """
         machine = self._machine
         now = machine.now
-        pause = self._pause(master)
+        interval = self._ask_interval(master)
         for peer in master.peers.values():
             age = now - peer.last_master_down_reply
-            if age > self._settings.ask_period * FORGOTTEN_AFTER_ASKS:
+            if age > self._settings.ask_period * REPORT_VALIDITY_PERIODS:
                 peer.flags &= ~MASTER_DOWN
                 peer.leader = ""
             if not master.has(S_DOWN) or not peer.link.commands_open:
                 continue
-            if not now_all:
+            if not force:
                 if peer.ask_pending and now - peer.asked_at < self._settings.ask_period:
                     continue
-                if peer.asked_at and now - peer.asked_at < pause:
-                    machine.wake_at(peer.asked_at + pause)
+                if peer.asked_at and now - peer.asked_at < interval:
+                    machine.wake_at(peer.asked_at + interval)
                     continue
             self._ask_one(master, peer)
 
-    def _pause(self, master: Master) -> int:
+    def _ask_interval(self, master: Master) -> int:
         """Return the milliseconds between two requests to a sentinel.
 
         While reports or votes are missing, the pause is short and grows. Otherwise it is Redis's.
@@ -144,7 +144,7 @@ class FailureDetector:
             since = master.s_down_since
         else:
             return period
-        return min(period, max(SHORTEST_ASK_PAUSE, (self._machine.now - since) // 2))
+        return min(period, max(MIN_ASK_INTERVAL_MS, (self._machine.now - since) // 2))
 
     def _ask_one(self, master: Master, peer: Peer) -> None:
         machine = self._machine
@@ -157,22 +157,22 @@ class FailureDetector:
             [
                 machine.command(peer, "SENTINEL"),
                 b"is-master-down-by-addr",
-                machine.state.show(master.address).encode(),
+                machine.state.announced_host(master.address).encode(),
                 b"%d" % master.address.port,
                 b"%d" % epoch,
                 machine.state.my_id.encode() if seeks_vote else b"*",
             ],
-            partial(self._hear_verdict, peer, epoch if seeks_vote else 0),
+            partial(self._process_master_down_reply, peer, epoch if seeks_vote else 0),
         )
 
-    def _hear_verdict(self, peer: Peer, epoch: int, reply: Reply) -> None:
+    def _process_master_down_reply(self, peer: Peer, epoch: int, reply: Reply) -> None:
         """Record a sentinel's report and vote (``sentinelReceiveIsMasterDownReply``).
 
         ``epoch`` is the one in which its vote was requested, or 0. Errors are ignored, and
         :meth:`ask` discards the sentinel's last report after a while.
         """
         peer.ask_pending = False
-        if not isinstance(reply, list) or len(reply) != VERDICT_FIELDS:
+        if not isinstance(reply, list) or len(reply) != REPLY_FIELDS:
             return
         down, leader, leader_epoch = reply
         if (

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 # Milliseconds.
-CATCH_UP_TIMEOUT: Final = 5_000  # for the replica to receive all writes, as in a cluster
-SWAP_TIMEOUT: Final = 2_000  # after that, for the servers to swap their roles
+CATCH_UP_TIMEOUT_MS: Final = 5_000  # for the replica to receive all writes, as in a cluster
+SWAP_TIMEOUT_MS: Final = 2_000  # after that, for the servers to swap their roles
 
 # Values of master_failover_state in INFO.
 NO_FAILOVER: Final = "no-failover"
@@ -69,11 +69,16 @@ class Handovers:
             return
         # The master knows its replica by the host that it has reported, not by a resolved name.
         words = [b"TO", replica.address.host.encode(), b"%d" % replica.address.port]
-        argv = [machine.command(master, "FAILOVER"), *words, b"TIMEOUT", b"%d" % CATCH_UP_TIMEOUT]
-        machine.tell("warning", "+handover-sent", replica)
-        machine.ask(master, argv, partial(self._hear_reply, replica))
+        argv = [
+            machine.command(master, "FAILOVER"),
+            *words,
+            b"TIMEOUT",
+            b"%d" % CATCH_UP_TIMEOUT_MS,
+        ]
+        machine.emit_event("warning", "+handover-sent", replica)
+        machine.ask(master, argv, partial(self._process_reply, replica))
 
-    def _hear_reply(self, replica: Replica, reply: Reply) -> None:
+    def _process_reply(self, replica: Replica, reply: Reply) -> None:
         master = replica.master
         if not master.has(HANDOVER):
             return
@@ -94,13 +99,13 @@ class Handovers:
         # The master may also have handed its role over and restarted, perhaps without data. Only a
         # later report of the replica shows that it has not taken over.
         if 0 < master.handover_ended_at < replica.info_refreshed:
-            if master.handover_ended_at - replica.promotion_sent_at < CATCH_UP_TIMEOUT:
+            if master.handover_ended_at - replica.promotion_sent_at < CATCH_UP_TIMEOUT_MS:
                 self._fall_back(replica, "the replica has rejected the master. Is masterauth set?")
             else:
                 self._abort(master, "the replica has not caught up")
         elif master.has(S_DOWN) and not master.link.commands_open:
             self._fall_back(replica, "the master is down")
-        elif age > CATCH_UP_TIMEOUT + SWAP_TIMEOUT:
+        elif age > CATCH_UP_TIMEOUT_MS + SWAP_TIMEOUT_MS:
             if master.has(S_DOWN):
                 self._fall_back(replica, "the master is down")
             else:

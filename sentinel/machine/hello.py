@@ -35,10 +35,12 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 FIELDS: Final = 8
-REPEATS: Final = 4  # an equal hello is ignored within the publish period divided by this
-MOST_HEARD: Final = 4096
+DEDUPLICATION_DIVISOR: Final = (
+    4  # an equal hello is ignored within the publish period divided by this
+)
+MAX_RECENT_HELLOS: Final = 4096
 NEVER: Final = -(1 << 62)
-LARGEST_EPOCH: Final = (1 << 64) - 1
+MAX_EPOCH: Final = (1 << 64) - 1
 
 
 class Hello:
@@ -106,9 +108,9 @@ def parse_hello(payload: bytes) -> Hello | None:
         return None
     if not 0 < hello.port <= MAX_PORT or not 0 < hello.master_port <= MAX_PORT:
         return None
-    if not 0 <= hello.current_epoch <= LARGEST_EPOCH:
+    if not 0 <= hello.current_epoch <= MAX_EPOCH:
         return None
-    return hello if 0 <= hello.config_epoch <= LARGEST_EPOCH else None
+    return hello if 0 <= hello.config_epoch <= MAX_EPOCH else None
 
 
 class Hellos:
@@ -117,7 +119,7 @@ class Hellos:
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._state = machine.state
-        self._heard: dict[bytes, int] = {}  # by payload, when it was last processed
+        self._recent: dict[bytes, int] = {}  # by payload, when it was last processed
 
     # Sending.
 
@@ -136,7 +138,7 @@ class Hellos:
         """Publish the hellos of a cluster's shards at one of its nodes, if they are due."""
         now = self._machine.now
         since = now - cluster.hellos_sent
-        if 0 <= since < self._machine.settings.publish_period - self._machine.leeway:
+        if 0 <= since < self._machine.settings.publish_period - self._machine.early_send_ms:
             return
         nodes = [
             node
@@ -164,7 +166,7 @@ class Hellos:
     def _send(self, instance: Instance, master: Master) -> None:
         machine = self._machine
         state = self._state
-        host = state.announce_ip or machine.outside.local_ip(instance.link)
+        host = state.announce_ip or machine.driver.local_ip(instance.link)
         if not host:
             return
         address = master.current_address
@@ -174,7 +176,7 @@ class Hellos:
             state.my_id,
             state.current_epoch,
             master.name,
-            state.show(address),
+            state.announced_host(address),
             address.port,
             master.config_epoch,
         )
@@ -199,14 +201,14 @@ class Hellos:
 
     # Receiving.
 
-    def hear(self, payload: bytes, link: InstanceLink | None = None) -> None:
+    def process(self, payload: bytes, link: InstanceLink | None = None) -> None:
         """Process a hello, and ignore this sentinel's own (``sentinelProcessHelloMessage``).
 
         ``link`` is that of the server at which it was published, or None if it was sent directly.
         """
         machine = self._machine
-        since = machine.now - self._heard.get(payload, NEVER)
-        if 0 <= since < machine.settings.publish_period // REPEATS:
+        since = machine.now - self._recent.get(payload, NEVER)
+        if 0 <= since < machine.settings.publish_period // DEDUPLICATION_DIVISOR:
             return  # in a cluster, all nodes deliver a message that was published on one of them
         hello = parse_hello(payload)
         if hello is None or hello.run_id == self._state.my_id:
@@ -216,16 +218,16 @@ class Hellos:
             master = machine.cluster_monitor.find_master(hello)
         if master is None or not machine.identities.trusts(master, hello, link):
             return
-        if len(self._heard) >= MOST_HEARD:
-            self._heard.clear()
-        self._heard[payload] = machine.now
+        if len(self._recent) >= MAX_RECENT_HELLOS:
+            self._recent.clear()
+        self._recent[payload] = machine.now
         peer = machine.discovery.meet(master, hello.run_id, hello.host, hello.port)
         machine.learn_epoch(master, hello.current_epoch)
         if peer is None:
             return
-        peer.last_hello_heard = machine.now
+        peer.last_hello_received = machine.now
         if master.cluster is not None:
-            machine.cluster_monitor.hear_configuration(master, hello)
+            machine.cluster_monitor.process_configuration(master, hello)
         elif hello.config_epoch > master.config_epoch:
             self._update(master, peer, hello)
         elif hello.config_epoch and hello.config_epoch == master.config_epoch:
@@ -272,7 +274,7 @@ class Hellos:
                     master, "-failover-abort-master-changed", election.MASTER_CHANGED
                 )
             return
-        machine.tell("warning", "+config-update-from", peer)
+        machine.emit_event("warning", "+config-update-from", peer)
         machine.master_switch.switch(master, address)
         machine.master_switch.run_script(master, "observer", "start", old, address)
 

@@ -2,7 +2,7 @@
 
 Addresses are reused. A foreign server at one of them must not be given to clients, be promoted, or
 be made a replica, which would delete its data. Nodes of a cluster have IDs for this
-(:mod:`.inquiry`). Other servers get a new run ID and often a new replication ID when they restart,
+(:mod:`.polling`). Other servers get a new run ID and often a new replication ID when they restart,
 so unknown IDs prove nothing. A server is foreign if it has unknown IDs *and* belongs elsewhere:
 
 - its IDs are those of another monitored master's group; or
@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.sentinel.machine.information import Information
+from sentrio.sentinel.machine.info import InstanceInfo
 from sentrio.sentinel.machine.state import InstanceLink, Master, Replica
 
 if TYPE_CHECKING:
@@ -36,12 +36,12 @@ class Identities:
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
 
-    def check(self, instance: Master | Replica, information: Information) -> bool:
+    def check(self, instance: Master | Replica, info: InstanceInfo) -> bool:
         """Return whether an INFO comes from the group. If not, the instance counts as down."""
         master = instance.master if isinstance(instance, Replica) else instance
         if master.cluster is not None:
             return True
-        is_foreign = self._is_foreign(master, instance, information)
+        is_foreign = self._is_foreign(master, instance, info)
         link = instance.link
         if is_foreign != link.reaches_other_node:
             link.reaches_other_node = is_foreign
@@ -69,19 +69,17 @@ class Identities:
                 return True
         return self._is_member(master, hello.master_host, hello.master_port)
 
-    def _is_foreign(
-        self, master: Master, instance: Master | Replica, information: Information
-    ) -> bool:
-        ids = information.ids
+    def _is_foreign(self, master: Master, instance: Master | Replica, info: InstanceInfo) -> bool:
+        ids = info.ids
         if not master.known_ids:
             if instance is master:
                 _learn(master, ids)
             return False
         partners: list[tuple[str, int]] = []
-        if information.role == "master":
-            partners += information.replicas
-        elif information.master_link_up:
-            partners = [(information.master_host or "", information.master_port or 0)]
+        if info.role == "master":
+            partners += info.replicas
+        elif info.master_link_up:
+            partners = [(info.master_host or "", info.master_port or 0)]
         if not master.known_ids.keys().isdisjoint(ids):
             _learn(master, ids)
             return False

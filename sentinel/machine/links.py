@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Final
 from sentrio.sentinel.machine.state import S_DOWN, Instance, InstanceLink, Master, Peer, Replica
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Half, Machine
+    from sentrio.sentinel.machine.machine import ConnectionType, Machine
 
-ATTEMPTS_IN_DOUBT: Final = 4  # to connect, before a failing instance is down
-SHORTEST_PAUSE: Final = 100  # milliseconds between these attempts
-SHORTEST_PATIENCE: Final = 2_000  # milliseconds that a connection may take to open
+ATTEMPTS_BEFORE_SDOWN: Final = 4  # to connect, before a failing instance is down
+MIN_RECONNECT_INTERVAL_MS: Final = 100  # milliseconds between these attempts
+MIN_CONNECT_TIMEOUT_MS: Final = 2_000  # milliseconds that a connection may take to open
 HELLO_CHANNEL: Final = b"__sentinel__:hello"
 
 
@@ -29,7 +29,7 @@ class Links:
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
-        self._outside = machine.outside
+        self._driver = machine.driver
         self._settings = machine.settings
 
     # Opening.
@@ -46,7 +46,7 @@ class Links:
         machine = self._machine
         now = machine.now
         if link.last_attempt:
-            due = link.last_attempt + self._pause(link)
+            due = link.last_attempt + self._reconnect_interval(link)
             if now < due:
                 machine.wake_at(due)
                 return
@@ -57,19 +57,19 @@ class Links:
         if commands:
             link.commands_opening = True
             link.commands_since = now
-            self.miss(link)
-            self._outside.open(link, "commands")
+            self.mark_ping_pending(link)
+            self._driver.open(link, "commands")
         if messages:
             link.messages_opening = True
             link.messages_since = now
-            self._outside.open(link, "messages")
+            self._driver.open(link, "messages")
 
-    def _pause(self, link: InstanceLink) -> int:
+    def _reconnect_interval(self, link: InstanceLink) -> int:
         period = self._settings.ping_period
         if not link.ping_sent or any(user.has(S_DOWN) for user in link.users):
             return period
-        shortest = min(user.options.down_after for user in link.users)
-        return min(period, max(SHORTEST_PAUSE, shortest // ATTEMPTS_IN_DOUBT))
+        min_down_after = min(user.options.down_after for user in link.users)
+        return min(period, max(MIN_RECONNECT_INTERVAL_MS, min_down_after // ATTEMPTS_BEFORE_SDOWN))
 
     def _resolve(self, link: InstanceLink) -> None:
         """Update the IP of a host name, which may have changed."""
@@ -79,41 +79,41 @@ class Links:
             if ip:
                 address.ip = ip
 
-    def miss(self, link: InstanceLink) -> None:
+    def mark_ping_pending(self, link: InstanceLink) -> None:
         """Take note that a valid reply to PING is missing from now on, unless one already is."""
         if not link.ping_sent:
             link.ping_sent = self._machine.now
 
     # Results.
 
-    def opened(self, link: InstanceLink, half: Half) -> None:
+    def opened(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Authenticate on a new connection, name it, and send PING or subscribe."""
         now = self._machine.now
         instance = link.users[0]
-        if half == "commands":
+        if connection_type == "commands":
             link.commands_opening = False
             link.commands_open = True
             link.commands_since = now
             link.pending = 0
-            link.greeting = self._greeting(instance)
-            for argv in (*link.greeting, self._naming(instance, "cmd")):
+            link.auth_request = self._auth_request(instance)
+            for argv in (*link.auth_request, self._setname_request(instance, "cmd")):
                 self._machine.request(instance, argv)
             self._machine.monitoring.ping(instance)
             if not isinstance(instance, Peer):
                 # The instance may have restarted, in another role.
-                self._machine.monitoring.ask_information(instance)
+                self._machine.monitoring.request_info(instance)
             for user in list(link.users):
                 self._machine.monitoring.send_periodic(user)
         else:
             link.messages_opening = False
             link.messages_open = True
             link.messages_since = link.last_message = now
-            for argv in (*self._greeting(instance), self._naming(instance, "pubsub")):
-                self._outside.subscribe(link, argv)
+            for argv in (*self._auth_request(instance), self._setname_request(instance, "pubsub")):
+                self._driver.subscribe(link, argv)
             subscribe = self._machine.command(instance, "SUBSCRIBE")
-            self._outside.subscribe(link, [subscribe, HELLO_CHANNEL])
+            self._driver.subscribe(link, [subscribe, HELLO_CHANNEL])
 
-    def _greeting(self, instance: Instance) -> tuple[tuple[bytes, ...], ...]:
+    def _auth_request(self, instance: Instance) -> tuple[tuple[bytes, ...], ...]:
         """Return the AUTH request, if there is a password (``sentinelSendAuthIfNeeded``)."""
         state = self._machine.state
         if isinstance(instance, Peer):
@@ -129,22 +129,24 @@ class Links:
         words = [user, password] if user else [password]
         return ((self._machine.command(instance, "AUTH"), *(word.encode() for word in words)),)
 
-    def _naming(self, instance: Instance, half: str) -> tuple[bytes, ...]:
+    def _setname_request(self, instance: Instance, connection_type: str) -> tuple[bytes, ...]:
         """Return the CLIENT SETNAME request, which names the connection as in Redis."""
-        name = f"sentinel-{self._machine.state.my_id[:8]}-{half}"
+        name = f"sentinel-{self._machine.state.my_id[:8]}-{connection_type}"
         return (self._machine.command(instance, "CLIENT"), b"SETNAME", name.encode())
 
-    def lost(self, link: InstanceLink, half: Half, reason: str) -> None:
+    def lost(self, link: InstanceLink, connection_type: ConnectionType, reason: str) -> None:
         """Take note that a connection was lost, or could not be opened."""
-        if half == "commands":
+        if connection_type == "commands":
             was_open = link.commands_open
             self._forget_commands(link)
         else:
             was_open = link.messages_open
             link.messages_open = link.messages_opening = False
         if not was_open:
-            word = "cmd" if half == "commands" else "pubsub"
-            self._machine.tell("debug", f"-{word}-link-reconnection", link.users[0], f" #{reason}")
+            word = "cmd" if connection_type == "commands" else "pubsub"
+            self._machine.emit_event(
+                "debug", f"-{word}-link-reconnection", link.users[0], f" #{reason}"
+            )
 
     def _forget_commands(self, link: InstanceLink) -> None:
         link.commands_open = link.commands_opening = False
@@ -153,7 +155,7 @@ class Links:
             user.info_pending = user.hello_pending = False
             if isinstance(user, Peer):
                 user.ask_pending = False
-        self.miss(link)
+        self.mark_ping_pending(link)
 
     # Closing.
 
@@ -166,13 +168,13 @@ class Links:
     def drop_commands(self, link: InstanceLink) -> None:
         """Close the connection for commands."""
         if link.commands_open or link.commands_opening:
-            self._outside.close(link, "commands")
+            self._driver.close(link, "commands")
             self._forget_commands(link)
 
     def drop_messages(self, link: InstanceLink) -> None:
         """Close the connection for messages."""
         if link.messages_open or link.messages_opening:
-            self._outside.close(link, "messages")
+            self._driver.close(link, "messages")
             link.messages_open = link.messages_opening = False
 
     def release(self, instance: Instance) -> None:
@@ -188,7 +190,7 @@ class Links:
 
         If it is not open, allow the next attempt at once.
         """
-        if link.commands_open and link.greeting != self._greeting(link.users[0]):
+        if link.commands_open and link.auth_request != self._auth_request(link.users[0]):
             self.drop(link)
         elif not link.commands_open:
             link.last_attempt = 0
@@ -203,8 +205,8 @@ class Links:
         settings = self._settings
         half_down = instance.options.down_after // 2
         if link.commands_opening:
-            patience = max(SHORTEST_PATIENCE, half_down)
-            if now - link.commands_since > min(patience, settings.min_link_reconnect_period):
+            timeout = max(MIN_CONNECT_TIMEOUT_MS, half_down)
+            if now - link.commands_since > min(timeout, settings.min_link_reconnect_period):
                 self.drop_commands(link)
         elif link.commands_open and link.ping_sent:
             silent_since = max(link.ping_sent, link.last_pong)
@@ -214,8 +216,8 @@ class Links:
                 else:
                     self._machine.check_at(silent_since + half_down + 1)
         if link.messages_opening:
-            patience = max(SHORTEST_PATIENCE, half_down)
-            if now - link.messages_since > min(patience, settings.min_link_reconnect_period):
+            timeout = max(MIN_CONNECT_TIMEOUT_MS, half_down)
+            if now - link.messages_since > min(timeout, settings.min_link_reconnect_period):
                 self.drop_messages(link)
         elif link.messages_open:
             silence = settings.publish_period * 3

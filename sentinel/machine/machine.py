@@ -3,7 +3,7 @@
 Theory of operation.  The caller reports each event by calling a method: a connection was opened or
 lost, a reply or a message arrived, the deadline passed (:meth:`Machine.tick`), an operator or
 another sentinel sent a command. The machine updates its :class:`.state.State` and acts by calling
-its :class:`Outside`. It reads no clock, opens no socket, starts no task and looks up no host name.
+its :class:`Driver`. It reads no clock, opens no socket, starts no task and looks up no host name.
 Its random numbers come from the source that it is given. A test can therefore run a whole group of
 sentinels in one process and in virtual time.
 
@@ -47,7 +47,7 @@ from sentrio.node.protocol.resp import Reply
 from sentrio.sentinel.machine.clusters import ClusterMonitor
 from sentrio.sentinel.machine.discovery import Discovery
 from sentrio.sentinel.machine.election import Election
-from sentrio.sentinel.machine.failover import Failover
+from sentrio.sentinel.machine.failover import FailoverLeader
 from sentrio.sentinel.machine.failure import FailureDetector
 from sentrio.sentinel.machine.handover import can_hand_over
 from sentrio.sentinel.machine.hello import Hellos
@@ -74,15 +74,15 @@ from sentrio.sentinel.machine.state import (
 )
 
 # Milliseconds.
-TICK: Final = 100  # the longest time between two ticks, unless all instances are well
-STALL: Final = 100  # a tick that is later than this marks no instance as down
-AFTER_STALL: Final = 20  # from such a tick to the next
+TICK_MS: Final = 100  # the longest time between two ticks, unless all instances are well
+STALL_THRESHOLD_MS: Final = 100  # a tick that is later than this marks no instance as down
+TICK_AFTER_STALL_MS: Final = 20  # from such a tick to the next
 
-Half = Literal["commands", "messages"]
+ConnectionType = Literal["commands", "messages"]
 ReplyHandler = Callable[[Reply], None]
 
 
-class Request:
+class InstanceRequest:
     """A request on a link's connection for commands.
 
     ``instance`` is the record for which it was sent, since several records may share a link.
@@ -105,7 +105,7 @@ class Request:
         self.follows = follows
 
 
-class Outside:
+class Driver:
     """The interface by which the machine acts on the world.
 
     The sentinel process implements it, and so do simulations. No method waits, and none may call
@@ -113,7 +113,7 @@ class Outside:
     "messages". Each is open at most once at a time.
     """
 
-    def open(self, link: InstanceLink, half: Half) -> None:
+    def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Begin to connect to ``link.address``.
 
         The outside reports the result by `Machine.opened` or `Machine.lost`. The machine itself
@@ -121,22 +121,22 @@ class Outside:
         """
         raise NotImplementedError
 
-    def close(self, link: InstanceLink, half: Half) -> None:
+    def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Close a connection, and report nothing about it to the machine from now on."""
         raise NotImplementedError
 
-    def send(self, link: InstanceLink, request: Request) -> None:
+    def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         """Send a request, but not before all state that is unsaved now has been saved.
 
-        The outside passes each reply to `Machine.answered`, in order. A request gets no reply if
-        its connection is lost or closed.
+        The outside passes each reply to `Machine.process_reply`, in order. A request gets no reply
+        if its connection is lost or closed.
         """
         raise NotImplementedError
 
     def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         """Send AUTH, CLIENT or SUBSCRIBE on the connection for messages.
 
-        The outside drops the replies. It passes published messages to `Machine.heard`.
+        The outside drops the replies. It passes published messages to `Machine.process_message`.
         """
         raise NotImplementedError
 
@@ -151,7 +151,7 @@ class Outside:
         """
         raise NotImplementedError
 
-    def tell(
+    def emit_event(
         self, level: str, event: str, subject: Instance | MonitoredCluster | None, text: str
     ) -> None:
         """Log an event and publish it to the channel that has its name.
@@ -215,10 +215,10 @@ class Machine:
     next tick is due with the next PING. Requests that are due a little later are sent with it.
     """
 
-    def __init__(self, state: State, settings: Settings, outside: Outside, random: Random) -> None:
+    def __init__(self, state: State, settings: Settings, driver: Driver, random: Random) -> None:
         self.state = state
         self.settings = settings
-        self.outside = outside
+        self.driver = driver
         self.random = random
         self.now = 0  # of the last event
         self.deadline = 0  # when the next tick is due
@@ -232,7 +232,7 @@ class Machine:
         # tick. Replies may have arrived that the caller has not passed on yet, so a missing reply
         # does not mean that an instance is down.
         self.stalled = False
-        self.calm = False  # all instances were well at the last tick
+        self.steady = False  # all instances were well at the last tick
         # SENTINEL SIMULATE-FAILURE: crash at these points of a failover that this sentinel leads.
         self.crash_after_election = False
         self.crash_after_promotion = False
@@ -246,7 +246,7 @@ class Machine:
         self.master_switch = MasterSwitch(self)
         self.failures = FailureDetector(self)
         self.election = Election(self)
-        self.failover = Failover(self)
+        self.failover = FailoverLeader(self)
         self.cluster_monitor = ClusterMonitor(self)
 
     # Events.
@@ -257,7 +257,7 @@ class Machine:
         self._enter(now)
         period = self.settings.ping_period
         # At whole periods, so that the sentinels and servers of one machine wake together.
-        self._planned = now + (AFTER_STALL if self.stalled else period - now % period)
+        self._planned = now + (TICK_AFTER_STALL_MS if self.stalled else period - now % period)
         self.deadline = self._planned
         self._ticked = now
         self.cluster_monitor.tick()
@@ -267,35 +267,35 @@ class Machine:
                 self.monitoring.send_periodic(instance)
                 if not self.tilt:
                     self.links.drop_unresponsive(instance)
-                    self.failures.judge(instance)
+                    self.failures.check_subjectively_down(instance)
             self._advance(master)
-        self.calm = self._is_calm()
-        if not self.calm:
+        self.steady = self._is_steady()
+        if not self.steady:
             self.wake_soon()
 
     @property
-    def leeway(self) -> int:
+    def early_send_ms(self) -> int:
         """How many milliseconds before they are due requests are sent, to save another tick."""
         period = self.settings.ping_period
-        return period * 3 // 4 if self.calm and self.now % period < TICK else 0
+        return period * 3 // 4 if self.steady and self.now % period < TICK_MS else 0
 
-    def _is_calm(self) -> bool:
+    def _is_steady(self) -> bool:
         """Return whether nothing needs attention before the next request is due."""
         return (
             not self.tilt
-            and all(map(self.cluster_monitor.inquiry.is_calm, self.state.clusters.values()))
+            and all(map(self.cluster_monitor.poller.is_steady, self.state.clusters.values()))
             and all(
-                master.failover_state == NONE and all(map(self._is_well, master.instances()))
+                master.failover_state == NONE and all(map(self._is_healthy, master.instances()))
                 for master in self.state.masters.values()
             )
         )
 
-    def _is_well(self, instance: Instance) -> bool:
+    def _is_healthy(self, instance: Instance) -> bool:
         return (
             not instance.flags
             and not instance.link.is_disconnected
             and instance.options.down_after >= self.settings.ping_period
-            and self.monitoring.is_asked_seldom(instance)
+            and self.monitoring.has_default_info_period(instance)
         )
 
     def _enter(self, now: int) -> None:
@@ -305,7 +305,7 @@ class Machine:
         process was suspended.
         """
         passed = now - self._ticked
-        late = now - max(self._ticked, self.deadline - TICK)
+        late = now - max(self._ticked, self.deadline - TICK_MS)
         if self._ticked and (passed < 0 or late > self.settings.tilt_trigger):
             if passed < 0:
                 self.state.shift_times(passed)
@@ -314,24 +314,24 @@ class Machine:
             self.now = now
             self._tilt()
         self.now = now
-        if 0 < self.deadline < now - STALL:
+        if 0 < self.deadline < now - STALL_THRESHOLD_MS:
             self.stalled = True
         if self.tilt and now - self.tilt_since >= self.settings.tilt_period:
             self.tilt = False
-            self.outside.tell("warning", "-tilt", None, "#tilt mode exited")
+            self.driver.emit_event("warning", "-tilt", None, "#tilt mode exited")
 
     def _advance(self, master: Master) -> None:
         """Take every step that is possible now for a master: SDOWN, ODOWN, election, failover."""
         if self.tilt:
             return
-        self.failures.judge(master)
-        self.failures.judge_together(master)
+        self.failures.check_subjectively_down(master)
+        self.failures.check_objectively_down(master)
         self.election.start_if_needed(master)
         self.failover.advance(master)
         self.failures.ask(master)
         self.failover.finish(master)
 
-    def doubt_time(self, now: int) -> None:
+    def report_clock_jump(self, now: int) -> None:
         """Enter TILT, or extend it, because the wall clock has jumped."""
         self._enter(now)
         self._tilt()
@@ -339,30 +339,34 @@ class Machine:
     def _tilt(self) -> None:
         self.tilt = True
         self.tilt_since = self.now
-        self.outside.tell("warning", "+tilt", None, "#tilt mode entered")
+        self.driver.emit_event("warning", "+tilt", None, "#tilt mode entered")
 
-    def opened(self, link: InstanceLink, half: Half, now: int) -> None:
-        """Take note that a connection begun by :meth:`Outside.open` is open."""
+    def opened(self, link: InstanceLink, connection_type: ConnectionType, now: int) -> None:
+        """Take note that a connection begun by :meth:`Driver.open` is open."""
         self._enter(now)
-        self.links.opened(link, half)
-        self.conclude(link)
+        self.links.opened(link, connection_type)
+        self.advance_masters(link)
 
-    def lost(self, link: InstanceLink, half: Half, reason: str, now: int) -> None:
+    def lost(
+        self, link: InstanceLink, connection_type: ConnectionType, reason: str, now: int
+    ) -> None:
         """Take note that a connection was lost or could not be opened.
 
         Its outstanding requests get no reply.
         """
         self._enter(now)
-        if half == "commands":
-            self.cluster_monitor.inquiry.lost(link)
-        self.links.lost(link, half, reason)
+        if connection_type == "commands":
+            self.cluster_monitor.poller.lost(link)
+        self.links.lost(link, connection_type, reason)
         self.links.maintain(link.users[0])
-        self.wake_at(now + TICK)
+        self.wake_at(now + TICK_MS)
         for instance in link.users:
             # The loss may have begun the time after which the instance is down.
             self.wake_at(link.ping_sent + instance.options.down_after + 1)
 
-    def answered(self, link: InstanceLink, request: Request, reply: Reply, now: int) -> None:
+    def process_reply(
+        self, link: InstanceLink, request: InstanceRequest, reply: Reply, now: int
+    ) -> None:
         """Process the reply to a request.
 
         ``reply`` is decoded: bytes (also for simple strings), int, list, None or `Error`.
@@ -372,17 +376,17 @@ class Machine:
         if request.on_reply is not None:
             request.on_reply(reply)
 
-    def heard(self, link: InstanceLink, channel: bytes, payload: bytes, now: int) -> None:
+    def process_message(self, link: InstanceLink, channel: bytes, payload: bytes, now: int) -> None:
         """Process a message that was published on a link's connection for messages."""
         self._enter(now)
         link.last_message = now
         if channel == HELLO_CHANNEL:
-            self.hello.hear(payload, link)
+            self.hello.process(payload, link)
 
-    def hear_published(self, payload: bytes, now: int) -> None:
+    def process_hello(self, payload: bytes, now: int) -> None:
         """Process a hello that another sentinel has sent to this one by PUBLISH."""
         self._enter(now)
-        self.hello.hear(payload)
+        self.hello.process(payload)
 
     # Commands of operators and of other sentinels.
 
@@ -405,7 +409,7 @@ class Machine:
         # The master may have been monitored before, and removed. This sentinel may have voted for
         # it in any epoch up to the current one, and must not vote in those again.
         master.leader_epoch = self.state.current_epoch
-        self.tell("warning", "+monitor", master, f" quorum {quorum}")
+        self.emit_event("warning", "+monitor", master, f" quorum {quorum}")
         self.save()
         self.wake()
         return master
@@ -431,11 +435,11 @@ class Machine:
         """
         self._enter(now)
         for cluster in self.state.clusters.values():
-            self.cluster_monitor.tell(
+            self.cluster_monitor.emit_event(
                 cluster, "+monitor-cluster", f" quorum {cluster.options.quorum}"
             )
         for master in self.state.masters.values():
-            self.tell("warning", "+monitor", master, f" quorum {master.options.quorum}")
+            self.emit_event("warning", "+monitor", master, f" quorum {master.options.quorum}")
         self.wake()
 
     def remove(self, name: str, now: int) -> None:
@@ -448,7 +452,7 @@ class Machine:
             self.cluster_monitor.remove(name)
             return
         master = self.state.masters[name]
-        self.tell("warning", "-monitor", master)
+        self.emit_event("warning", "-monitor", master)
         del self.state.masters[name]
         for instance in list(master.instances()):
             self.links.release(instance)
@@ -471,7 +475,7 @@ class Machine:
                 self.master_switch.forget(master)
                 master.known_ids.clear()
                 self.cluster_monitor.suspect(master)
-                self.tell("warning", "+reset-master", master)
+                self.emit_event("warning", "+reset-master", master)
                 count += 1
         if count:
             self.save()
@@ -516,7 +520,7 @@ class Machine:
         else:
             return False, "*", 0
         if run_id != "*":
-            self.election.hear_candidate(master, run_id)
+            self.election.record_candidate(master, run_id)
             self.election.vote(master, epoch, run_id)
         self._advance(master)
         down = master.has(S_DOWN) and not self.tilt and master.address.is_same(place)
@@ -579,7 +583,7 @@ class Machine:
 
     def wake_soon(self) -> None:
         """Request a tick within ``TICK``, since an event may need attention."""
-        self._plan(self.now + TICK)
+        self._plan(self.now + TICK_MS)
 
     def wake_at(self, when: int) -> None:
         """Request a tick no later than ``when``."""
@@ -604,32 +608,32 @@ class Machine:
 
     def log(self, level: str, text: str) -> None:
         """Write a line to the log that is not an event."""
-        self.outside.log(level, text)
+        self.driver.log(level, text)
 
-    def tell(self, level: str, event: str, instance: Instance, more: str = "") -> None:
+    def emit_event(self, level: str, event: str, instance: Instance, more: str = "") -> None:
         """Emit an event whose payload names the instance as Redis does, followed by ``more``."""
-        show = self.state.show
+        show = self.state.announced_host
         address = instance.address
         text = f"{instance.kind} {instance.name} {show(address)} {address.port}"
         self.wake_soon()
         if isinstance(instance, Replica | Peer):
             master = instance.master
             text += f" @ {master.name} {show(master.address)} {master.address.port}"
-        self.outside.tell(level, event, instance, text + more)
+        self.driver.emit_event(level, event, instance, text + more)
 
-    def announce(
+    def emit_raw_event(
         self, level: str, event: str, subject: Instance | MonitoredCluster, text: str
     ) -> None:
         """Emit an event whose payload is ``text`` alone."""
         self.wake_soon()
-        self.outside.tell(level, event, subject, text)
+        self.driver.emit_event(level, event, subject, text)
 
     def learn_epoch(self, master: Master, epoch: int) -> None:
         """Adopt another sentinel's epoch if it is greater than the current one."""
         if epoch > self.state.current_epoch:
             self.state.current_epoch = epoch
             self.save()
-            self.announce("warning", "+new-epoch", master, f"{epoch}")
+            self.emit_raw_event("warning", "+new-epoch", master, f"{epoch}")
 
     def command(self, instance: Instance, name: str) -> bytes:
         """Return an instance's name for a command (``sentinelInstanceMapCommand``)."""
@@ -644,7 +648,7 @@ class Machine:
     ) -> None:
         """Send a request to an instance, whose connection for commands must be open."""
         instance.link.pending += 1
-        self.outside.send(instance.link, Request(instance, argv, on_reply))
+        self.driver.send(instance.link, InstanceRequest(instance, argv, on_reply))
 
     def ask(
         self,
@@ -663,12 +667,12 @@ class Machine:
         def process(reply: Reply) -> None:
             if instance in link.users:
                 on_reply(reply)
-                self.conclude(link)
+                self.advance_masters(link)
 
         link.pending += 1
-        self.outside.send(link, Request(instance, argv, process, follows))
+        self.driver.send(link, InstanceRequest(instance, argv, process, follows))
 
-    def conclude(self, link: InstanceLink) -> None:
+    def advance_masters(self, link: InstanceLink) -> None:
         """Take every step that a new event on a link allows for its masters."""
         for master in self._masters_of(link):
             self._advance(master)
@@ -679,7 +683,7 @@ class Machine:
         """Return the IP of a host; "" if it is unknown, or if host names are not to be resolved."""
         if is_ip(host):
             return host
-        return self.outside.resolve(host) if self.state.resolve_hostnames else ""
+        return self.driver.resolve(host) if self.state.resolve_hostnames else ""
 
     def locate(self, host: str, port: int) -> InstanceAddress | None:
         """Make an address of a host and port that another process has reported.
@@ -712,12 +716,12 @@ def is_ip(host: str) -> bool:
 
 __all__ = [
     "HELLO_CHANNEL",
-    "TICK",
+    "TICK_MS",
     "CommandRefused",
-    "Half",
+    "ConnectionType",
+    "Driver",
+    "InstanceRequest",
     "Machine",
-    "Outside",
     "Reply",
-    "Request",
     "Settings",
 ]

@@ -29,10 +29,10 @@ class MasterSwitch:
         # that one is reported as the old address.
         left = master.current_address if old.is_same(address) else old
         text = (
-            f"{master.name} {self._state.show(left)} {left.port} "
-            f"{self._state.show(address)} {address.port}"
+            f"{master.name} {self._state.announced_host(left)} {left.port} "
+            f"{self._state.announced_host(address)} {address.port}"
         )
-        machine.announce("warning", "+switch-master", master, text)
+        machine.emit_raw_event("warning", "+switch-master", master, text)
         replicas = [replica.address for replica in master.replicas.values()]
         replicas = [each for each in replicas if not each.is_same(address)]
         if not old.is_same(address):
@@ -67,8 +67,8 @@ class MasterSwitch:
         master.failover_state_since = 0
         master.failover_start = 0
         master.turn_at = 0
-        master.vain_attempts = 0
-        master.gave_up = ""
+        master.lost_elections = 0
+        master.abort_reason = ""
         master.promoted = None
         master.run_id = ""
         master.handover_state = ""
@@ -93,8 +93,8 @@ class MasterSwitch:
     ) -> None:
         """Run the master's client-reconfig-script, if it has one."""
         if master.options.client_reconfig_script:
-            show = self._state.show
-            self._machine.outside.run_script(
+            show = self._state.announced_host
+            self._machine.driver.run_script(
                 master.options.client_reconfig_script,
                 [master.name, role, state, show(old), str(old.port), show(new), str(new.port)],
             )

@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.protocol.resp import Error, Reply, Status
-from sentrio.sentinel.machine.information import read_information
+from sentrio.sentinel.machine.info import parse_instance_info
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     HANDOVER,
@@ -39,13 +39,13 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
-MOST_PENDING: Final = 100  # requests without a reply, for each user of a link
+MAX_PENDING_COMMANDS: Final = 100  # requests without a reply, for each user of a link
 # Periods of INFO in milliseconds: of instances whose role or master is in question, of the replica
 # that is being promoted, and of replicas that are being pointed to the new master.
-BUSY_PERIOD: Final = 100  # of PING, while a script keeps an instance busy
-CLOSE_PERIOD: Final = 1_000
-PROMOTION_PERIOD: Final = 100
-RECONFIGURATION_PERIOD: Final = 200
+BUSY_PING_PERIOD_MS: Final = 100  # of PING, while a script keeps an instance busy
+FAST_INFO_PERIOD_MS: Final = 1_000
+PROMOTION_INFO_PERIOD_MS: Final = 100
+RECONF_INFO_PERIOD_MS: Final = 200
 
 
 class Monitoring:
@@ -60,69 +60,70 @@ class Monitoring:
     def send_periodic(self, instance: Instance) -> None:
         """Send PING, INFO and a hello, each if it is due."""
         link = instance.link
-        if not link.commands_open or link.pending >= MOST_PENDING * len(link.users):
+        if not link.commands_open or link.pending >= MAX_PENDING_COMMANDS * len(link.users):
             return
         now = self._machine.now
-        leeway = self._machine.leeway
+        early_send_ms = self._machine.early_send_ms
         settings = self._settings
         if not isinstance(instance, Peer) and not instance.info_pending:
             age = now - instance.info_refreshed
-            period = self._information_period(instance)
-            if not instance.info_refreshed or age >= period - leeway:
-                self.ask_information(instance)
-            elif period < CLOSE_PERIOD:
+            period = self._info_period(instance)
+            if not instance.info_refreshed or age >= period - early_send_ms:
+                self.request_info(instance)
+            elif period < FAST_INFO_PERIOD_MS:
                 self._machine.wake_at(instance.info_refreshed + period)
         period = min(instance.options.down_after, settings.ping_period)
         if link.is_busy:
             # At the usual period, a single BUSY could outlast a short `down-after-milliseconds`.
-            period, leeway = min(period, BUSY_PERIOD), 0
-        if now - link.last_pong >= period - leeway and now - link.last_ping >= period // 2:
+            period, early_send_ms = min(period, BUSY_PING_PERIOD_MS), 0
+        if now - link.last_pong >= period - early_send_ms and now - link.last_ping >= period // 2:
             self.ping(instance)
         self._machine.hello.publish_if_due(instance)
 
-    def is_asked_seldom(self, instance: Instance) -> bool:
+    def has_default_info_period(self, instance: Instance) -> bool:
         """Return whether INFO is due at its usual period."""
         if isinstance(instance, Peer):
             return True
-        period = self._information_period(instance)
+        period = self._info_period(instance)
         return bool(instance.info_refreshed) and period == self._settings.info_period
 
-    def _information_period(self, instance: Instance) -> int:
+    def _info_period(self, instance: Instance) -> int:
         period = self._settings.info_period
         if instance.has(HANDOVER):
-            return PROMOTION_PERIOD
+            return PROMOTION_INFO_PERIOD_MS
         if not isinstance(instance, Replica):
             # A master that reports another role is asked more often, too.
-            return min(period, CLOSE_PERIOD) if instance.role_reported != "master" else period
+            return (
+                min(period, FAST_INFO_PERIOD_MS) if instance.role_reported != "master" else period
+            )
         master = instance.master
         if instance.has(PROMOTED) and master.failover_state == WAIT_PROMOTION:
-            return PROMOTION_PERIOD
+            return PROMOTION_INFO_PERIOD_MS
         if instance.has(RECONF_SENT | RECONF_INPROG):
-            return RECONFIGURATION_PERIOD
+            return RECONF_INFO_PERIOD_MS
         if (
             master.has(S_DOWN | O_DOWN | FAILOVER_IN_PROGRESS)
             or not instance.master_link_up
             or instance.role_reported == "master"
         ):
-            return min(period, CLOSE_PERIOD)
+            return min(period, FAST_INFO_PERIOD_MS)
         return period
 
-    def ask_information(self, instance: Instance, *, behind: bool = False) -> None:
+    def request_info(self, instance: Instance, *, behind: bool = False) -> None:
         """Send INFO, unless a reply is outstanding.
 
         With ``behind``, send it in any case, and after all requests that were sent before.
         """
         if instance.link.commands_open and (behind or not instance.info_pending):
             instance.info_pending = True
-            instance.info_asked = self._machine.now
             argv = [self._machine.command(instance, "INFO")]
-            hear = partial(self._hear_information, instance)
+            hear = partial(self._process_info_reply, instance)
             self._machine.ask(instance, argv, hear, follows=behind)
 
-    def ask_replicas(self, master: Master) -> None:
+    def request_replica_info(self, master: Master) -> None:
         """Send INFO to all replicas of a master, to learn their current offsets."""
         for replica in master.replicas.values():
-            self.ask_information(replica)
+            self.request_info(replica)
 
     def ping(self, instance: Instance) -> None:
         """Send PING."""
@@ -132,11 +133,11 @@ class Monitoring:
             link.ping_sent = self._machine.now
         argv = [self._machine.command(instance, "PING")]
         # The reply counts for all users of the link, even if this instance has left it.
-        self._machine.request(instance, argv, partial(self._hear_pong, link))
+        self._machine.request(instance, argv, partial(self._process_ping_reply, link))
 
     # Replies.
 
-    def _hear_pong(self, link: InstanceLink, reply: Reply) -> None:
+    def _process_ping_reply(self, link: InstanceLink, reply: Reply) -> None:
         """Process the reply to PING. PONG, LOADING and MASTERDOWN are valid replies.
 
         No reply is valid if another server answers at the address.
@@ -148,7 +149,7 @@ class Monitoring:
             text = bytes(reply) if isinstance(reply, bytes | bytearray) else b""
         link.is_busy = text.startswith(b"BUSY")
         if link.reaches_other_node:
-            self._machine.links.miss(link)
+            self._machine.links.mark_ping_pending(link)
         elif text.startswith((b"PONG", b"LOADING", b"MASTERDOWN")):
             link.last_available = now
             link.ping_sent = 0
@@ -156,12 +157,12 @@ class Monitoring:
                 for instance in link.users:
                     instance.flags &= ~MASTER_REBOOT
         elif link.is_busy:
-            self._machine.wake_at(now + BUSY_PERIOD)
+            self._machine.wake_at(now + BUSY_PING_PERIOD_MS)
             for instance in link.users:
                 self._kill_script(instance)
         link.last_pong = now
         self._machine.end_checks()
-        self._machine.conclude(link)
+        self._machine.advance_masters(link)
 
     def _kill_script(self, instance: Instance) -> None:
         """Send SCRIPT KILL to an instance that is down because a script blocks it."""
@@ -170,13 +171,13 @@ class Monitoring:
             self._machine.request(instance, argv)
             instance.flags |= SCRIPT_KILL_SENT
 
-    def _hear_information(self, instance: Instance, reply: Reply) -> None:
+    def _process_info_reply(self, instance: Instance, reply: Reply) -> None:
         """Process the reply to INFO."""
         instance.info_pending = False
         if isinstance(reply, bytes | bytearray) and isinstance(instance, Master | Replica):
             instance.info = bytes(reply).decode("utf-8", "replace")
-            information = read_information(instance.info)
-            if self._machine.identities.check(instance, information):
-                self._machine.roles.refresh(instance, information)
+            info = parse_instance_info(instance.info)
+            if self._machine.identities.check(instance, info):
+                self._machine.roles.refresh(instance, info)
             else:
                 instance.info_refreshed = self._machine.now

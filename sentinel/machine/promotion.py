@@ -47,10 +47,10 @@ class Promotion:
 
     def point(self, replica: Master | Replica, master: InstanceAddress) -> None:
         """Make a replica, or a master that has been replaced, follow the master at that address."""
-        host = self._machine.state.show(master)
+        host = self._machine.state.announced_host(master)
         self._configure(replica, [host.encode(), b"%d" % master.port])
 
-    def _configure(self, replica: Master | Replica, place: list[bytes]) -> None:
+    def _configure(self, replica: Master | Replica, target: list[bytes]) -> None:
         """Send SLAVEOF and CONFIG REWRITE, and disconnect the clients, as Redis does.
 
         The clients then ask the sentinels for the master again. INFO follows, to learn the result.
@@ -59,13 +59,13 @@ class Promotion:
         machine = self._machine
         kill = [machine.command(replica, "CLIENT"), b"KILL", b"TYPE"]
         requests = (
-            [machine.command(replica, "SLAVEOF"), *place],
+            [machine.command(replica, "SLAVEOF"), *target],
             [machine.command(replica, "CONFIG"), b"REWRITE"],
             [*kill, b"normal"],
             [*kill, b"pubsub"],
         )
 
-        def hear(reply: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             # Redis 7.0 queues no command while its memory is full, and would stay a master.
             is_full = isinstance(reply, Error) and reply.text.startswith(b"OOM")
             if is_full and replica in replica.link.users:
@@ -74,6 +74,6 @@ class Promotion:
 
         machine.request(replica, [machine.command(replica, "MULTI")])
         for argv in requests:
-            machine.request(replica, argv, hear if argv is requests[0] else None)
+            machine.request(replica, argv, on_reply if argv is requests[0] else None)
         machine.request(replica, [machine.command(replica, "EXEC")])
-        machine.monitoring.ask_information(replica, behind=True)
+        machine.monitoring.request_info(replica, behind=True)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.sentinel.machine.information import Information
+from sentrio.sentinel.machine.info import InstanceInfo
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     MASTER_REBOOT,
@@ -33,10 +33,12 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
-PATIENCE_PERIODS: Final = 4  # publish periods before an unexpected master is made a replica
+CONVERT_DELAY_PERIODS: Final = 4  # publish periods before an unexpected master is made a replica
 # Milliseconds.
-REPAIR_PAUSE: Final = 900  # between two corrections; less than the period of INFO
-SETTLING_TIME: Final = 1_000  # in which a leader finds out that its promotion has succeeded
+MIN_REPAIR_INTERVAL_MS: Final = 900  # between two corrections; less than the period of INFO
+PROMOTION_DETECTION_MS: Final = (
+    1_000  # in which a leader finds out that its promotion has succeeded
+)
 
 
 class Roles:
@@ -46,33 +48,33 @@ class Roles:
         self._machine = machine
         self._settings = machine.settings
 
-    def refresh(self, instance: Master | Replica, information: Information) -> None:
+    def refresh(self, instance: Master | Replica, info: InstanceInfo) -> None:
         """Record what an instance reports about itself, and correct a wrong role or master."""
         machine = self._machine
-        self._note_run_id(instance, information.run_id)
+        self._note_run_id(instance, info.run_id)
         if isinstance(instance, Master):
-            instance.handover_state = information.failover_state
+            instance.handover_state = info.failover_state
             if instance.cluster is None:
-                for host, port in information.replicas:
+                for host, port in info.replicas:
                     machine.discovery.add_replica(instance, host, port)
-            elif information.role == "slave":
+            elif info.role == "slave":
                 machine.cluster_monitor.suspect(instance)
         else:
-            instance.master_link_down_time = information.master_link_down_time
-            instance.master_lacks_history = information.master_lacks_history
-            instance.has_keys = information.has_keys
-            if information.master_link_up:
+            instance.master_link_down_time = info.master_link_down_time
+            instance.master_lacks_history = info.master_lacks_history
+            instance.has_keys = info.has_keys
+            if info.master_link_up:
                 instance.is_outdated = False
-            instance.has_nothing = (
-                information.master_link_up is False
-                and information.master_link_down_time < 0
-                and not information.offset
-                and not information.has_keys
+            instance.never_synced = (
+                info.master_link_up is False
+                and info.master_link_down_time < 0
+                and not info.offset
+                and not info.has_keys
             )
-            if information.role == "slave":
-                self._note_replication(instance, information)
+            if info.role == "slave":
+                self._note_replication(instance, info)
         instance.info_refreshed = machine.now
-        role = information.role
+        role = info.role
         if not role:
             return
         if role != instance.role_reported:
@@ -81,7 +83,7 @@ class Roles:
             if role == "slave" and isinstance(instance, Replica):
                 instance.conf_changed = machine.now
             event = "+role-change" if role == instance.kind else "-role-change"
-            machine.tell("verbose", event, instance, f" new reported role is {role}")
+            machine.emit_event("verbose", event, instance, f" new reported role is {role}")
         if machine.tilt or isinstance(instance, Master):
             return
         if role == "master":
@@ -98,31 +100,31 @@ class Roles:
         if not run_id or run_id == instance.run_id:
             return
         if instance.run_id:
-            self._machine.tell("notice", "+reboot", instance)
+            self._machine.emit_event("notice", "+reboot", instance)
             if isinstance(instance, Master):
-                self._machine.monitoring.ask_replicas(instance)  # they may have more data
+                self._machine.monitoring.request_replica_info(instance)  # they may have more data
             if isinstance(instance, Master) and instance.options.reboot_down_after:
                 instance.flags |= MASTER_REBOOT
                 instance.reboot_since = self._machine.now
         instance.run_id = run_id
 
-    def _note_replication(self, replica: Replica, information: Information) -> None:
+    def _note_replication(self, replica: Replica, info: InstanceInfo) -> None:
         now = self._machine.now
-        host, port = information.master_host, information.master_port
+        host, port = info.master_host, info.master_port
         if host is not None and host.lower() != replica.master_host.lower():
             replica.master_host = host
             replica.conf_changed = now
         if port is not None and port != replica.master_port:
             replica.master_port = port
             replica.conf_changed = now
-        if information.master_link_up is not None:
-            replica.master_link_up = information.master_link_up
-        if information.priority is not None:
-            replica.priority = information.priority
-        if information.offset is not None:
-            replica.offset = information.offset
-        if information.replica_announced is not None:
-            replica.announced = information.replica_announced
+        if info.master_link_up is not None:
+            replica.master_link_up = info.master_link_up
+        if info.priority is not None:
+            replica.priority = info.priority
+        if info.offset is not None:
+            replica.offset = info.offset
+        if info.replica_announced is not None:
+            replica.announced = info.replica_announced
 
     # Replicas that report the role of a master.
 
@@ -145,10 +147,10 @@ class Roles:
     def _point(self, replica: Replica, event: str) -> None:
         """Point a replica to its master, at most once per pause."""
         machine = self._machine
-        if replica.repaired_at and machine.now - replica.repaired_at < REPAIR_PAUSE:
+        if replica.repaired_at and machine.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
             return
         replica.repaired_at = machine.now
-        machine.tell("notice", event, replica)
+        machine.emit_event("notice", event, replica)
         machine.failover.promotion_of(replica.master).point(replica, replica.master.address)
 
     def _may_convert(self, replica: Replica) -> bool:
@@ -164,15 +166,15 @@ class Roles:
         if not self.looks_sane(master):
             return False
         age = now - replica.role_reported_since
-        if age > period * PATIENCE_PERIODS:
-            return self.was_up_for(replica, period * PATIENCE_PERIODS)
-        since = replica.role_reported_since + SETTLING_TIME
+        if age > period * CONVERT_DELAY_PERIODS:
+            return self.was_up_for(replica, period * CONVERT_DELAY_PERIODS)
+        since = replica.role_reported_since + PROMOTION_DETECTION_MS
         return (
-            age > period + SETTLING_TIME
+            age > period + PROMOTION_DETECTION_MS
             and master.leader_epoch <= master.config_epoch
             and self._machine.state.current_epoch <= master.config_epoch
             and all(
-                peer.last_hello_heard > since
+                peer.last_hello_received > since
                 for peer in master.peers.values()
                 if not peer.has(S_DOWN)
             )
@@ -203,11 +205,11 @@ class Roles:
         master = replica.master
         if self.follows(replica, master):
             return
-        patience = master.options.failover_timeout
+        timeout = master.options.failover_timeout
         if (
             self.looks_sane(master)
-            and self.was_up_for(replica, patience)
-            and machine.now - replica.conf_changed > patience
+            and self.was_up_for(replica, timeout)
+            and machine.now - replica.conf_changed > timeout
         ):
             self._point(replica, "+fix-slave-config")
 
@@ -225,7 +227,7 @@ class Roles:
             return
         if replica.has(RECONF_SENT) and self.follows(replica, promoted):
             replica.flags = replica.flags & ~RECONF_SENT | RECONF_INPROG
-            machine.tell("notice", "+slave-reconf-inprog", replica)
+            machine.emit_event("notice", "+slave-reconf-inprog", replica)
         if replica.has(RECONF_INPROG) and replica.master_link_up:
             replica.flags = replica.flags & ~RECONF_INPROG | RECONF_DONE
-            machine.tell("notice", "+slave-reconf-done", replica)
+            machine.emit_event("notice", "+slave-reconf-done", replica)

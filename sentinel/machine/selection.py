@@ -9,9 +9,9 @@ from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Master, Replica
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Settings
 
-VALID_PINGS: Final = 5  # ping periods since the last valid reply to PING
-VALID_INFORMATION: Final = 3  # info periods since the last INFO, while the master is up
-LONGEST_DISCONNECTION: Final = 10  # of a replica from its master, in down-after-milliseconds
+PING_VALIDITY_PERIODS: Final = 5  # ping periods since the last valid reply to PING
+INFO_VALIDITY_PERIODS: Final = 3  # info periods since the last INFO, while the master is up
+MAX_LINK_DOWN_FACTOR: Final = 10  # of a replica from its master, in down-after-milliseconds
 
 LAST_RUN_ID: Final = "~"  # sorts after all run IDs
 
@@ -37,7 +37,7 @@ def is_reachable(replica: Replica, settings: Settings, now: int) -> bool:
         not replica.has(S_DOWN | O_DOWN)
         and link.commands_open
         and not link.reaches_other_node
-        and now - link.last_available <= settings.ping_period * VALID_PINGS
+        and now - link.last_available <= settings.ping_period * PING_VALIDITY_PERIODS
         and replica.priority != 0
     )
 
@@ -50,7 +50,7 @@ def _answers(master: Master, settings: Settings, now: int) -> bool:
         and link.commands_open
         and not link.reaches_other_node
         and link.last_pong >= link.ping_sent
-        and now - link.last_pong <= settings.ping_period * VALID_PINGS
+        and now - link.last_pong <= settings.ping_period * PING_VALIDITY_PERIODS
     )
 
 
@@ -70,23 +70,23 @@ def is_good(replica: Replica, settings: Settings, now: int) -> bool:
     master = replica.master
     if not is_reachable(replica, settings, now) or not replica.info_refreshed:
         return False
-    if replica.has_nothing:
+    if replica.never_synced:
         return False
     if replica.role_reported == "master" == master.role_reported and not master.has(S_DOWN):
         return False
     if replica.is_outdated and (not replica.has_keys or _answers(master, settings, now)):
         return False
     if master.has(S_DOWN):
-        validity = settings.ping_period * VALID_PINGS
+        validity = settings.ping_period * PING_VALIDITY_PERIODS
     else:
-        validity = settings.info_period * VALID_INFORMATION
+        validity = settings.info_period * INFO_VALIDITY_PERIODS
     if now - replica.info_refreshed > validity:
         return False
     if master.has(S_DOWN) and master.role_reported == "slave":
         # The master is a replica itself, so its replicas' links may have been down for any time.
         # With Redis's sentinels, servers that follow each other in a circle stay without a master.
         return True
-    longest = master.options.down_after * LONGEST_DISCONNECTION
+    max_link_down_time = master.options.down_after * MAX_LINK_DOWN_FACTOR
     if master.has(S_DOWN):
-        longest += now - master.s_down_since
-    return replica.master_link_down_time <= longest
+        max_link_down_time += now - master.s_down_since
+    return replica.master_link_down_time <= max_link_down_time

@@ -11,9 +11,10 @@ each chooses it on its own:
 
 The name is kept in the config file, and does not change when those nodes leave the shard. A
 sentinel that discovers the shard later may therefore choose another name. Sentinels compare their
-names when they receive each other's hellos (:meth:`Registry.hear`). If a shard has two names, the
-smaller one is kept. If two shards have the same name, the one whose master has the smaller ID keeps
-it. Both rules depend only on what both sentinels know, so both get the same result.
+names when they receive each other's hellos (:meth:`ShardRegistry.reconcile_name`). If a shard has
+two names, the smaller one is kept. If two shards have the same name, the one whose master has the
+smaller ID keeps it. Both rules depend only on what both sentinels know, so both get the same
+result.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from sentrio.sentinel.machine.topology import MergedNode, MergedTopology
 DIGITS: Final = 12
 
 
-class Shard:
+class MonitoredShard:
     """A master with slots, and the nodes that belong to it.
 
     ``master`` and ``members`` are node IDs, and ``master`` is one of the members. A master that was
@@ -48,20 +49,20 @@ class Shard:
         return f"<{self.name} {self.master[:8]} of {len(self.members)}>"
 
 
-class Changes:
+class ShardChanges:
     """The changes of an update. Shards in ``replaced`` have another node as master than before."""
 
     def __init__(self) -> None:
-        self.added: list[Shard] = []
-        self.removed: list[Shard] = []
-        self.replaced: list[Shard] = []
-        self.renamed: list[tuple[str, Shard]] = []  # with the old name
+        self.added: list[MonitoredShard] = []
+        self.removed: list[MonitoredShard] = []
+        self.replaced: list[MonitoredShard] = []
+        self.renamed: list[tuple[str, MonitoredShard]] = []  # with the old name
 
     def __bool__(self) -> bool:
         return any(vars(self).values())
 
 
-class Registry:
+class ShardRegistry:
     """The shards of one cluster, by name.
 
     ``unnamed`` are the node IDs of masters whose shards have no name yet, because none of the
@@ -70,55 +71,57 @@ class Registry:
 
     def __init__(self, cluster: str) -> None:
         self.cluster = cluster
-        self.shards: dict[str, Shard] = {}
+        self.shards: dict[str, MonitoredShard] = {}
         self.unnamed: list[str] = []
 
-    def of(self, node_id: str) -> Shard | None:
+    def of(self, node_id: str) -> MonitoredShard | None:
         """Return the shard that a node belongs to, or None."""
         return next((s for s in self.shards.values() if node_id in s.members), None)
 
-    def led_by(self, node_id: str) -> Shard | None:
+    def led_by(self, node_id: str) -> MonitoredShard | None:
         """Return the shard of which a node is the master, or None."""
         return next((s for s in self.shards.values() if s.master == node_id), None)
 
-    def restore(self, name: str, master: str, members: Iterable[str]) -> Shard:
+    def restore(self, name: str, master: str, members: Iterable[str]) -> MonitoredShard:
         """Add a shard that was read from the config file."""
-        shard = Shard(name, master)
+        shard = MonitoredShard(name, master)
         shard.members.update(members)
         self.shards[name] = shard
         return shard
 
-    def update(self, topology: MergedTopology, shard_ids: Mapping[str, str]) -> Changes:
+    def update(self, topology: MergedTopology, shard_ids: Mapping[str, str]) -> ShardChanges:
         """Update the shards from a topology.
 
         ``shard_ids`` are the shard IDs that nodes have reported, by node ID; "" if one has none.
         """
-        changes = Changes()
+        changes = ShardChanges()
         self.unnamed = []
         owners = {node.id: node for node in topology.owners()}
-        fresh = self._assign(owners, changes)
-        self._gather(topology, owners, fresh)
+        fresh = self._assign_masters(owners, changes)
+        self._assign_members(topology, owners, fresh)
         for master, members in fresh.items():
-            self._found(owners[master], members, shard_ids, changes)
+            self._add_shard(owners[master], members, shard_ids, changes)
         for shard in list(self.shards.values()):
             if shard.master not in owners and self._has_ended(shard, topology):
                 del self.shards[shard.name]
                 changes.removed.append(shard)
         return changes
 
-    def _assign(self, owners: Mapping[str, MergedNode], changes: Changes) -> dict[str, set[str]]:
+    def _assign_masters(
+        self, owners: Mapping[str, MergedNode], changes: ShardChanges
+    ) -> dict[str, set[str]]:
         """Find the current master of each shard.
 
         Return a new set of members for each master that is left, since it begins a shard.
         """
         left = dict(owners)
         for shard in self.shards.values():
-            able = [left[node_id] for node_id in shard.members if node_id in left]
-            if not able:
+            candidates = [left[node_id] for node_id in shard.members if node_id in left]
+            if not candidates:
                 continue
             # After a split there are several. The one with most of the old slots keeps the shard.
             best = max(
-                able,
+                candidates,
                 key=lambda n: ((n.slots & shard.slots).bit_count(), n.id == shard.master, n.epoch),
             )
             del left[best.id]
@@ -129,7 +132,7 @@ class Registry:
             shard.epoch = best.epoch
         return {master: {master} for master in left}
 
-    def _gather(
+    def _assign_members(
         self, topology: MergedTopology, owners: Mapping[str, MergedNode], fresh: dict[str, set[str]]
     ) -> None:
         """Assign each node to the shard of its master."""
@@ -138,7 +141,7 @@ class Registry:
         for node in topology.nodes.values():
             root = topology.root(node)
             place = sets.get(root.id) if root is not None else None
-            if place is None and (root is None or not _stands_alone(root)):
+            if place is None and (root is None or not _is_empty_master(root)):
                 continue  # it stays in its shard
             for members in sets.values():
                 if members is not place:
@@ -148,15 +151,19 @@ class Registry:
         for shard in self.shards.values():
             shard.members &= topology.nodes.keys()
 
-    def _found(
-        self, master: MergedNode, members: set[str], shard_ids: Mapping[str, str], changes: Changes
+    def _add_shard(
+        self,
+        master: MergedNode,
+        members: set[str],
+        shard_ids: Mapping[str, str],
+        changes: ShardChanges,
     ) -> None:
         """Add a new shard, if its name can be chosen already."""
-        said = [shard_ids[node_id] for node_id in members if node_id in shard_ids]
-        if not said:
+        reported = [shard_ids[node_id] for node_id in members if node_id in shard_ids]
+        if not reported:
             self.unnamed.append(master.id)
             return
-        shard = Shard(self._choose(members, filter(None, said)), master.id)
+        shard = MonitoredShard(self._choose(members, filter(None, reported)), master.id)
         shard.members = members
         shard.slots = master.slots
         shard.epoch = master.epoch
@@ -173,7 +180,7 @@ class Registry:
         # with the same digits.
         return f"{self.cluster}/{min(members)}"
 
-    def _has_ended(self, shard: Shard, topology: MergedTopology) -> bool:
+    def _has_ended(self, shard: MonitoredShard, topology: MergedTopology) -> bool:
         """Return whether a shard whose master owns no slots has ended.
 
         It has if other shards own all of its slots, or if all of its nodes that still exist report
@@ -183,14 +190,14 @@ class Registry:
         if not (shard.slots or ALL_SLOTS) & ~topology.covered:
             return True
         here = [topology.nodes[i] for i in shard.members if i in topology.nodes]
-        return all(_stands_alone(node) for node in here)
+        return all(_is_empty_master(node) for node in here)
 
-    def hear(self, name: str, master: str, shard_ids: Mapping[str, str]) -> Changes:
+    def reconcile_name(self, name: str, master: str, shard_ids: Mapping[str, str]) -> ShardChanges:
         """Compare names: another sentinel has ``name`` for the shard that a node is master of.
 
         ``master`` is the node's ID. Rename shards if necessary, and return the changes.
         """
-        changes = Changes()
+        changes = ShardChanges()
         shard = self.led_by(master)
         if shard is None or shard.name <= name or not name.startswith(f"{self.cluster}/"):
             return changes
@@ -200,11 +207,11 @@ class Registry:
         elif shard.master < taken.master:
             # The other shard gets the name that it would get if it were new.
             self._rename(shard, name, changes)
-            said = [shard_ids[i] for i in taken.members if shard_ids.get(i)]
-            self._rename(taken, self._choose(taken.members, said), changes)
+            reported = [shard_ids[i] for i in taken.members if shard_ids.get(i)]
+            self._rename(taken, self._choose(taken.members, reported), changes)
         return changes
 
-    def _rename(self, shard: Shard, name: str, changes: Changes) -> None:
+    def _rename(self, shard: MonitoredShard, name: str, changes: ShardChanges) -> None:
         changes.renamed.append((shard.name, shard))
         if self.shards.get(shard.name) is shard:
             del self.shards[shard.name]
@@ -212,6 +219,6 @@ class Registry:
         self.shards[name] = shard
 
 
-def _stands_alone(node: MergedNode) -> bool:
+def _is_empty_master(node: MergedNode) -> bool:
     """Return whether a node reports itself to be a master without slots."""
     return node.own and node.is_master and not node.claimed

@@ -13,7 +13,7 @@ from copy import deepcopy
 from typing import Final
 
 from sentrio.node.protocol.client_addresses import find_client
-from sentrio.sentinel.machine.shards import Registry, Shard
+from sentrio.sentinel.machine.shards import MonitoredShard, ShardRegistry
 from sentrio.sentinel.machine.topology import MergedTopology, ReceivedView, is_of_cluster
 from sentrio.sentinel.machine.translation import Translation
 
@@ -50,11 +50,11 @@ FAILOVER_STATE_NAMES: Final = (
     "update_config",
 )
 
-DEFAULT_DOWN_AFTER: Final = 30_000
-DEFAULT_FAILOVER_TIMEOUT: Final = 180_000
+DEFAULT_DOWN_AFTER_MS: Final = 30_000
+DEFAULT_FAILOVER_TIMEOUT_MS: Final = 180_000
 DEFAULT_PARALLEL_SYNCS: Final = 1
 DEFAULT_REPLICA_PRIORITY: Final = 100
-MAXIMUM_ID: Final = 40
+RUN_ID_LENGTH: Final = 40
 SEPARATOR: Final = "/"  # between a cluster's name and a shard's
 
 
@@ -83,10 +83,10 @@ class InstanceAddress:
 
         ``by_host`` is ``announce-hostnames``.
         """
-        host = self.shown(by_host)
+        host = self.host_for_display(by_host)
         return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
 
-    def shown(self, by_host: bool) -> str:
+    def host_for_display(self, by_host: bool) -> str:
         """Return the host as other processes are given it, by name if ``by_host``."""
         return self.host if by_host else self.ip or self.host
 
@@ -113,7 +113,7 @@ class InstanceLink:
         self.messages_opening = False
         # The AUTH request sent on the connection for commands, if any: shows whether it was made
         # with the current credentials.
-        self.greeting: tuple[tuple[bytes, ...], ...] = ()
+        self.auth_request: tuple[tuple[bytes, ...], ...] = ()
         self.pending = 0  # requests without a reply, on the connection for commands
         self.commands_since = 0  # when the connection began to open, then when it was open
         self.messages_since = 0
@@ -146,8 +146,8 @@ class MonitorOptions:
 
     def __init__(self, quorum: int) -> None:
         self.quorum = quorum  # the number of sentinels that must consider a master down
-        self.down_after = DEFAULT_DOWN_AFTER  # milliseconds
-        self.failover_timeout = DEFAULT_FAILOVER_TIMEOUT  # milliseconds
+        self.down_after = DEFAULT_DOWN_AFTER_MS  # milliseconds
+        self.failover_timeout = DEFAULT_FAILOVER_TIMEOUT_MS  # milliseconds
         self.parallel_syncs = DEFAULT_PARALLEL_SYNCS  # replicas at a time
         self.reboot_down_after = 0  # milliseconds; master-reboot-down-after-period
         self.auth_user = ""
@@ -191,10 +191,9 @@ class Instance:
         self.o_down_since = 0  # when ODOWN last began; kept when it ends
         self.last_hello_sent = 0  # when the instance last accepted our hello; 0: send one now
         self.hello_pending = False  # a PUBLISH of a hello has no reply yet
-        self.last_hello_heard = now  # when the peer's last hello arrived (peers only)
+        self.last_hello_received = now  # when the peer's last hello arrived (peers only)
         self.info = ""  # the last reply to INFO
         self.info_refreshed = 0  # when that arrived
-        self.info_asked = 0  # when INFO was last sent
         self.info_pending = False  # an INFO has no reply yet
         # The role that INFO reports ("master" or "slave"), and since when. Until the first INFO it
         # is the role that the instance should have.
@@ -238,7 +237,7 @@ class Replica(Instance):
         self.is_deposed = False
         self.is_outdated = False  # it was the master, and has not synchronized with its successor
         self.has_keys = False
-        self.has_nothing = False  # it has never synchronized, and holds no keys
+        self.never_synced = False  # it has never synchronized, and holds no keys
         self.offset = 0  # bytes of the replication stream
         self.conf_changed = now  # when it last changed its master or became a replica
 
@@ -270,7 +269,9 @@ def count_sentinels(peers: Iterable[Peer]) -> int:
 
     A sentinel that has moved to the address of another one answers for both.
     """
-    return len({(peer.address.shown(by_host=False), peer.address.port) for peer in peers})
+    return len(
+        {(peer.address.host_for_display(by_host=False), peer.address.port) for peer in peers}
+    )
 
 
 class Master(Instance):
@@ -314,8 +315,8 @@ class Master(Instance):
         # For the next attempt: when it is this sentinel's turn (0: not decided yet), the number of
         # lost elections in a row, and why the last attempt ended (a constant of the election).
         self.turn_at = 0
-        self.vain_attempts = 0
-        self.gave_up = ""
+        self.lost_elections = 0
+        self.abort_reason = ""
 
     @property
     def current_address(self) -> InstanceAddress:
@@ -341,19 +342,19 @@ class Master(Instance):
 class Poll:
     """The requests for a node's view of its cluster (CLUSTER NODES)."""
 
-    __slots__ = ("asked", "complaint", "heard", "link", "link_since", "pending")
+    __slots__ = ("requested_at", "last_error", "last_answered", "link", "link_since", "pending")
 
     def __init__(self) -> None:
-        self.asked = 0  # when the node was last asked
+        self.requested_at = 0  # when the node was last asked
         self.pending = 0  # requests without a reply
-        self.heard = 0  # the serial number of the last request that has a reply
-        self.complaint = ""  # the last error in a reply, to be logged once; "" if there was none
+        self.last_answered = 0  # the serial number of the last request that has a reply
+        self.last_error = ""  # the last error in a reply, to be logged once; "" if there was none
         # The connection on which the node was asked: its link, and ``commands_since`` of that.
         self.link: InstanceLink | None = None
         self.link_since = 0
 
 
-class Record:
+class FailoverRecord:
     """The last failover of a shard.
 
     ``old`` and ``new`` are the node IDs of the masters before and after it. ``epoch`` is the new
@@ -382,28 +383,30 @@ class MonitoredCluster:
         self.name = name
         self.address = address
         self.options = MonitorOptions(quorum)
-        self.registry = Registry(name)
+        self.registry = ShardRegistry(name)
         self.topology = MergedTopology()
         # The last views of the nodes that can be reached, by node ID, oldest first; and when each
         # was last confirmed. Both have the same keys.
         self.views: dict[str, ReceivedView] = {}
-        self.viewed: dict[str, int] = {}
+        self.view_confirmed_at: dict[str, int] = {}
         self.shard_ids: dict[str, str] = {}  # by node ID, as reported; "" if the node has none
         self.polls: dict[str, Poll] = {}  # by node ID, or by address while that is unknown
         # Connections to nodes that are not monitored as a master or replica: to the entry while no
         # monitored node can be reached, and to nodes of shards that have no name yet. By node ID,
         # "" for the entry.
         self.probes: dict[str, Master] = {}
-        self.failovers: dict[str, Record] = {}  # the last failover of each shard, by shard name
-        self.doubt_until = 0  # until then all nodes are asked every second
+        self.failovers: dict[
+            str, FailoverRecord
+        ] = {}  # the last failover of each shard, by shard name
+        self.fast_polling_until = 0  # until then all nodes are asked every second
         self.polled_one_at = 0  # when a single node was last asked between two rounds
         self.hellos_sent = 0  # when the shards' hellos were last published at one of the nodes
         # Set when the monitored masters and replicas may differ from the topology. The next reply
         # of a node is then evaluated even if its view has not changed.
         self.dirty = False
-        self.suspected = 0  # when ``ClusterMonitor.suspect`` last asked all nodes
+        self.suspected_at = 0  # when ``ClusterMonitor.suspect`` last asked all nodes
 
-    def shard(self, master: Master) -> Shard | None:
+    def shard(self, master: Master) -> MonitoredShard | None:
         """Return the shard that a monitored master leads."""
         return self.registry.shards.get(master.name)
 
@@ -454,13 +457,13 @@ class State:
         self.deny_scripts_reconfig = True
         self.translations: list[Translation] = []  # announce-for, the most specific ones first
 
-    def show(self, address: InstanceAddress) -> str:
+    def announced_host(self, address: InstanceAddress) -> str:
         """Return the host of an address as other processes are given it."""
-        return address.shown(self.announce_hostnames)
+        return address.host_for_display(self.announce_hostnames)
 
-    def show_to(self, client: bytes, address: InstanceAddress) -> tuple[str, int]:
+    def announced_address_for(self, client: bytes, address: InstanceAddress) -> tuple[str, int]:
         """Return the host and the port at which a client, given as ``ip:port``, finds a server."""
-        shown = self.show(address)
+        shown = self.announced_host(address)
         if self.translations:
             source = find_client(client.rpartition(b":")[0])
             for each in self.translations:
@@ -550,9 +553,8 @@ _INSTANCE_TIMES: Final = (
     "s_down_since",
     "o_down_since",
     "last_hello_sent",
-    "last_hello_heard",
+    "last_hello_received",
     "info_refreshed",
-    "info_asked",
     "role_reported_since",
 )
 _TIMES: Final[dict[type[Instance], tuple[str, ...]]] = {
@@ -576,7 +578,7 @@ _TIMES: Final[dict[type[Instance], tuple[str, ...]]] = {
 }
 
 
-def _shift(thing: object, name: str, delta: int) -> None:
-    value = getattr(thing, name)
+def _shift(record: object, name: str, delta: int) -> None:
+    value = getattr(record, name)
     if value:
-        setattr(thing, name, max(1, value + delta))
+        setattr(record, name, max(1, value + delta))

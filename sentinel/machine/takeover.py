@@ -35,10 +35,10 @@ from sentrio.sentinel.machine.state import (
     RECONF_SLAVES,
     S_DOWN,
     WAIT_PROMOTION,
+    FailoverRecord,
     InstanceAddress,
     Master,
     MonitoredCluster,
-    Record,
     Replica,
 )
 from sentrio.sentinel.machine.topology import ReceivedView, count_agreeing, format_slots
@@ -47,24 +47,35 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 # Milliseconds.
-REPEAT_AFTER: Final = 1_000  # before a request without effect is sent again
-HANDOVER_TIME: Final = 6_000  # for a manual failover; Redis aborts it after five seconds
-DISPUTE_TIME: Final = 5_000  # for the nodes to settle which of them owns a slot
+RETRY_INTERVAL_MS: Final = 1_000  # before a request without effect is sent again
+HANDOVER_TIMEOUT_MS: Final = 6_000  # for a manual failover; Redis aborts it after five seconds
+DISPUTE_TIMEOUT_MS: Final = 5_000  # for the nodes to settle which of them owns a slot
 
-MOST_SLOTS: Final = 64  # slots that are assigned to the new master at a time
+MAX_SLOTS_PER_BATCH: Final = 64  # slots that are assigned to the new master at a time
 
 
 class Takeover:
     """A takeover in progress. A master has at most one."""
 
-    __slots__ = ("asked", "began", "epoch", "new", "old", "postponed", "sent_at", "sent_first_at")
+    __slots__ = (
+        "request_number",
+        "began_at",
+        "epoch",
+        "new",
+        "old",
+        "postponed",
+        "sent_at",
+        "sent_first_at",
+    )
 
     def __init__(self, old: str, new: str, epoch: int) -> None:
         self.old = old  # the node IDs of the old and the new master
         self.new = new
         self.epoch = epoch  # the sentinels' epoch
-        self.asked = 0  # the request whose view is needed before anything is sent, by number
-        self.began = 0
+        self.request_number = (
+            0  # the request whose view is needed before anything is sent, by number
+        )
+        self.began_at = 0
         self.sent_at = 0  # when a request was last sent
         self.sent_first_at = 0
         self.postponed = False  # -takeover-postponed was emitted
@@ -89,9 +100,9 @@ class ClusterPromotion(Promotion):
         takeover = self._takeovers.get(master)
         if takeover is None or takeover.epoch != master.failover_epoch:
             takeover = Takeover(master.node_id, replica.node_id, master.failover_epoch)
-            takeover.began = self._machine.now
+            takeover.began_at = self._machine.now
             self._takeovers[master] = takeover
-        takeover.asked = self._machine.cluster_monitor.inquiry.ask_again(cluster, replica)
+        takeover.request_number = self._machine.cluster_monitor.poller.ask_again(cluster, replica)
 
     def point(self, replica: Master | Replica, master: InstanceAddress) -> None:
         """Do nothing: the replicas of a cluster find their new master themselves."""
@@ -120,30 +131,32 @@ class ClusterPromotion(Promotion):
             elif replica.link.commands_open and not replica.has(S_DOWN):
                 self._send(cluster, takeover, replica)
         elif master.failover_state == RECONF_SLAVES:
-            self._claim_what_is_left(cluster, takeover, replica)
+            self._claim_leftover_slots(cluster, takeover, replica)
 
     def _send(self, cluster: MonitoredCluster, takeover: Takeover, replica: Replica) -> None:
         machine = self._machine
         now = machine.now
-        inquiry = machine.cluster_monitor.inquiry
+        poller = machine.cluster_monitor.poller
         handover = self._is_handover(takeover, replica.master)
         if not handover and replica.master.has(COORDINATED_FAILOVER):
             machine.failover.abort(
                 replica.master, "-failover-abort-master-timeout", election.REPLICA_FAILED
             )
             return
-        if takeover.sent_at and (handover or now - takeover.sent_at < REPEAT_AFTER):
+        if takeover.sent_at and (handover or now - takeover.sent_at < RETRY_INTERVAL_MS):
             return  # a repeated CLUSTER FAILOVER would start the manual failover again
-        if not inquiry.is_newer(cluster, replica, takeover.asked):
+        if not poller.is_newer(cluster, replica, takeover.request_number):
             return
         view = cluster.views[replica.node_id]
-        doubtful = self._find_doubtful(cluster, view, now - takeover.began)
-        if doubtful:
+        blocking = self._find_blocking_slots(cluster, view, now - takeover.began_at)
+        if blocking:
             if not takeover.postponed:
                 takeover.postponed = True
-                slots = format_slots(doubtful)
-                machine.tell("warning", "-takeover-postponed", replica, f" stale slots {slots}")
-            inquiry.doubt(cluster)
+                slots = format_slots(blocking)
+                machine.emit_event(
+                    "warning", "-takeover-postponed", replica, f" stale slots {slots}"
+                )
+            poller.refresh_soon(cluster)
             return
         takeover.sent_at = now
         takeover.sent_first_at = takeover.sent_first_at or now
@@ -154,9 +167,9 @@ class ClusterPromotion(Promotion):
         else:
             event = "+takeover-sent"
             words.append(b"TAKEOVER")
-        machine.tell("warning", event, replica)
-        machine.ask(replica, words, partial(self._hear_refusal, replica))
-        takeover.asked = inquiry.ask_again(cluster, replica)
+        machine.emit_event("warning", event, replica)
+        machine.ask(replica, words, partial(self._process_failover_reply, replica))
+        takeover.request_number = poller.ask_again(cluster, replica)
 
     def _is_handover(self, takeover: Takeover, master: Master) -> bool:
         """Return whether to try a manual failover: the master is up, and there is time for it."""
@@ -165,14 +178,16 @@ class ClusterPromotion(Promotion):
             and master.link.commands_open
             and (
                 not takeover.sent_first_at
-                or self._machine.now - takeover.sent_first_at < HANDOVER_TIME
+                or self._machine.now - takeover.sent_first_at < HANDOVER_TIMEOUT_MS
             )
         )
 
-    def _find_doubtful(self, cluster: MonitoredCluster, view: ReceivedView, age: float) -> int:
+    def _find_blocking_slots(
+        self, cluster: MonitoredCluster, view: ReceivedView, age: float
+    ) -> int:
         """Return the slots for which a takeover that began ``age`` seconds ago has to wait."""
         stale = self._find_stale(cluster, view)
-        return stale or (self._find_disputed(cluster, view) if age < DISPUTE_TIME else 0)
+        return stale or (self._find_disputed(cluster, view) if age < DISPUTE_TIMEOUT_MS else 0)
 
     def _find_stale(self, cluster: MonitoredCluster, view: ReceivedView) -> int:
         """Return the slots that a replica assigns to its master, but other nodes own by now."""
@@ -202,7 +217,7 @@ class ClusterPromotion(Promotion):
                 disputed |= node.claimed & line.slots
         return disputed
 
-    def _hear_refusal(self, replica: Replica, reply: Reply) -> None:
+    def _process_failover_reply(self, replica: Replica, reply: Reply) -> None:
         """Log an error reply to CLUSTER FAILOVER. OK does not mean yet that it has succeeded."""
         if isinstance(reply, Error):
             text = reply.text.decode("utf-8", "replace")
@@ -219,7 +234,7 @@ class ClusterPromotion(Promotion):
             return True
         cluster = replica.master.cluster
         if cluster is not None:
-            self._machine.cluster_monitor.inquiry.ask(cluster, replica)
+            self._machine.cluster_monitor.poller.ask(cluster, replica)
         return False
 
     def _has_taken_over(self, replica: Replica) -> bool:
@@ -231,7 +246,7 @@ class ClusterPromotion(Promotion):
         view = cluster.views.get(replica.node_id)
         if view is None or not view.own.is_master or not view.own.slots:
             return False
-        cluster.failovers[master.name] = Record(
+        cluster.failovers[master.name] = FailoverRecord(
             self._machine.now, takeover.old, takeover.new, view.own.epoch, led=True
         )
         return True
@@ -259,9 +274,9 @@ class ClusterPromotion(Promotion):
             if view is not None and view.own.master != node.id:
                 return False
         takeover = self._takeovers.get(master)
-        return takeover is None or not self._left_over(cluster, takeover)
+        return takeover is None or not self._leftover_slots(cluster, takeover)
 
-    def _left_over(self, cluster: MonitoredCluster, takeover: Takeover) -> int:
+    def _leftover_slots(self, cluster: MonitoredCluster, takeover: Takeover) -> int:
         """Return the slots that the unreachable old master still owns in the topology.
 
         It had got them so shortly before its failure that the replica's view did not have them. The
@@ -273,21 +288,25 @@ class ClusterPromotion(Promotion):
             return 0
         return old.slots
 
-    def _claim_what_is_left(
+    def _claim_leftover_slots(
         self, cluster: MonitoredCluster, takeover: Takeover, replica: Replica
     ) -> None:
         machine = self._machine
-        slots = self._left_over(cluster, takeover)
+        slots = self._leftover_slots(cluster, takeover)
         now = machine.now
-        if not slots or not replica.link.commands_open or now - takeover.sent_at < REPEAT_AFTER:
+        if (
+            not slots
+            or not replica.link.commands_open
+            or now - takeover.sent_at < RETRY_INTERVAL_MS
+        ):
             return
         takeover.sent_at = now
-        machine.tell("warning", "+slots-claimed", replica, f" {format_slots(slots)}")
+        machine.emit_event("warning", "+slots-claimed", replica, f" {format_slots(slots)}")
         command = machine.command(replica, "CLUSTER")
         sent = 0
         for first, last in find_ranges(slots):
             for slot in range(first, last + 1):
-                if sent == MOST_SLOTS:
+                if sent == MAX_SLOTS_PER_BATCH:
                     return
                 words = [command, b"SETSLOT", b"%d" % slot, b"NODE", takeover.new.encode()]
                 machine.request(replica, words)

@@ -29,7 +29,7 @@ from sentrio.node.protocol.slots import ALL_SLOTS, find_ranges
 
 # The number of views of which all lines are read. Of the others only the nodes' own lines are: in a
 # large cluster the rest would be the same again, and take much time.
-MOST_GOSSIP: Final = 16
+MAX_GOSSIP_VIEWS: Final = 16
 
 
 class ReceivedView(View):
@@ -163,19 +163,19 @@ def merge(
     old = before.nodes if before is not None else {}
     if not views:
         return MergedTopology(old)
-    said: dict[str, list[NodeLine]] = {node_id: [view.own] for node_id, view in views.items()}
+    reported: dict[str, list[NodeLine]] = {node_id: [view.own] for node_id, view in views.items()}
     for view in _gossip(views):
         for line in view.lines.values():
             if line is not view.own:
-                said.setdefault(line.id, []).append(line)
+                reported.setdefault(line.id, []).append(line)
     known = set().union(*(view.lines.keys() for view in views.values()))
     nodes: dict[str, MergedNode] = {}
-    for node_id, lines in said.items():
-        nodes[node_id] = _judge(node_id, views.get(node_id), lines, old.get(node_id))
-    for node_id in old.keys() - said.keys():
+    for node_id, lines in reported.items():
+        nodes[node_id] = _merge_node(node_id, views.get(node_id), lines, old.get(node_id))
+    for node_id in old.keys() - reported.keys():
         if node_id in known or not _is_forgotten(views, old):
             nodes[node_id] = _copy(old[node_id])
-    _settle_slots(nodes.values())
+    _assign_slots(nodes.values())
     return MergedTopology(nodes)
 
 
@@ -188,17 +188,17 @@ def find_outdated(views: Mapping[str, ReceivedView]) -> set[str]:
     for view in _gossip(views):
         for line in view.lines.values():
             own = views.get(line.id)
-            if own is not None and own is not view and _knows_better(line, own.own):
+            if own is not None and own is not view and _is_newer(line, own.own):
                 outdated.add(line.id)
     return outdated
 
 
 def _gossip(views: Mapping[str, ReceivedView]) -> list[ReceivedView]:
     """Return the newest views, whose lines about other nodes are used."""
-    return list(views.values())[-MOST_GOSSIP:]
+    return list(views.values())[-MAX_GOSSIP_VIEWS:]
 
 
-def _knows_better(line: NodeLine, own: NodeLine) -> bool:
+def _is_newer(line: NodeLine, own: NodeLine) -> bool:
     """Return whether another node's line about a node is newer than the node's own line.
 
     Only a node itself changes its epoch, so a greater one shows that it has changed since. But a
@@ -207,13 +207,13 @@ def _knows_better(line: NodeLine, own: NodeLine) -> bool:
     return line.epoch > own.epoch and (line.is_master or line.master != own.master)
 
 
-def _judge(
+def _merge_node(
     node_id: str, view: ReceivedView | None, lines: list[NodeLine], old: MergedNode | None
 ) -> MergedNode:
     """Merge all lines about a node, its own view if there is one, and its last known state."""
     own = view.own if view is not None else None
     best = _choose(lines)
-    if own is not None and not _knows_better(best, own):
+    if own is not None and not _is_newer(best, own):
         best = own
     node = MergedNode(node_id, *_locate(view, lines, old))
     others = [line for line in lines if line is not own]
@@ -236,9 +236,11 @@ def _choose(lines: list[NodeLine]) -> NodeLine:
     The others come from nodes that have not received the node's last changes of slots yet.
     """
     newest = max((line.epoch, line.is_master) for line in lines)
-    able = [line for line in lines if (line.epoch, line.is_master) == newest]
-    said = Counter((line.slots, line.master) for line in able)
-    return max(able, key=lambda line: (said[line.slots, line.master], -line.slots, line.master))
+    candidates = [line for line in lines if (line.epoch, line.is_master) == newest]
+    reported = Counter((line.slots, line.master) for line in candidates)
+    return max(
+        candidates, key=lambda line: (reported[line.slots, line.master], -line.slots, line.master)
+    )
 
 
 def _outranks(old: MergedNode, line: NodeLine) -> bool:
@@ -290,7 +292,7 @@ def _copy(node: MergedNode) -> MergedNode:
     return copy
 
 
-def _settle_slots(nodes: Collection[MergedNode]) -> None:
+def _assign_slots(nodes: Collection[MergedNode]) -> None:
     """Assign each slot to the node with the best claim."""
     free = ALL_SLOTS
     claimants = [node for node in nodes if node.is_master and node.claimed]
@@ -299,7 +301,7 @@ def _settle_slots(nodes: Collection[MergedNode]) -> None:
         free &= ~node.slots
 
 
-class Difference:
+class TopologyDiff:
     """The changes between two topologies, as node IDs. Slots are given by node ID."""
 
     def __init__(self) -> None:
@@ -316,9 +318,9 @@ class Difference:
         return any(vars(self).values())
 
 
-def compare(before: MergedTopology, after: MergedTopology) -> Difference:
+def compare(before: MergedTopology, after: MergedTopology) -> TopologyDiff:
     """Return the changes between two topologies."""
-    found = Difference()
+    found = TopologyDiff()
     found.added = sorted(after.nodes.keys() - before.nodes.keys())
     found.removed = sorted(before.nodes.keys() - after.nodes.keys())
     for node_id in sorted(before.nodes.keys() | after.nodes.keys()):

@@ -110,16 +110,16 @@ def document(draw: Random, depth: int = 0) -> object:
             return {f"{draw.randrange(20)}": document(draw, depth + 1) for _ in range(3)}
 
 
-def damage(draw: Random, data: bytes, pieces: list[bytes]) -> bytes:
+def damage(draw: Random, data: bytes, fragments: list[bytes]) -> bytes:
     """Replace, remove or insert at a few places."""
     for _ in range(draw.choice([0, 0, 1, 2, 3])):
         start = draw.randint(0, len(data))
         end = start + draw.choice([0, 1, 2, len(data)])
-        data = data[:start] + draw.choice(pieces) + data[end:]
+        data = data[:start] + draw.choice(fragments) + data[end:]
     return data
 
 
-JSON_PIECES: Final = [
+JSON_FRAGMENTS: Final = [
     *(bytes([c]) for c in b' :,[]{}"\\01-+.\0\t\v\n'),
     *(rb"\u", rb"\ud83d", rb"\ude00", rb"\u00e9", rb"\x", b"", b"null", b"nul", b"true", b"fals"),
     *(b"01", b".5", b"1.", b"1.5e", b"e5", b"E+5", b"1e999", b"0x1F", b"0x1p4", b"-0"),
@@ -131,7 +131,7 @@ def json_program(draw: Random) -> str:
     """Return a call of cjson, with options set for this call only."""
     if draw.random() < 0.5:
         data = json.dumps(document(draw), ensure_ascii=draw.random() < 0.5).encode()
-        call = f"decode({arguments(draw, quote(damage(draw, data, JSON_PIECES)))})"
+        call = f"decode({arguments(draw, quote(damage(draw, data, JSON_FRAGMENTS)))})"
     else:
         call = f"encode({arguments(draw, value(draw))})"
     if draw.random() < 0.6:

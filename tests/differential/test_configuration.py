@@ -146,7 +146,7 @@ def test_names_and_defaults(start_oracle: StartServer, newer_defaults: dict[str,
         if name not in given_at_start:
             assert ours[name] == value, name
     for name, hidden_value in hidden.items():
-        assert config.written(name).decode() == hidden_value, name
+        assert config.formatted(name).decode() == hidden_value, name
 
 
 def test_both_protocols(node: Server, oracle: Server, protocol: int) -> None:

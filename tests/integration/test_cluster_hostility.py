@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.cluster.machine import message
-from sentrio.cluster.machine.message import Gossip, Packet, encode
+from sentrio.cluster.machine.message import GossipEntry, Packet, encode
 from sentrio.testing import scale_timeout
 from tests.formations import OURS, Cluster, ClusterNode, parse_fields
 
@@ -42,11 +42,11 @@ def make_packets(sender: str, other: str) -> list[bytes]:
         packet = Packet(kind, sender)
         packet.port = packet.bus_port = 1
         packet.flags = 1
-        packet.about = other
+        packet.subject = other
         packet.channel = b"channel"
         packet.message = b"a message"
         if packet.is_ping:
-            packet.gossip = [Gossip(other, 1, 2, "127.0.0.1", 1, 2, 1, 0)] * 3
+            packet.gossip = [GossipEntry(other, 1, 2, "127.0.0.1", 1, 2, 1, 0)] * 3
             packet.hostname = "host.example"
             packet.human_name = "name"
             packet.shard = "0" * 40

@@ -33,7 +33,7 @@ from sentrio.cluster.machine.state import slot_bits
 from sentrio.cluster.mode.description import describe_nodes
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.sentinel.machine.machine import CommandRefused, Request
+from sentrio.sentinel.machine.machine import CommandRefused, InstanceRequest
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
@@ -353,7 +353,7 @@ class GuardedWorld:
         if before != leader:
             raise Broken(f"{sentinel.ip} votes twice for {master.name} in epoch {epoch}")
 
-    def note_request(self, sentinel: Sentinel, request: Request) -> None:
+    def note_request(self, sentinel: Sentinel, request: InstanceRequest) -> None:
         """Check a sentinel's request if it asks for votes or promotes a replica."""
         words = [word.upper() for word in request.argv[:2]]
         if words == [b"CLUSTER", b"FAILOVER"]:

@@ -261,7 +261,7 @@ class MovesWorld(ClusterWorld):
         if reason:
             return reason
         for node in self.nodes:
-            if node.machine.slot_moves.are_under_way:
+            if node.machine.slot_moves.any_in_progress:
                 return f"{node.port} still moves slots"
             if node.concealed or node.paused_slots:
                 return f"{node.port} hides {node.concealed} and pauses {node.paused_slots}"

@@ -10,9 +10,16 @@ import random
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.machine import Machine, Outside, Settings
+from sentrio.cluster.machine.machine import Driver, Machine, Settings
 from sentrio.cluster.machine.message import FAILOVER_AUTH_ACK, decode
-from sentrio.cluster.machine.state import MASTER, MYSELF, ClusterLink, ClusterNode, State, draw_name
+from sentrio.cluster.machine.state import (
+    MASTER,
+    MYSELF,
+    ClusterLink,
+    ClusterNode,
+    State,
+    random_name,
+)
 from sentrio.cluster.mode.commands.topology import TopologyEncoder
 from sentrio.cluster.mode.config_file import format_state, parse_state
 from sentrio.node.engine.component import LONGEST_IDLE_TIME
@@ -40,7 +47,7 @@ class SimulatedLink(ClusterLink):
         self.peer = wire.end.peer.host
 
 
-class Peer(Host, Outside):
+class Peer(Host, Driver):
     """One node. ``port`` identifies it in the world, even if it restarts."""
 
     def __init__(self, world: ClusterWorld, port: int) -> None:
@@ -87,8 +94,8 @@ class Peer(Host, Outside):
         if self.disk:
             state = parse_state(self.disk, self.now())
         else:
-            state = State(ClusterNode(draw_name(self.draw), MYSELF | MASTER, self.now()))
-            state.myself.shard = draw_name(self.draw)
+            state = State(ClusterNode(random_name(self.draw), MYSELF | MASTER, self.now()))
+            state.myself.shard = random_name(self.draw)
         myself = state.myself
         myself.ip = self.ip
         myself.port = self.port - 10_000
@@ -252,7 +259,7 @@ class Peer(Host, Outside):
         if self.followed is not None:
             self.world.note_promotion(self, self.followed.name)
         self.followed = None
-        self.history = draw_name(self.draw)
+        self.history = random_name(self.draw)
 
     def is_following(self, master: ClusterNode) -> bool:
         return self.followed is not None
@@ -269,7 +276,7 @@ class Peer(Host, Outside):
     def resume_writes(self) -> None:
         self.paused_until = 0.0
 
-    def find_used(self, slots: int) -> int:
+    def find_nonempty_slots(self, slots: int) -> int:
         return 0
 
     def delete_keys(self, slots: int) -> None:

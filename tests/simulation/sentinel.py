@@ -24,7 +24,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TextIO
 
-from sentrio.sentinel.machine.machine import CommandRefused, Request
+from sentrio.sentinel.machine.machine import CommandRefused, InstanceRequest
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
@@ -166,7 +166,7 @@ class SentinelWorld:
                 f"{sentinel.ip} votes for {leader[:8]} and {before[:8]} of {name} in epoch {epoch}"
             )
 
-    def note_request(self, sentinel: Sentinel, request: Request) -> None:
+    def note_request(self, sentinel: Sentinel, request: InstanceRequest) -> None:
         """Check a sentinel's request if it publishes epochs or asks for votes."""
         instance = request.instance
         master = getattr(instance, "master", instance)
@@ -394,11 +394,11 @@ class SentinelWorld:
         host.paused = True
         life = host.life
 
-        def go_on() -> None:
+        def advance_takeovers() -> None:
             if host.life == life:
                 host.paused = False
 
-        self._later(self.draw.choice([0.3, 1.5, 6.0]), go_on)
+        self._later(self.draw.choice([0.3, 1.5, 6.0]), advance_takeovers)
         return host.ip
 
     def _cut(self) -> str | None:

@@ -13,8 +13,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slot_moves import FLUSHED, MoveRefused, MovesOutside, NotYet, SlotMove
-from sentrio.cluster.machine.state import ClusterNode, draw_name, slot_bits
+from sentrio.cluster.machine.slot_moves import (
+    FLUSHED,
+    MigrationDriver,
+    MoveRefused,
+    SlotMove,
+    TryAgain,
+)
+from sentrio.cluster.machine.state import ClusterNode, random_name, slot_bits
 from sentrio.node.protocol.slots import iterate_slots
 from tests.simulation.peer import Peer
 from tests.workload.platform import Broken
@@ -69,7 +75,7 @@ class Transfer:
         self.held: list[Entry] | None = None  # None: changes are sent at once
 
 
-class StoringPeer(Peer, MovesOutside):
+class StoringPeer(Peer, MigrationDriver):
     """One node. ``group`` has the ports of its shard, which stays the same."""
 
     world: MovesWorld
@@ -95,17 +101,17 @@ class StoringPeer(Peer, MovesOutside):
         self.concealed = set()
         self.transfers = {}
         self._flushes_before = {}
-        self.history = draw_name(self.draw)
+        self.history = random_name(self.draw)
         self.begin = self.offset
         self.entries = []
         super().start()
         moves = self.machine.slot_moves
-        moves.outside = self
+        moves.driver = self
         self.loading = True
         for entry in list(self.imports.values()):
             self._observe(entry)
         self.loading = False
-        self.machine.ownership.check_data(self.find_used(-1))
+        self.machine.ownership.verify_with_data(self.find_nonempty_slots(-1))
         marked = self.machine.state.importing
         if marked.keys() - self.inherited:
             raise Broken(f"{self.port} refuses moves, since it marks {list(marked)} as importing")
@@ -257,7 +263,7 @@ class StoringPeer(Peer, MovesOutside):
 
     # The machine's outside.
 
-    def find_used(self, slots: int) -> int:
+    def find_nonempty_slots(self, slots: int) -> int:
         return sum(1 << slot for slot in self.keys) & slots
 
     def delete_keys(self, slots: int) -> None:
@@ -299,7 +305,7 @@ class StoringPeer(Peer, MovesOutside):
         source = far.wire.source
         try:
             move = moves.establish(far_move.name, far_move.ranges, far_move.source, self.now())
-        except NotYet:
+        except TryAgain:
             if self.world.timeline.now < deadline:
                 self.world.timeline.after(
                     RETRY,
@@ -333,7 +339,7 @@ class StoringPeer(Peer, MovesOutside):
         if transfer is not None:
             self._break(move, transfer)
 
-    def tell(self, move: SlotMove, *words: str) -> None:
+    def send_message(self, move: SlotMove, *words: str) -> None:
         transfer = self.transfers.get(move)
         if transfer is not None:
             transfer.wire.send(self, lambda: transfer.other.hear(transfer, words[0]))
@@ -344,7 +350,7 @@ class StoringPeer(Peer, MovesOutside):
         """Process a message of the other side."""
         for move, transfer in list(self.transfers.items()):
             if transfer.wire is far.wire:
-                self.machine.slot_moves.hear(move, word, self.now())
+                self.machine.slot_moves.receive(move, word, self.now())
                 if word == "FAILOVER-GRANTED":
                     self.save()  # before any client may use the slots here
         self.settle()
@@ -407,15 +413,15 @@ class StoringPeer(Peer, MovesOutside):
         self.paused_slots = slots
 
     def is_empty(self, move: SlotMove) -> bool:
-        left = self.find_used(move.slots)
+        left = self.find_nonempty_slots(move.slots)
         self.delete_keys(left)
         return not left
 
-    def conceal(self, move: SlotMove) -> None:
+    def hide_keys(self, move: SlotMove) -> None:
         self.concealed |= set(iterate_slots(move.slots))
         self._flushes_before[move] = self.flushes
 
-    def reveal(self, move: SlotMove) -> None:
+    def unhide_keys(self, move: SlotMove) -> None:
         self.concealed -= set(iterate_slots(move.slots))
 
     def is_intact(self, move: SlotMove) -> bool:

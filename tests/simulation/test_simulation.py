@@ -123,7 +123,7 @@ def _rank_by_id(replica: Replica) -> tuple[int, str]:
     return replica.priority, replica.run_id
 
 
-def _doubt_nothing(
+def _block_nothing(
     promotion: ClusterPromotion, cluster: MonitoredCluster, view: ReceivedView, age: float
 ) -> int:
     """Allow a takeover even if the replica's slots are outdated."""
@@ -157,7 +157,7 @@ def run_until_broken(world: str) -> None:
         ("sentinel", selection, "_rank", _rank_by_id),
         ("moves", SlotMoves, "_apply_pauses", _pause_nothing),
         ("moves", StoringPeer, "is_empty", _mix_old_keys),
-        ("guarded", ClusterPromotion, "_find_doubtful", _doubt_nothing),
+        ("guarded", ClusterPromotion, "_find_blocking_slots", _block_nothing),
     ],
 )
 def test_a_lie_is_found(

@@ -11,14 +11,14 @@ from sentrio.node.config.settings import Statement
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.network import CONNECT_SECONDS
-from sentrio.sentinel.config_file import Reader, format_state
-from sentrio.sentinel.connections import HARMLESS
+from sentrio.sentinel.config_file import ConfigReader, format_state
+from sentrio.sentinel.connections import STATELESS_COMMANDS
 from sentrio.sentinel.machine.machine import (
     HELLO_CHANNEL,
-    Half,
+    ConnectionType,
+    Driver,
+    InstanceRequest,
     Machine,
-    Outside,
-    Request,
     Settings,
 )
 from sentrio.sentinel.machine.state import Instance, InstanceLink, MonitoredCluster, State
@@ -35,7 +35,7 @@ Facts = dict[str, str]
 """The fields of a reply to INFO."""
 
 
-class Sentinel(Host, Outside):
+class Sentinel(Host, Driver):
     """One sentinel, through all its restarts.
 
     ``facts`` has the fields that servers have reported by INFO, by IP, with the time of arrival.
@@ -61,10 +61,10 @@ class Sentinel(Host, Outside):
         self._voted = False
         self._written = 0
         self._unsaved = 0
-        self._held: deque[tuple[int, Wire, Request]] = deque()
-        self._wires: dict[tuple[InstanceLink, Half], Wire] = {}
-        self._asked: dict[Wire, deque[Request]] = {}
-        self._where: dict[Wire, tuple[InstanceLink, Half]] = {}
+        self._held: deque[tuple[int, Wire, InstanceRequest]] = deque()
+        self._wires: dict[tuple[InstanceLink, ConnectionType], Wire] = {}
+        self._asked: dict[Wire, deque[InstanceRequest]] = {}
+        self._where: dict[Wire, tuple[InstanceLink, ConnectionType]] = {}
 
     def now(self) -> int:
         """Return its own time, in milliseconds."""
@@ -90,7 +90,7 @@ class Sentinel(Host, Outside):
             assert words is not None
             texts = tuple(word.decode() for word in words[1:])
             statements.append(Statement("sentinel", texts, "disk", number, line.decode()))
-        Reader(state, lambda host: host, self.now()).read(statements)
+        ConfigReader(state, lambda host: host, self.now()).read(statements)
         state.port = PORT
         assert state.my_id == self.my_id
         self._save_now()
@@ -191,29 +191,29 @@ class Sentinel(Host, Outside):
 
     # Outside.
 
-    def open(self, link: InstanceLink, half: Half) -> None:
-        assert (link, half) not in self._wires
+    def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
+        assert (link, connection_type) not in self._wires
         wire = self.dial(link.address.ip, link.address.port, CONNECT_SECONDS)
-        self._wires[link, half] = wire
-        self._where[wire] = (link, half)
+        self._wires[link, connection_type] = wire
+        self._where[wire] = (link, connection_type)
         self._asked[wire] = deque()
 
-    def close(self, link: InstanceLink, half: Half) -> None:
-        wire = self._wires.pop((link, half))
+    def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:
+        wire = self._wires.pop((link, connection_type))
         del self._where[wire]
         wire.close()
 
-    def send(self, link: InstanceLink, request: Request) -> None:
+    def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         self._hold_unsaved()
         wire = self._wires[link, "commands"]
         words = tuple(word.upper() for word in request.argv[:2])
-        harmless = words in HARMLESS or words[:1] in HARMLESS
+        harmless = words in STATELESS_COMMANDS or words[:1] in STATELESS_COMMANDS
         if self._unsaved and (request.follows or not harmless):
             self._held.append((self._unsaved, wire, request))
         else:
             self._post(wire, request)
 
-    def _post(self, wire: Wire, request: Request) -> None:
+    def _post(self, wire: Wire, request: InstanceRequest) -> None:
         if wire not in self._where:
             return
         self._asked[wire].append(request)
@@ -231,7 +231,7 @@ class Sentinel(Host, Outside):
     def resolve(self, host: str) -> str:
         raise AssertionError("there are no host names")
 
-    def tell(
+    def emit_event(
         self, level: str, event: str, subject: Instance | MonitoredCluster | None, text: str
     ) -> None:
         self.world.note_event(self, event, subject, text)
@@ -264,18 +264,18 @@ class Sentinel(Host, Outside):
         where = self._where.get(wire)
         if where is None:
             return
-        link, half = where
-        if half == "messages":
+        link, connection_type = where
+        if connection_type == "messages":
             if isinstance(message, tuple):
                 channel, payload = message
-                self.machine.heard(link, channel, payload, self.now())
+                self.machine.process_message(link, channel, payload, self.now())
         else:
             request = self._asked[wire].popleft()
             if request.argv[0] == b"INFO" and isinstance(message, bytes):
                 lines = [line.split(":", 1) for line in message.decode().split("\r\n")]
                 facts = {line[0]: line[1] for line in lines if len(line) > 1}
                 self.facts[link.address.ip] = (self.world.timeline.now, facts)
-            self.machine.answered(link, request, message, self.now())
+            self.machine.process_reply(link, request, message, self.now())
         self._settle()
 
     # Its clients: other sentinels.
@@ -305,7 +305,7 @@ class Sentinel(Host, Outside):
                 return b"OK"
             case b"PUBLISH", [channel, payload]:
                 assert channel == HELLO_CHANNEL
-                self.machine.hear_published(payload, now)
+                self.machine.process_hello(payload, now)
                 return 1
             case b"SENTINEL", [b"is-master-down-by-addr", ip, port, epoch, run_id]:
                 down, leader, leader_epoch = self.machine.is_master_down(

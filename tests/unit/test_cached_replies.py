@@ -105,7 +105,7 @@ def test_configuration_is_told_as_it_is_now(node: LocalServer) -> None:
         told = fields(client, "CONFIG", "GET", *draw.choice(patterns))
         assert told
         for name, value in told.items():
-            assert value == config.written(name.lower().decode())
+            assert value == config.formatted(name.lower().decode())
 
 
 def test_questions_about_the_configuration_are_not_all_kept(node: LocalServer) -> None:

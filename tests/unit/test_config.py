@@ -14,7 +14,7 @@ from sentrio.node.config import (
     LoadingError,
     SetError,
     UnreadableFile,
-    dormant,
+    ignored,
     make_config,
 )
 from sentrio.node.config import directives as own
@@ -38,16 +38,16 @@ def read(config: Config, *lines: str) -> None:
 
 def test_every_directive_is_complete() -> None:
     names: set[str] = set()
-    for _, section in own.SECTIONS + dormant.SECTIONS:
+    for _, section in own.SECTIONS + ignored.SECTIONS:
         for directive in section:
             assert directive.name == directive.name.lower()
             assert directive.help.endswith((".", ";")), directive.name
             assert not names & {directive.name, *directive.aliases}
             names |= {directive.name, *directive.aliases}
     for _, section in own.SECTIONS:
-        assert all(directive.meaning for directive in section)
-    for _, section in dormant.SECTIONS:
-        assert not any(directive.meaning for directive in section)
+        assert all(directive.has_effect for directive in section)
+    for _, section in ignored.SECTIONS:
+        assert not any(directive.has_effect for directive in section)
 
 
 def test_defaults_can_be_read_back(config: Config) -> None:
@@ -81,7 +81,7 @@ def test_reading_a_file(config: Config, tmp_path: Path) -> None:
     config.read_file("node.conf")
     assert config.integer("port") == 7000
     assert config.values("bind") == ("127.0.0.1", "-::1")
-    assert config.octets("requirepass") == b'a "b" \xff'
+    assert config.raw_bytes("requirepass") == b'a "b" \xff'
     assert config.integer("maxmemory") == 10 * 1024 * 1024
     assert config.integer("hash-max-listpack-entries") == 7
     assert config.integer("unixsocketperm") == 0o700
@@ -129,7 +129,7 @@ def test_save_lines_add_up(config: Config) -> None:
 )
 def test_all_arguments_in_one_pair_of_quotes(config: Config, line: str, value: bytes) -> None:
     read(config, line)
-    assert config.written(line.split(maxsplit=1)[0]) == value
+    assert config.formatted(line.split(maxsplit=1)[0]) == value
 
 
 def test_two_options_of_one_word_each(config: Config) -> None:
@@ -255,7 +255,7 @@ def test_client_topology_have_no_master(config: Config) -> None:
 
 def test_idle_directives_are_told(config: Config) -> None:
     read(config, "io-threads 2", "port 1", "latency-tracking yes")
-    assert config.idle() == ["io-threads"]
+    assert config.ignored_directives() == ["io-threads"]
 
 
 def test_get_by_name_alias_and_pattern(config: Config) -> None:
@@ -270,13 +270,13 @@ def test_get_by_name_alias_and_pattern(config: Config) -> None:
     assert config.get([b"nothing", b"nothing*"], match) == {}
     assert b"key-load-delay" not in config.get([b"*"], match)
     assert config.get([b"key-load-delay"], match) == {b"key-load-delay": b"0"}
-    assert config.written("maxmemory") == b"0"
+    assert config.formatted("maxmemory") == b"0"
 
 
 def test_percentages(config: Config) -> None:
     config.set([("maxmemory-clients", "5%")])
     assert config.integer("maxmemory-clients") == -5
-    assert config.written("maxmemory-clients") == b"5%"
+    assert config.formatted("maxmemory-clients") == b"5%"
 
 
 @pytest.mark.parametrize(
@@ -467,7 +467,7 @@ def test_addresses_for_networks() -> None:
     name = "cluster-announce-for"
     read(config, f"{name} 10.0.0.0/8 a.example 7000\n{name} 0.0.0.0/0 192.0.2.1 7000 7001")
     both = "10.0.0.0/8 a.example 7000 0.0.0.0/0 192.0.2.1 7000 7001"
-    assert config.written(name) == both.encode()
+    assert config.formatted(name) == both.encode()
     directive = config.find(name)
     assert directive is not None
     assert [line for line, _ in directive.lines(config.value(name))] == [
@@ -477,6 +477,6 @@ def test_addresses_for_networks() -> None:
     with pytest.raises(SetError, match=r"'10.0.0.0' is not a port"):
         config.set([(name, "0.0.0.0/0 192.0.2.1 10.0.0.0")])
     config.set([(name, "fd00::/8 fd00::1 1")])
-    assert config.written(name) == b"fd00::/8 fd00::1 1"
+    assert config.formatted(name) == b"fd00::/8 fd00::1 1"
     config.set([(name, "")])
     assert config.values(name) == ()

@@ -218,7 +218,7 @@ def test_each_pod_has_a_port_for_clients_outside() -> None:
         arguments, _ = record(container["args"], variables)
         config = make_config()
         config.read_options([os.fsencode(word) for word in arguments[2:-1]])
-        announced = config.written("cluster-announce-for").decode()
+        announced = config.formatted("cluster-announce-for").decode()
         assert announced.endswith(f" 0.0.0.0/0 203.0.113.5 {port['nodePort']}")
         assert " 10.0.0.0/8 * * " in f" {announced} "
 

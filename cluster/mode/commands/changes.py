@@ -246,7 +246,7 @@ class ClusterCommands(ClusterFamily):
 
     def _assign(self, slots: list[int], add: bool) -> Reply:
         state = self._mode.state
-        outdated = state.left
+        outdated = state.stale_slots
         seen: set[int] = set()
         for slot in slots:
             if add and state.owners[slot] is not None:
@@ -264,7 +264,7 @@ class ClusterCommands(ClusterFamily):
             state.importing.pop(slot, None)
             state.assign(slot, state.myself)
         # Not flushed, as with SETSLOT: repairing a cluster takes a command for each slot.
-        return self._changed(flush=state.left != outdated)
+        return self._changed(flush=state.stale_slots != outdated)
 
     @GROUP.command(
         "cluster|flushslots",
@@ -301,7 +301,7 @@ class ClusterCommands(ClusterFamily):
         if state.myself.is_replica:
             raise ReplyError(b"ERR Please use SETSLOT only with masters.")
         epoch = state.current_epoch
-        outdated = state.left
+        outdated = state.stale_slots
         request = argv
         argv = _drop_timeout(argv)
         slot = parse_slot(argv[2])
@@ -331,7 +331,7 @@ class ClusterCommands(ClusterFamily):
         # moment later. If the host crashes before that, the change is lost. No other node knows of
         # it by then, and the other nodes and the operator's tool restore it. A new epoch or role is
         # flushed before the reply, and so is that a slot's keys no longer count as outdated.
-        is_new = (state.current_epoch, state.left) != (epoch, outdated)
+        is_new = (state.current_epoch, state.stale_slots) != (epoch, outdated)
         return self._changed(flush=is_new or state.myself.is_replica)
 
     def _begin_migration(self, slot: int, name: bytes) -> None:
@@ -357,12 +357,12 @@ class ClusterCommands(ClusterFamily):
         node = self._find(name, b"ERR I don't know about node %b")
         if node.is_replica:
             raise ReplyError(b"ERR Target node is not a master")
-        if state.left >> slot & 1:
+        if state.stale_slots >> slot & 1:
             if not at_once and cluster.count_keys(slot) > PORTION:
                 cluster.delete_keys(1 << slot)
                 return False
             cluster.contents.delete_at_once([slot])
-            state.left &= ~(1 << slot)
+            state.stale_slots &= ~(1 << slot)
         state.importing[slot] = node
         return True
 
@@ -374,7 +374,7 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"ERR Target node is not a master")
         machine = cluster.machine
         if slot in state.importing and node is state.myself:
-            if obstacle := machine.slot_moves.find_obstacle_to_import():
+            if obstacle := machine.slot_moves.import_refusal_reason():
                 raise ReplyError(b"TRYAGAIN " + obstacle.encode())
         elif state.owners[slot] is state.myself and node is not state.myself:
             self._require_data()

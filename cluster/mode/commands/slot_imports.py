@@ -157,7 +157,7 @@ def _read_slots(bounds: list[bytes]) -> int:
 
 
 def _describe(move: SlotMove) -> Map:
-    pause = move.updated - move.paused if move.paused and move.has_ended else 0
+    pause = move.updated - move.paused_at if move.paused_at and move.has_ended else 0
     return Map(
         [
             *(b"id", move.name.encode()),

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.slot_moves import (
     SUCCESS,
     MoveRefused,
-    NotYet,
     SlotMove,
+    TryAgain,
     combine_ranges,
     parse_ranges,
 )
@@ -146,7 +146,7 @@ class SlotMoveCommands(ClusterFamily):
                 *(b"source_node", move.source.encode()),
                 *(b"create_time", move.created // 1000),
                 *(b"last_update_time", move.updated // 1000),
-                *(b"last_ack_time", move.heard // 1000),
+                *(b"last_ack_time", move.last_received_at // 1000),
                 *(b"state", move.state.encode()),
                 *(b"message", move.message.encode()),
                 *(b"cow_size", self._migration.copied_on_write(move)),
@@ -206,7 +206,7 @@ class SlotMoveCommands(ClusterFamily):
         if word == b"SNAPSHOT-EOF":
             # Valkey 9.1 sends changes as if database 0 were selected, wherever its snapshot ended.
             ctx.db = self.engine.keyspace.databases[0]
-        cluster.machine.slot_moves.hear(move, word.decode("latin-1"), cluster.now())
+        cluster.machine.slot_moves.receive(move, word.decode("latin-1"), cluster.now())
         if move.state == SUCCESS and not move.is_export:
             # No client may use the slots here before their new owner is on disk.
             cluster.saver.save_before_reply()
@@ -221,7 +221,7 @@ class SlotMoveCommands(ClusterFamily):
         name, source, ranges = _read_request(argv)
         try:
             move = cluster.machine.slot_moves.establish(name, ranges, source, cluster.now())
-        except NotYet:
+        except TryAgain:
             assert ctx.running is not None
             self.engine.blocking.postpone(ctx, ctx.running, argv)
             return NO_REPLY

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.slot_moves import FLUSHED, MovesOutside, SlotMove
+from sentrio.cluster.machine.slot_moves import FLUSHED, MigrationDriver, SlotMove
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
@@ -76,7 +76,7 @@ class Export:
         self.held_size = 0
 
 
-class SlotMigration(Component, MovesOutside):
+class SlotMigration(Component, MigrationDriver):
     """The outside of the machine's moves."""
 
     def __init__(self, server: Server, cluster: Cluster, child: Child, migrate: Migration) -> None:
@@ -93,7 +93,7 @@ class SlotMigration(Component, MovesOutside):
         self._dialer = MigrationDialer(server, cluster)
         self.requests = ImportRequests(self.engine, self._dialer)
         self._moves = cluster.machine.slot_moves
-        self._moves.outside = self
+        self._moves.driver = self
         self._nursery: trio.Nursery | None = None
         self._exports: dict[SlotMove, Export] = {}
         self._waiting: list[SlotMove] = []  # exports that need a child
@@ -109,8 +109,8 @@ class SlotMigration(Component, MovesOutside):
         self._configure()
 
     def _configure(self) -> None:
-        self._moves.most_ended = self._config.integer("cluster-slot-migration-log-max-len")
-        self._moves.patience = self._config.integer("repl-timeout") * 1000
+        self._moves.max_log_length = self._config.integer("cluster-slot-migration-log-max-len")
+        self._moves.timeout = self._config.integer("repl-timeout") * 1000
 
     async def run(self) -> None:
         try:
@@ -141,10 +141,12 @@ class SlotMigration(Component, MovesOutside):
         for number, move in self._senders.items():
             # Keys count, too: a source sends no messages among them, and may have many.
             silence = self.engine.keyspace.now - self.engine.sessions[number].heard
-            move.heard = max(move.heard, self._cluster.now() - max(silence, 0))
+            move.last_received_at = max(
+                move.last_received_at, self._cluster.now() - max(silence, 0)
+            )
 
     def idle_time(self) -> float:
-        return 0.0 if self._moves.are_under_way else 1.0
+        return 0.0 if self._moves.any_in_progress else 1.0
 
     # Connections.
 
@@ -229,7 +231,7 @@ class SlotMigration(Component, MovesOutside):
         else:
             self._hub.urgent.discard(self)
 
-    def tell(self, move: SlotMove, *words: str) -> None:
+    def send_message(self, move: SlotMove, *words: str) -> None:
         wire = encode_message(words)
         export = self._exports.get(move)
         if export is not None:
@@ -407,7 +409,7 @@ class SlotMigration(Component, MovesOutside):
         session.killed = True
 
     def is_empty(self, move: SlotMove) -> bool:
-        left = self._cluster.find_used(move.slots)
+        left = self._cluster.find_nonempty_slots(move.slots)
         if left:
             self._cluster.delete_keys(left)
         return not left
@@ -423,11 +425,11 @@ class SlotMigration(Component, MovesOutside):
         else:
             self._moves.prepared(move, self._cluster.now())
 
-    def conceal(self, move: SlotMove) -> None:
+    def hide_keys(self, move: SlotMove) -> None:
         self._cluster.concealed.add(move.slots)
         self._indexes[move] = self._list_indexes()
 
-    def reveal(self, move: SlotMove) -> None:
+    def unhide_keys(self, move: SlotMove) -> None:
         self._cluster.concealed.discard(move.slots)
         self._indexes.pop(move, None)
         if self.engine.blocking.postponed:

@@ -77,7 +77,7 @@ class MigrationDialer:
 
 def find_login(config: Config) -> list[bytes]:
     """Return the arguments of AUTH by which nodes log in to each other: none without a password."""
-    user, password = config.octets("masteruser"), config.octets("masterauth")
+    user, password = config.raw_bytes("masteruser"), config.raw_bytes("masterauth")
     if not password:
         return []
     return [user, password] if user else [password]

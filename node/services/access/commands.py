@@ -122,7 +122,7 @@ class AccessControl(Component):
         if self._config.text("aclfile"):
             if statements:
                 raise CannotStart(TWO_SOURCES)
-            self._config.keep_in_place("aclfile")
+            self._config.pin_path("aclfile")
             try:
                 self._load()
             except (OSError, UsersFileError) as error:
@@ -156,7 +156,7 @@ class AccessControl(Component):
         The user's own passwords stay unless ``is_override``: after ACL SETUSER has revoked the old
         password, rewritten files still have it as `requirepass`.
         """
-        password = self._config.octets("requirepass")
+        password = self._config.raw_bytes("requirepass")
         if not password or (user.accepts(password) and not user.needs_no_password):
             return
         if user.needs_no_password or is_override:
@@ -176,7 +176,7 @@ class AccessControl(Component):
             return []
         plain = User(DEFAULT)
         plain.allow_everything()
-        plain.set_password(self._config.octets("requirepass"))
+        plain.set_password(self._config.raw_bytes("requirepass"))
         return [
             (b" ".join(map(quote_if_needed, line.split(b" "))), line != plain.describe())
             for line in map(User.describe, self.users.sorted())

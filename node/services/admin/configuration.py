@@ -74,8 +74,8 @@ class Configuration(Component):
     def get(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the names and values of the directives that match the patterns."""
         config = self.engine.config
-        if self._held is not config.held or len(self._replies) >= MOST_REPLIES:
-            self._held = config.held
+        if self._held is not config.snapshot or len(self._replies) >= MOST_REPLIES:
+            self._held = config.snapshot
             self._replies = {}
         asked = (ctx.protocol, tuple(argv[2:]))
         reply = self._replies.get(asked)

@@ -141,11 +141,11 @@ class Connections(Component):
 
     def _configure(self) -> None:
         self._protected = self.engine.config.boolean("protected-mode")
-        self._zone = self.engine.config.octets("availability-zone")
+        self._zone = self.engine.config.raw_bytes("availability-zone")
         self._greetings = {}
 
     def _set_password(self) -> None:
-        self._users.default.set_password(self.engine.config.octets("requirepass"))
+        self._users.default.set_password(self.engine.config.raw_bytes("requirepass"))
         self.classify_all()
 
     # Authentication.

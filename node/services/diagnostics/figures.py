@@ -239,7 +239,7 @@ class CoreFigures:
         ]
 
     def watch_server(self) -> object:
-        return self._config.held
+        return self._config.snapshot
 
     def collect_clients(self) -> Fields:
         engine = self._engine
@@ -261,7 +261,7 @@ class CoreFigures:
         engine = self._engine
         blocking = engine.blocking
         waits = len(blocking.waits), len(blocking.postponed)
-        return len(engine.sessions), waits, self._config.held
+        return len(engine.sessions), waits, self._config.snapshot
 
     def collect_counts(self) -> Fields:
         """Return the counters that a client may read right after the command that changed them."""
@@ -486,7 +486,7 @@ class MemoryFigures:
         keyspace = self._engine.keyspace
         trash = keyspace.trash
         scripts = self.measure_scripts().stamp
-        return keyspace.used_memory, len(trash), trash.freed, self._config.held, scripts
+        return keyspace.used_memory, len(trash), trash.freed, self._config.snapshot, scripts
 
     def collect(self) -> Fields:
         """Return the fields of INFO's section Memory."""

@@ -12,7 +12,7 @@ import re
 from random import Random
 from typing import Final, NamedTuple
 
-from sentrio.cluster.machine.machine import TICKS_PER_SECOND, Machine, Outside, Settings
+from sentrio.cluster.machine.machine import TICKS_PER_SECOND, Driver, Machine, Settings
 from sentrio.cluster.machine.message import (
     FAIL,
     FAILOVER_AUTH_ACK,
@@ -20,7 +20,7 @@ from sentrio.cluster.machine.message import (
     NAME_LENGTH,
     PING,
     PONG,
-    Gossip,
+    GossipEntry,
     Packet,
     decode,
     encode,
@@ -87,7 +87,7 @@ class Fake:
         self.link: ClusterLink | None = None  # the connection that it has opened to the machine
 
 
-class Stage(Outside):
+class Stage(Driver):
     """The machine's outside. The machine has been in the cluster for a few seconds."""
 
     def __init__(self, masters: str, **replicas: str) -> None:
@@ -228,11 +228,11 @@ class Stage(Outside):
     def _deliver(self, link: ClusterLink, packet: Packet) -> None:
         self.machine.receive(link, decode(encode(packet)), self.now)
 
-    def describe(self, about: str, flags: int = MASTER, age: int = 0) -> Gossip:
+    def describe(self, about: str, flags: int = MASTER, age: int = 0) -> GossipEntry:
         """Return a gossip entry about a node whose last pong was received ``age`` seconds ago."""
         ip = self.fakes[about].ip if about != ME else OWN_IP
         pong = self.now // 1000 - age
-        return Gossip(full_name(about), 0, pong, ip, PORT, BUS_PORT, flags, 0)
+        return GossipEntry(full_name(about), 0, pong, ip, PORT, BUS_PORT, flags, 0)
 
     def introduce(self, letter: str) -> None:
         """Start a master without slots, which the machine learns of by gossip."""
@@ -248,7 +248,7 @@ class Stage(Outside):
     def fail(self, letter: str, witness: str) -> None:
         """Stop a node, and deliver another node's FAIL message about it."""
         self.stop(letter)
-        self.hear(witness, FAIL, about=full_name(letter))
+        self.hear(witness, FAIL, subject=full_name(letter))
 
     def vote(self, *voters: str) -> None:
         """Deliver votes for the machine's node."""
@@ -386,7 +386,7 @@ class Stage(Outside):
     def resume_writes(self) -> None:
         self.actions.append("resume")
 
-    def find_used(self, slots: int) -> int:
+    def find_nonempty_slots(self, slots: int) -> int:
         return sum(1 << slot for slot in self.keys) & slots
 
     def delete_keys(self, slots: int) -> None:

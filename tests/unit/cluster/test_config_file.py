@@ -17,7 +17,7 @@ from sentrio.cluster.machine.state import (
     PFAIL,
     ClusterNode,
     State,
-    draw_name,
+    random_name,
     slot_bits,
 )
 from sentrio.cluster.mode.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
@@ -33,13 +33,13 @@ ANNOUNCED = "ipv6=2001:db8::1;tls-port=1;for=10.0.0.0/8,host,2"
 def make_state(seed: int) -> State:
     """Make a random state with everything that the file can hold."""
     draw = random.Random(seed)
-    state = State(ClusterNode(draw_name(draw), MYSELF | MASTER, NOW))
+    state = State(ClusterNode(random_name(draw), MYSELF | MASTER, NOW))
     for _ in range(draw.randrange(1, 8)):
-        state.add(ClusterNode(draw_name(draw), MASTER, NOW))
+        state.add(ClusterNode(random_name(draw), MASTER, NOW))
     nodes = list(state.nodes.values())
     for i, node in enumerate(nodes):
         node.ip, node.port, node.bus_port = f"10.0.0.{i}", 7000 + i, 17000 + i
-        node.shard = draw_name(draw)
+        node.shard = random_name(draw)
         node.hostname = draw.choice(["", "node.example"])
         node.human_name = draw.choice(["", "eve"])
         node.client_addresses = draw.choice([UNIFORM, parse_addresses(ANNOUNCED)])
@@ -55,7 +55,7 @@ def make_state(seed: int) -> State:
     if state.myself.is_master:
         state.migrating[5] = masters[-1]
         state.importing[16383] = masters[0]
-        state.left = draw.choice([0, 0b1011 << 200]) & ~slot_bits(state.myself.slots)
+        state.stale_slots = draw.choice([0, 0b1011 << 200]) & ~slot_bits(state.myself.slots)
     state.current_epoch = 200
     state.last_vote_epoch = 150
     return state
@@ -69,7 +69,7 @@ def test_round_trip(seed: int) -> None:
     again.check()
     assert format_state(again) == content
     assert again.myself.name == state.myself.name
-    assert again.left == state.left
+    assert again.stale_slots == state.stale_slots
 
 
 def test_a_node_that_has_no_line_is_not_referred_to() -> None:

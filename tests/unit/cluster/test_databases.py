@@ -183,7 +183,7 @@ def test_an_import_key_by_key_begins_without_outdated_keys(
 ) -> None:
     fill(client, count)
     node.state.move(1 << SLOT, node.other)
-    node.state.left = 1 << SLOT
+    node.state.stale_slots = 1 << SLOT
     node.cluster.delete_keys(1 << SLOT)
     client.send("CLUSTER", "SETSLOT", SLOT, "IMPORTING", OTHER)
     if count > 1:
@@ -191,7 +191,7 @@ def test_an_import_key_by_key_begins_without_outdated_keys(
         trio.run(delete_lost_slots, node)
     assert client.read() == OK
     assert node.keyspace.count == 0
-    assert not node.state.left
+    assert not node.state.stale_slots
     client("ASKING")
     assert client("SET", MINE, "imported") == OK
     trio.run(delete_lost_slots, node)

@@ -7,8 +7,8 @@ import pytest
 from sentrio.cluster.machine.message import (
     FAILOVER_AUTH_ACK,
     FAILOVER_AUTH_REQUEST,
+    MFLAG_FORCEACK,
     PONG,
-    SAYS_FORCED,
 )
 from sentrio.cluster.machine.state import NOFAILOVER, slot_bitmap, slot_bits
 from sentrio.cluster.mode.config_file import parse_state
@@ -16,8 +16,8 @@ from sentrio.node.protocol.slots import SLOTS
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage
 
 # How long votes count, and after how long the replica tries again.
-PATIENCE = 2 * TIMEOUT
-RETRY = 2 * PATIENCE
+ELECTION_TIMEOUT = 2 * TIMEOUT
+RETRY = 2 * ELECTION_TIMEOUT
 
 
 def stand(stage: Stage) -> None:
@@ -51,7 +51,7 @@ def test_a_replica_replaces_a_master_that_has_restarted_without_its_data() -> No
     stage = Stage("abc", m="a")
     stage.is_ahead = True
     stage.run_until_sent(FAILOVER_AUTH_REQUEST)
-    assert stage.packets(FAILOVER_AUTH_REQUEST)[0].says & SAYS_FORCED
+    assert stage.packets(FAILOVER_AUTH_REQUEST)[0].mflags & MFLAG_FORCEACK
     stage.vote("b", "c")
     assert stage.machine.myself.is_master
 
@@ -249,7 +249,7 @@ def test_a_vote_that_comes_too_late_does_not_count() -> None:
     stage = Stage("abc", m="a")
     stand(stage)
     stage.vote("b")
-    stage.run(PATIENCE + TICK)
+    stage.run(ELECTION_TIMEOUT + TICK)
     stage.vote("c")
     assert not stage.actions
 
@@ -373,7 +373,7 @@ def test_replicas_of_a_master_get_one_vote_in_two_node_timeouts() -> None:
 def test_manual_failovers_need_not_wait_for_each_other() -> None:
     stage = Stage("abm", x="a")
     for epoch in (4, 5):
-        stage.hear("x", FAILOVER_AUTH_REQUEST, current_epoch=epoch, says=SAYS_FORCED)
+        stage.hear("x", FAILOVER_AUTH_REQUEST, current_epoch=epoch, mflags=MFLAG_FORCEACK)
     assert len(stage.packets(FAILOVER_AUTH_ACK, "x")) == 2
 
 

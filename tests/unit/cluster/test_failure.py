@@ -112,7 +112,7 @@ def test_a_node_that_most_masters_suspect_has_failed_and_all_are_told() -> None:
     stage.report("c", "a")
     assert stage.node("a").describe_flags() == "master,fail"
     assert stage.receivers(FAIL) == "bcdx"  # there is no link to the failed one
-    assert {packet.about for packet in stage.packets(FAIL)} == {full_name("a")}
+    assert {packet.subject for packet in stage.packets(FAIL)} == {full_name("a")}
 
 
 def test_the_log_tells_the_human_names_of_those_who_report_and_are_reported() -> None:
@@ -189,7 +189,7 @@ def test_a_report_can_be_taken_back() -> None:
 
 def test_a_failure_that_another_node_announces_is_believed() -> None:
     stage = Stage("abm", x="a")
-    stage.hear("x", FAIL, about=full_name("a"))
+    stage.hear("x", FAIL, subject=full_name("a"))
     assert stage.node("a").failed
     assert stage.saved().nodes[full_name("a")].failed
     assert not stage.packets(FAIL)
@@ -197,20 +197,20 @@ def test_a_failure_that_another_node_announces_is_believed() -> None:
 
 def test_a_node_does_not_believe_that_it_has_failed_itself() -> None:
     stage = Stage("abm")
-    stage.hear("a", FAIL, about=full_name("m"))
+    stage.hear("a", FAIL, subject=full_name("m"))
     assert stage.node("m").describe_flags() == "myself,master"
 
 
 def test_an_unknown_nodes_failure_is_ignored() -> None:
     stage = Stage("abm")
-    stage.hear("a", FAIL, about=full_name("n"))
+    stage.hear("a", FAIL, subject=full_name("n"))
     assert not stage.knows("n")
 
 
 def test_an_unknown_nodes_announcement_is_ignored() -> None:
     stage = Stage("abm")
     stage.add("n")
-    stage.hear("n", FAIL, about=full_name("a"))
+    stage.hear("n", FAIL, subject=full_name("a"))
     assert not stage.node("a").failed
 
 
@@ -241,7 +241,7 @@ def test_a_master_with_slots_has_recovered_when_no_replica_took_over_in_two_node
     stage.fail("a", "b")
     stage.resume("a")
     stage.run(TIMEOUT)
-    stage.hear("b", FAIL, about=full_name("a"))  # this does not restart the time
+    stage.hear("b", FAIL, subject=full_name("a"))  # this does not restart the time
     stage.run(TIMEOUT)
     assert stage.node("a").failed
     stage.run(TIMEOUT // 2 + TICK)

@@ -10,12 +10,12 @@ import pytest
 from sentrio.cluster.machine.machine import Settings
 from sentrio.cluster.machine.message import (
     MEET,
+    MFLAG_ADDRESSES,
+    MFLAG_EXT_DATA,
     PING,
     PONG,
     PUBLISH,
     PUBLISHSHARD,
-    SAYS_ADDRESSES,
-    SAYS_EXTENSIONS,
 )
 from sentrio.cluster.machine.state import (
     HANDSHAKE,
@@ -50,7 +50,7 @@ def test_cluster_meet_introduces_this_node_and_learns_the_others_name() -> None:
     assert stage.receivers(MEET) == "n"
     assert stage.node("n").describe_flags() == "master"
     assert stage.saved().nodes[full_name("n")].address == (stage.fakes["n"].ip, PORT, BUS_PORT, 0)
-    assert stage.packets(MEET)[0].says & SAYS_EXTENSIONS
+    assert stage.packets(MEET)[0].mflags & MFLAG_EXT_DATA
 
 
 def test_a_replica_that_is_met_is_one() -> None:
@@ -246,7 +246,7 @@ def test_a_name_is_kept_until_a_packet_with_extensions_lacks_it() -> None:
     """A node adds extensions once it knows that this one understands them."""
     stage = Stage("am")
     stage.hear("a", hostname="a.example")
-    stage.hear("a", shard=None, says=SAYS_EXTENSIONS)
+    stage.hear("a", shard=None, mflags=MFLAG_EXT_DATA)
     assert stage.node("a").hostname == "a.example"
     stage.hear("a")
     assert stage.node("a").hostname == ""
@@ -274,9 +274,9 @@ def test_addresses_for_clients_are_told_in_the_receivers_language() -> None:
     state = stage.machine.state
     state.set_client_addresses(state.myself, parse_addresses(ANNOUNCED))
     for _ in range(2):  # the link's other end is unknown at first
-        stage.hear("a", says=SAYS_EXTENSIONS | SAYS_ADDRESSES)
-        stage.hear("b", flags=MASTER | VALKEY, says=SAYS_EXTENSIONS)
-        stage.hear("c", says=SAYS_EXTENSIONS)
+        stage.hear("a", mflags=MFLAG_EXT_DATA | MFLAG_ADDRESSES)
+        stage.hear("b", flags=MASTER | VALKEY, mflags=MFLAG_EXT_DATA)
+        stage.hear("c", mflags=MFLAG_EXT_DATA)
     told = {letter: stage.packets(PONG, letter)[-1].client_addresses for letter in "abc"}
     assert told == {"a": ANNOUNCED, "b": "ipv4=192.0.2.1;port=1", "c": ""}
 

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 import pytest
 
 from sentrio.cluster.machine import message
-from sentrio.cluster.machine.message import Gossip, Malformed, Packet, decode, encode
+from sentrio.cluster.machine.message import GossipEntry, Malformed, Packet, decode, encode
 from sentrio.cluster.machine.state import MASTER, REPLICA, ClusterLink, ClusterNode, slot_bitmap
 from sentrio.cluster.mode.bus import BusLink
 from sentrio.cluster.mode.config_file import format_state, parse_state
@@ -65,24 +65,24 @@ class RandomSender:
     def flags(self) -> int:
         return self.draw.choice([MASTER, REPLICA, self.draw.randrange(65536)])
 
-    def entry(self) -> Gossip:
+    def entry(self) -> GossipEntry:
         ping, pong = (self.pick(NUMBERS) & 0xFFFFFFFF for _ in range(2))
         port, bus_port, tls_port = (self.draw.choice(PORTS) for _ in range(3))
         host = self.pick(HOSTS)
-        return Gossip(self.name(), ping, pong, host, port, bus_port, self.flags(), tls_port)
+        return GossipEntry(self.name(), ping, pong, host, port, bus_port, self.flags(), tls_port)
 
     def packet(self) -> bytes:
         draw = self.draw
         packet = Packet(draw.choice([message.PING, message.PONG, draw.randrange(11)]), self.name())
         packet.port, packet.bus_port, packet.tls_port = (draw.choice(PORTS) for _ in range(3))
         packet.current_epoch, packet.config_epoch = self.pick(NUMBERS), self.pick(NUMBERS)
-        packet.offset, packet.about_epoch = self.pick(NUMBERS), self.pick(NUMBERS)
-        packet.slots, packet.about_slots = self.slots(), self.slots()
+        packet.offset, packet.subject_epoch = self.pick(NUMBERS), self.pick(NUMBERS)
+        packet.slots, packet.subject_slots = self.slots(), self.slots()
         packet.master = draw.choice(["", self.name()])
         packet.ip = self.pick(HOSTS)
         packet.flags = self.flags()
-        packet.says = draw.randrange(8)
-        packet.about = self.wide_name()
+        packet.mflags = draw.randrange(8)
+        packet.subject = self.wide_name()
         if packet.is_ping:
             packet.gossip = [self.entry() for _ in range(draw.randrange(4))]
             packet.hostname, packet.human_name = self.pick(WORDS), self.pick(WORDS)

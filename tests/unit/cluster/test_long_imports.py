@@ -27,5 +27,5 @@ def test_a_source_that_sends_keys_is_not_silent(tmp_path: Path) -> None:
         node.engine.refresh()
         source.session.heard = node.keyspace.now - silence * 1000  # as the hub does
         component.tick(node.clock.ns)
-        assert round((node.cluster.now() - move.heard) / 1000) == silence
+        assert round((node.cluster.now() - move.last_received_at) / 1000) == silence
     node.close()

@@ -9,10 +9,10 @@ import pytest
 from sentrio.cluster.machine.message import (
     FAILOVER_AUTH_ACK,
     FAILOVER_AUTH_REQUEST,
+    MFLAG_FORCEACK,
+    MFLAG_PAUSED,
     MFSTART,
     PING,
-    SAYS_FORCED,
-    SAYS_PAUSED,
 )
 from sentrio.cluster.machine.state import MASTER, slot_bitmap
 from sentrio.node.engine.component import find_component
@@ -44,13 +44,13 @@ def test_the_election_begins_when_the_replica_has_all_that_the_paused_master_has
     stage = Stage("abc", m="a")
     stage.offset = 90
     fail_over(stage)
-    stage.hear("a", says=SAYS_PAUSED, offset=100)
+    stage.hear("a", mflags=MFLAG_PAUSED, offset=100)
     stage.run(TIMEOUT)
     assert not stage.packets(FAILOVER_AUTH_REQUEST)
     stage.offset = 100
     stage.run(TICK)
     assert stage.receivers(FAILOVER_AUTH_REQUEST) == "abc"
-    assert stage.packets(FAILOVER_AUTH_REQUEST)[0].says & SAYS_FORCED
+    assert stage.packets(FAILOVER_AUTH_REQUEST)[0].mflags & MFLAG_FORCEACK
     stage.vote("b", "c")
     assert stage.actions == ["promote"]
     stage.run(2 * LIMIT)
@@ -62,7 +62,7 @@ def test_the_offset_counts_only_while_the_link_is_up() -> None:
     stage = Stage("abc", m="a")
     stage.is_linked = False
     fail_over(stage)
-    stage.hear("a", says=SAYS_PAUSED, offset=0)
+    stage.hear("a", mflags=MFLAG_PAUSED, offset=0)
     stage.run(TIMEOUT)
     assert not stage.packets(FAILOVER_AUTH_REQUEST)
     stage.is_linked = True
@@ -87,7 +87,7 @@ def test_the_offset_counts_only_while_the_master_is_paused() -> None:
     stage.offset = 100
     fail_over(stage)
     stage.hear("a", offset=100)
-    stage.hear("b", says=SAYS_PAUSED, offset=100)
+    stage.hear("b", mflags=MFLAG_PAUSED, offset=100)
     stage.run(TIMEOUT)
     assert not stage.packets(FAILOVER_AUTH_REQUEST)
 
@@ -97,8 +97,8 @@ def test_the_offset_at_the_beginning_of_the_pause_is_final() -> None:
     stage.offset = 100
     fail_over(stage)
     stage.offset = 90
-    stage.hear("a", says=SAYS_PAUSED, offset=100)
-    stage.hear("a", says=SAYS_PAUSED, offset=90)
+    stage.hear("a", mflags=MFLAG_PAUSED, offset=100)
+    stage.hear("a", mflags=MFLAG_PAUSED, offset=90)
     assert not stage.packets(FAILOVER_AUTH_REQUEST)
 
 
@@ -106,19 +106,19 @@ def test_a_second_request_waits_for_the_offset_of_the_second_pause() -> None:
     stage = Stage("abc", m="a")
     stage.offset = 90
     fail_over(stage)
-    stage.hear("a", says=SAYS_PAUSED, offset=100)
+    stage.hear("a", mflags=MFLAG_PAUSED, offset=100)
     fail_over(stage)
     stage.offset = 100
     stage.run(TIMEOUT)
     assert not stage.packets(FAILOVER_AUTH_REQUEST)
     stage.offset = 120
-    stage.hear("a", says=SAYS_PAUSED, offset=120)
+    stage.hear("a", mflags=MFLAG_PAUSED, offset=120)
     assert stage.packets(FAILOVER_AUTH_REQUEST)
 
 
 def test_without_a_request_a_pause_of_the_master_means_nothing() -> None:
     stage = Stage("abc", m="a")
-    stage.hear("a", says=SAYS_PAUSED)
+    stage.hear("a", mflags=MFLAG_PAUSED)
     stage.run(TIMEOUT)
     assert not stage.packets(FAILOVER_AUTH_REQUEST)
 
@@ -127,7 +127,7 @@ def test_a_manual_failover_is_given_up_after_five_seconds() -> None:
     stage = Stage("abc", m="a")
     stage.offset = 90
     fail_over(stage)
-    stage.hear("a", says=SAYS_PAUSED, offset=100)
+    stage.hear("a", mflags=MFLAG_PAUSED, offset=100)
     stage.run(LIMIT)
     assert "Manual failover timed out." not in stage.logged
     stage.run(TICK)
@@ -157,7 +157,7 @@ def test_force_asks_for_votes_at_once_whatever_the_master_has() -> None:
     fail_over(stage, force=True)
     stage.run(TICK)
     assert not stage.packets(MFSTART)
-    assert stage.packets(FAILOVER_AUTH_REQUEST)[0].says & SAYS_FORCED
+    assert stage.packets(FAILOVER_AUTH_REQUEST)[0].mflags & MFLAG_FORCEACK
     stage.vote("b", "c")
     assert stage.actions == ["promote"]
 
@@ -226,7 +226,7 @@ def test_a_master_tells_the_offset_only_after_a_running_script() -> None:
     stage.busy = False
     stage.offset = 100
     stage.run(TICK)
-    assert {ping.offset for ping in stage.packets(PING, "x") if ping.says & SAYS_PAUSED} == {100}
+    assert {ping.offset for ping in stage.packets(PING, "x") if ping.mflags & MFLAG_PAUSED} == {100}
 
 
 def test_a_master_pauses_writes_and_tells_its_replica_the_offset() -> None:
@@ -235,7 +235,7 @@ def test_a_master_pauses_writes_and_tells_its_replica_the_offset() -> None:
     stage.hear("x", MFSTART)
     assert stage.actions == [f"pause for {2 * LIMIT}"]
     ping = stage.packets(PING, "x")[0]
-    assert ping.says & SAYS_PAUSED
+    assert ping.mflags & MFLAG_PAUSED
     assert ping.offset == 100
 
 
@@ -264,7 +264,7 @@ def test_a_master_resumes_when_its_replica_has_not_taken_over_in_five_seconds() 
     assert stage.actions == ["resume"]
     stage.forget_past()
     stage.run(TIMEOUT)
-    assert not any(packet.says & SAYS_PAUSED for packet in stage.packets(PING))
+    assert not any(packet.mflags & MFLAG_PAUSED for packet in stage.packets(PING))
 
 
 def test_a_master_follows_the_replica_that_has_taken_over_and_resumes() -> None:
@@ -282,5 +282,5 @@ def test_other_masters_vote_although_the_master_works() -> None:
     stage = Stage("abm", x="a")
     stage.hear("x", FAILOVER_AUTH_REQUEST, current_epoch=4)
     assert not stage.packets(FAILOVER_AUTH_ACK)
-    stage.hear("x", FAILOVER_AUTH_REQUEST, current_epoch=4, says=SAYS_FORCED)
+    stage.hear("x", FAILOVER_AUTH_REQUEST, current_epoch=4, mflags=MFLAG_FORCEACK)
     assert stage.receivers(FAILOVER_AUTH_ACK) == "x"

@@ -9,12 +9,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sentrio.cluster.machine import message
-from sentrio.cluster.machine.message import Gossip, Malformed, Packet, Splitter, decode, encode
+from sentrio.cluster.machine.message import (
+    GossipEntry,
+    Malformed,
+    Packet,
+    PacketSplitter,
+    decode,
+    encode,
+)
 
 names = st.text("0123456789abcdef", min_size=40, max_size=40)
 hosts = st.text("abc:0123456789", max_size=45) | st.just("node-1.example") | st.just("10.0.0.1")
 ports = st.integers(0, 65535)
-epochs = st.integers(0, message.LARGEST_NUMBER)
+epochs = st.integers(0, message.MAX_EPOCH_OR_OFFSET)
 bitmaps = st.integers(0, 1000).map(lambda seed: random.Random(seed).randbytes(2048))
 
 
@@ -31,10 +38,10 @@ def packets(draw: st.DrawFn) -> Packet:
     packet.ip = draw(hosts)
     packet.flags = draw(ports)
     packet.down = draw(st.booleans())
-    packet.says = draw(st.sampled_from([0, message.SAYS_PAUSED, message.SAYS_FORCED]))
+    packet.mflags = draw(st.sampled_from([0, message.MFLAG_PAUSED, message.MFLAG_FORCEACK]))
     if packet.is_ping:
         seconds = st.integers(0, 2**32 - 1)
-        entries = st.builds(Gossip, names, seconds, seconds, hosts, ports, ports, ports, ports)
+        entries = st.builds(GossipEntry, names, seconds, seconds, hosts, ports, ports, ports, ports)
         packet.gossip = draw(st.lists(entries, max_size=5))
         texts = st.none() | st.text("abcdef.-", min_size=1, max_size=60)
         packet.hostname, packet.human_name = draw(texts), draw(texts)
@@ -44,10 +51,10 @@ def packets(draw: st.DrawFn) -> Packet:
     elif packet.type in (message.PUBLISH, message.PUBLISHSHARD):
         packet.channel, packet.message = draw(st.binary(max_size=50)), draw(st.binary(max_size=50))
     elif packet.type == message.FAIL:
-        packet.about = draw(names)
+        packet.subject = draw(names)
     elif packet.type == message.UPDATE:
-        packet.about, packet.about_epoch = draw(names), draw(epochs)
-        packet.about_slots = draw(bitmaps)
+        packet.subject, packet.subject_epoch = draw(names), draw(epochs)
+        packet.subject_slots = draw(bitmaps)
     return packet
 
 
@@ -60,9 +67,9 @@ def fields(packet: Packet) -> dict[str, object]:
     """Return all fields of a packet, without the flag for extensions."""
     found = {name: getattr(packet, name) for name in attributes(Packet)}
     found["gossip"] = [
-        [getattr(entry, name) for name in attributes(Gossip)] for entry in packet.gossip
+        [getattr(entry, name) for name in attributes(GossipEntry)] for entry in packet.gossip
     ]
-    found["says"] = packet.says & ~message.SAYS_EXTENSIONS
+    found["mflags"] = packet.mflags & ~message.MFLAG_EXT_DATA
     return found
 
 
@@ -145,7 +152,7 @@ def test_a_stream_in_fragments(seed: int, data: st.DataObject) -> None:
     for packet in sent[::2]:
         packet.hostname = "node.example"
     stream = b"".join(map(encode, sent))
-    splitter = Splitter()
+    splitter = PacketSplitter()
     found: list[bytes] = []
     while stream:
         size = data.draw(st.integers(300, 4000))
@@ -160,7 +167,7 @@ def test_a_stream_in_fragments(seed: int, data: st.DataObject) -> None:
 )
 def test_a_stream_of_something_else(stream: bytes) -> None:
     with pytest.raises(Malformed):
-        Splitter().feed(stream)
+        PacketSplitter().feed(stream)
 
 
 @pytest.mark.parametrize(
@@ -183,7 +190,7 @@ def test_what_could_not_be_kept_is_refused(field: str, value: object) -> None:
 def test_what_others_have_been_told_is_left_out() -> None:
     packet = Packet(message.PING, "a" * 40)
     hosts = ("10.0.0.1", "a..b", "a b", "node.example")
-    packet.gossip = [Gossip("b" * 40, 0, 0, host, 1, 2, 1, 0) for host in hosts]
+    packet.gossip = [GossipEntry("b" * 40, 0, 0, host, 1, 2, 1, 0) for host in hosts]
     packet.hostname, packet.human_name, packet.shard = "a b", "eve,x", "c" * 40
     found = decode(encode(packet))
     assert [entry.ip for entry in found.gossip] == ["10.0.0.1", "node.example"]

@@ -48,8 +48,8 @@ def test_a_smaller_config_epoch_wins_nothing_and_is_corrected() -> None:
     assert stage.slots("b") == own(stage, "b")
     assert stage.receivers(UPDATE) == "a"
     update = stage.packets(UPDATE)[0]
-    assert (update.about, update.about_epoch) == (full_name("b"), 2)
-    assert slot_bits(update.about_slots) == own(stage, "b")
+    assert (update.subject, update.subject_epoch) == (full_name("b"), 2)
+    assert slot_bits(update.subject_slots) == own(stage, "b")
 
 
 def test_an_equal_config_epoch_wins_nothing() -> None:
@@ -85,22 +85,24 @@ def test_a_claim_that_a_newer_one_has_overtaken_is_ignored() -> None:
 def test_an_update_gives_a_node_its_slots_if_its_epoch_is_new() -> None:
     stage = Stage("abm", x="a")
     slots = slot_bitmap(own(stage, "a"))
-    news = {"about": full_name("x"), "about_slots": slots}
-    stage.hear("b", UPDATE, about_epoch=0, **news)
+    news = {"subject": full_name("x"), "subject_slots": slots}
+    stage.hear("b", UPDATE, subject_epoch=0, **news)
     assert stage.node("x").is_replica
-    stage.hear("b", UPDATE, about_epoch=4, **news)
+    stage.hear("b", UPDATE, subject_epoch=4, **news)
     assert stage.owner(0) == "x"
     assert stage.node("x").is_master
-    stage.hear("b", UPDATE, about=full_name("a"), about_epoch=4, about_slots=slots)
+    stage.hear("b", UPDATE, subject=full_name("a"), subject_epoch=4, subject_slots=slots)
     assert stage.owner(0) == "x"
 
 
 def test_what_an_update_has_told_is_passed_on() -> None:
     stage = Stage("abm")
     slots = own(stage, "b") | 1
-    stage.hear("a", UPDATE, about=full_name("b"), about_epoch=4, about_slots=slot_bitmap(slots))
+    stage.hear(
+        "a", UPDATE, subject=full_name("b"), subject_epoch=4, subject_slots=slot_bitmap(slots)
+    )
     stage.hear("a")
-    assert slot_bits(stage.packets(UPDATE, "a")[0].about_slots) == slots
+    assert slot_bits(stage.packets(UPDATE, "a")[0].subject_slots) == slots
 
 
 def test_an_update_tells_what_the_file_says_of_an_owner_that_has_not_been_heard() -> None:
@@ -109,7 +111,7 @@ def test_an_update_tells_what_the_file_says_of_an_owner_that_has_not_been_heard(
     stage.restart()
     stage.run(TICK)
     claim(stage, "a", own(stage, "a") | own(stage, "b"), 1)
-    assert slot_bits(stage.packets(UPDATE, "a")[0].about_slots) == own(stage, "b")
+    assert slot_bits(stage.packets(UPDATE, "a")[0].subject_slots) == own(stage, "b")
 
 
 # Effects on this node.
@@ -128,7 +130,7 @@ def test_keys_of_lost_slots_are_deleted_after_a_restart_too() -> None:
     claim(stage, "a", own(stage, "a") | 1 << LAST | 1 << LAST - 1, 4)
     stage.restart()
     stage.forget_past()
-    stage.machine.ownership.check_data(0b11 << LAST - 1)
+    stage.machine.ownership.verify_with_data(0b11 << LAST - 1)
     assert stage.actions == [f"delete {LAST}"]
     # No key was there when this slot was lost. So nothing shows that its new owner has this one.
     assert list(stage.machine.state.importing) == [LAST - 1]
@@ -141,7 +143,7 @@ def test_outdated_keys_wait_for_an_owner() -> None:
     claim(stage, "a", own(stage, "a") | 1 << LAST, 4)
     stage.unassign(LAST)
     stage.forget_past()
-    stage.machine.ownership.check_data(1 << LAST)
+    stage.machine.ownership.verify_with_data(1 << LAST)
     assert not stage.actions
     assert stage.owner(LAST) == ""
     claim(stage, "b", own(stage, "b") | 1 << LAST, 5)
@@ -252,7 +254,7 @@ def test_an_imported_slot_is_kept_although_another_node_reports_its_source() -> 
     stage = Stage("abm")
     import_slot(stage, 0, "a")
     slots = slot_bitmap(own(stage, "a"))
-    stage.hear("b", UPDATE, about=full_name("a"), about_epoch=4, about_slots=slots)
+    stage.hear("b", UPDATE, subject=full_name("a"), subject_epoch=4, subject_slots=slots)
     assert stage.owner(0) == "m"
 
 
@@ -368,7 +370,9 @@ def test_an_epoch_counts_from_the_ping_that_claims_slots_with_it(type: int) -> N
     stage = Stage("abm")
     slots = own(stage, "b")
     moved = slots & -slots
-    stage.hear("b", type, config_epoch=28, slots=slot_bitmap(slots & ~moved), about=full_name("a"))
+    stage.hear(
+        "b", type, config_epoch=28, slots=slot_bitmap(slots & ~moved), subject=full_name("a")
+    )
     assert stage.node("b").config_epoch == 2
     claim(stage, "a", own(stage, "a") | moved, 20)
     assert stage.slots("b") == slots & ~moved
@@ -413,7 +417,7 @@ def test_other_nodes_are_not_told_of_slots_that_an_owner_does_not_claim() -> Non
     assert stage.owner(0) == "b"
     assert not stage.packets(UPDATE)
     claim(stage, "a", own(stage, "a") | slots, 20)
-    assert slot_bits(stage.packets(UPDATE)[0].about_slots) == slots
+    assert slot_bits(stage.packets(UPDATE)[0].subject_slots) == slots
 
 
 # Equal epochs.

@@ -7,19 +7,19 @@ import pytest
 from sentrio.cluster.machine.message import FAIL
 from tests.unit.cluster.stage import TICK, Stage, full_name
 
-PATIENCE = 5_000
+MIGRATION_DELAY = 5_000
 
 
 def orphan(stage: Stage, replica: str = "y") -> None:
     """Make a master's replica fail, and run until another master's replica may migrate to it."""
     stage.fail(replica, "c")
-    stage.run(PATIENCE + 2 * TICK)
+    stage.run(MIGRATION_DELAY + 2 * TICK)
 
 
 def test_a_replica_moves_to_a_master_that_has_lost_its_replicas_for_five_seconds() -> None:
     stage = Stage("abc", m="a", x="a", y="b")
     stage.fail("y", "c")
-    stage.run(PATIENCE + TICK)
+    stage.run(MIGRATION_DELAY + TICK)
     assert not stage.actions
     stage.run(TICK)
     assert stage.actions == ["follow b"]
@@ -29,18 +29,18 @@ def test_a_replica_moves_to_a_master_that_has_lost_its_replicas_for_five_seconds
 def test_a_replica_stays_when_the_other_one_is_back_in_time() -> None:
     stage = Stage("abc", m="a", x="a", y="b")
     stage.fail("y", "c")
-    stage.run(PATIENCE - TICK)
+    stage.run(MIGRATION_DELAY - TICK)
     stage.resume("y")
     stage.run(10 * TICK)
     assert not stage.node("y").failed
     stage.fail("y", "c")
-    stage.run(PATIENCE)
+    stage.run(MIGRATION_DELAY)
     assert not stage.actions
 
 
 def test_a_master_that_has_never_had_a_replica_gets_none() -> None:
     stage = Stage("abc", m="a", x="a")
-    stage.run(2 * PATIENCE)
+    stage.run(2 * MIGRATION_DELAY)
     assert not stage.actions
 
 
@@ -54,7 +54,7 @@ def test_a_master_that_gets_its_first_slots_gets_a_replica() -> None:
     stage.hear("n")
     # the node must not idle while a migration is pending
     assert stage.machine.idle_time(stage.now) == 0
-    stage.run(PATIENCE + 2 * TICK)
+    stage.run(MIGRATION_DELAY + 2 * TICK)
     assert stage.actions == ["follow n"]
 
 
@@ -127,7 +127,7 @@ def test_no_replica_moves_where_migration_is_not_allowed() -> None:
 
 def test_no_replica_moves_while_the_cluster_is_down() -> None:
     stage = Stage("abcd", m="a", x="a", y="b")
-    stage.hear("c", FAIL, about=full_name("d"))
+    stage.hear("c", FAIL, subject=full_name("d"))
     stage.stop("d")
     orphan(stage)
     assert not stage.machine.state.up

@@ -102,12 +102,12 @@ def test_keys_are_imported_once_the_disk_says_that_the_slot_has_no_outdated_ones
     other = state.find(OTHER)
     assert other is not None
     state.move(1 << 5, other)
-    state.left = 1 << 5
+    state.stale_slots = 1 << 5
     assert node.call("CLUSTER", "SETSLOT", 5, "IMPORTING", OTHER) > 0
-    assert not state.left
+    assert not state.stale_slots
     state.move(1 << 6, other)
     state.unassign(6)
-    state.left = 1 << 6
+    state.stale_slots = 1 << 6
     assert node.call("CLUSTER", "ADDSLOTS", 6) > 0
 
 

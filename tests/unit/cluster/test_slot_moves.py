@@ -8,18 +8,18 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.machine.message import MFSTART, PING, SAYS_PAUSED, decode
+from sentrio.cluster.machine.message import MFLAG_PAUSED, MFSTART, PING, decode
 from sentrio.cluster.machine.slot_moves import (
-    ACK_MS,
+    ACK_INTERVAL_MS,
     CLEANING,
     FAILED,
-    GRANT_MS,
+    GRANT_TIMEOUT_MS,
     GRANTED,
     SUCCESS,
+    MigrationDriver,
     MoveRefused,
-    MovesOutside,
-    NotYet,
     SlotMove,
+    TryAgain,
 )
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import ClusterNode, slot_bits
@@ -37,7 +37,7 @@ LAST = SLOTS - 1  # a slot of the last master
 NAME = "c" * 40
 
 
-class Connections(MovesOutside):
+class Connections(MigrationDriver):
     """Records what a machine does. ``old`` has slots whose old keys are not deleted yet."""
 
     def __init__(self, stage: Stage) -> None:
@@ -51,7 +51,7 @@ class Connections(MovesOutside):
     def disconnect(self, move: SlotMove) -> None:
         self.actions.append("disconnect")
 
-    def tell(self, move: SlotMove, *words: str) -> None:
+    def send_message(self, move: SlotMove, *words: str) -> None:
         self.actions.append(" ".join(words))
 
     def begin_snapshot(self, move: SlotMove) -> None:
@@ -72,8 +72,8 @@ class Connections(MovesOutside):
 
 def begin(stage: Stage) -> Connections:
     """Give the machine an outside for moves."""
-    outside = stage.machine.slot_moves.outside = Connections(stage)
-    return outside
+    driver = stage.machine.slot_moves.driver = Connections(stage)
+    return driver
 
 
 def export(stage: Stage, slot: int = LAST, target: str = "b") -> SlotMove:
@@ -83,8 +83,8 @@ def export(stage: Stage, slot: int = LAST, target: str = "b") -> SlotMove:
     moves.accepted(move, stage.now)
     moves.snapshot_begun(move)
     moves.snapshot_sent(move, stage.now)
-    moves.hear(move, "REQUEST-PAUSE", stage.now)
-    moves.hear(move, "REQUEST-FAILOVER", stage.now)
+    moves.receive(move, "REQUEST-PAUSE", stage.now)
+    moves.receive(move, "REQUEST-FAILOVER", stage.now)
     assert move.state == GRANTED
     return move
 
@@ -94,21 +94,21 @@ def take(stage: Stage, slot: int = 0, source: str = "a") -> SlotMove:
     moves = stage.machine.slot_moves
     move = moves.establish(NAME, [(slot, slot)], full_name(source), stage.now)
     for word in ("ACK", "SNAPSHOT-EOF", "PAUSED", "FAILOVER-GRANTED"):
-        moves.hear(move, word, stage.now)
+        moves.receive(move, word, stage.now)
     assert move.state == SUCCESS
     return move
 
 
 def test_the_messages_of_both_sides() -> None:
     stage = Stage("abm")
-    outside = begin(stage)
+    driver = begin(stage)
     export(stage)
-    assert outside.actions == [
+    assert driver.actions == [
         *("connect b", "ACK", "snapshot", "SNAPSHOT-EOF", "pause 1", "PAUSED", "FAILOVER-GRANTED")
     ]
-    outside.actions.clear()
+    driver.actions.clear()
     take(stage)
-    assert outside.actions == ["REQUEST-PAUSE", "REQUEST-FAILOVER", "disconnect"]
+    assert driver.actions == ["REQUEST-PAUSE", "REQUEST-FAILOVER", "disconnect"]
     stage.run(TICK)
     assert stage.owner(0) == "m"
     assert stage.machine.myself.config_epoch == 4
@@ -116,14 +116,14 @@ def test_the_messages_of_both_sides() -> None:
 
 def test_the_source_follows_the_claim() -> None:
     stage = Stage("abm")
-    outside = begin(stage)
+    driver = begin(stage)
     move = export(stage)
     stage.fakes["b"].slots |= 1 << LAST
     stage.fakes["b"].epoch = 4
     stage.hear("b")
     assert move.state == SUCCESS
-    assert outside.actions[-2:] == ["pause 0", "disconnect"]
-    assert stage.saved().left == 1 << LAST
+    assert driver.actions[-2:] == ["pause 0", "disconnect"]
+    assert stage.saved().stale_slots == 1 << LAST
 
 
 def test_a_source_that_becomes_a_replica_has_no_outdated_keys() -> None:
@@ -138,7 +138,7 @@ def test_a_source_that_becomes_a_replica_has_no_outdated_keys() -> None:
     assert move.state == SUCCESS
     assert stage.machine.myself.is_replica
     stage.machine.state.check()
-    assert not stage.saved().left
+    assert not stage.saved().stale_slots
 
 
 def test_the_source_asks_at_once_if_it_has_not_heard_the_claim() -> None:
@@ -172,7 +172,7 @@ def test_a_target_that_lives_without_the_slots_has_not_taken_them() -> None:
     stage = Stage("abm")
     begin(stage)
     move = export(stage)
-    stage.run(2 * GRANT_MS)
+    stage.run(2 * GRANT_TIMEOUT_MS)
     assert move.state == GRANTED
     stage.run(3 * TICK)
     assert move.state == FAILED
@@ -183,21 +183,21 @@ def test_a_target_that_lives_without_the_slots_has_not_taken_them() -> None:
 def test_a_silent_target_may_have_taken_the_slots() -> None:
     """The source waits while it cannot know: the majority of masters is out of reach, too."""
     stage = Stage("abm")
-    outside = begin(stage)
+    driver = begin(stage)
     move = export(stage)
     stage.stop("a", "b")
-    stage.run(4 * GRANT_MS)
+    stage.run(4 * GRANT_TIMEOUT_MS)
     assert move.state == GRANTED
-    assert outside.actions[-1] != "pause 0"
+    assert driver.actions[-1] != "pause 0"
     stage.resume("a")
     stage.run(2 * TIMEOUT)
     assert move.state == FAILED  # the others would have told of a claim
-    assert outside.actions[-1] == "pause 0"
+    assert driver.actions[-1] == "pause 0"
 
 
 def test_a_failover_of_the_source_ends_a_move_that_is_not_granted() -> None:
     stage = Stage("abm", x="m")
-    outside = begin(stage)
+    driver = begin(stage)
     stage.hear("x", MFSTART)
     moves = stage.machine.slot_moves
     move = moves.export([(LAST, LAST)], stage.node("b"), stage.now)
@@ -205,9 +205,9 @@ def test_a_failover_of_the_source_ends_a_move_that_is_not_granted() -> None:
     moves.snapshot_begun(move)
     moves.snapshot_sent(move, stage.now)
     for word in ("REQUEST-PAUSE", "REQUEST-FAILOVER"):
-        moves.hear(move, word, stage.now)
+        moves.receive(move, word, stage.now)
     assert (move.state, move.message) == (FAILED, "A failover of the source has begun")
-    assert "FAILOVER-GRANTED" not in outside.actions
+    assert "FAILOVER-GRANTED" not in driver.actions
 
 
 def test_a_master_in_a_failover_takes_no_slots() -> None:
@@ -218,7 +218,7 @@ def test_a_master_in_a_failover_takes_no_slots() -> None:
     move = moves.establish(NAME, [(0, 0)], full_name("a"), stage.now)
     stage.hear("x", MFSTART)
     for word in ("ACK", "SNAPSHOT-EOF", "PAUSED", "FAILOVER-GRANTED"):
-        moves.hear(move, word, stage.now)
+        moves.receive(move, word, stage.now)
     assert move.message == "A failover of the target has begun"
     assert stage.machine.state.owners[0] is stage.node("a")
 
@@ -230,7 +230,7 @@ def test_a_failover_waits_for_a_target_that_may_take_slots() -> None:
     move = export(stage)
     stage.hear("x", MFSTART)
     stage.run(4 * TICK)
-    assert not any(packet.says & SAYS_PAUSED for packet in stage.packets(PING, "x"))
+    assert not any(packet.mflags & MFLAG_PAUSED for packet in stage.packets(PING, "x"))
     stage.fakes["b"].slots |= 1 << LAST
     stage.fakes["b"].epoch = 4
     stage.hear("b")
@@ -238,7 +238,7 @@ def test_a_failover_waits_for_a_target_that_may_take_slots() -> None:
     stage.forget_past()
     stage.run(4 * TICK)
     told = stage.packets(PING, "x")[0]
-    assert told.says & SAYS_PAUSED
+    assert told.mflags & MFLAG_PAUSED
     assert not slot_bits(told.slots) >> LAST & 1
 
 
@@ -257,17 +257,17 @@ def test_a_promoted_replica_keeps_slots_that_its_master_had_imported() -> None:
     stage.settle()
     assert moves.all[0].state == SUCCESS
     assert [action for action in stage.actions if action.startswith("delete")] == ["delete 0"]
-    assert stage.machine.state.left == 1
+    assert stage.machine.state.stale_slots == 1
 
 
 def test_an_import_waits_until_old_keys_are_deleted() -> None:
     stage = Stage("abm")
-    outside = begin(stage)
-    outside.old = 1
+    driver = begin(stage)
+    driver.old = 1
     moves = stage.machine.slot_moves
-    with pytest.raises(NotYet):
+    with pytest.raises(TryAgain):
         moves.establish(NAME, [(0, 0)], full_name("a"), stage.now)
-    outside.old = 0
+    driver.old = 0
     moves.establish(NAME, [(0, 0)], full_name("a"), stage.now)
 
 
@@ -295,7 +295,7 @@ def test_a_master_that_was_cut_off_imports_nothing() -> None:
     stage = Stage("abm")
     begin(stage)
     for name in "ab":
-        stage.machine.failures.hear_of_failure(stage.node("a"), stage.node(name).name)
+        stage.machine.failures.process_fail(stage.node("a"), stage.node(name).name)
     stage.machine.failures.update_cluster_state()
     with pytest.raises(MoveRefused, match="cut off"):
         stage.machine.slot_moves.establish("0" * 40, [(0, 0)], stage.node("a").name, stage.now)
@@ -305,7 +305,7 @@ def test_a_master_that_was_cut_off_imports_nothing() -> None:
 def test_a_master_that_may_have_lost_its_data_moves_no_slots(has_objected: bool) -> None:
     """It would hand over empty slots, or take slots that its successor gets without their keys."""
     stage = Stage("abm")
-    outside = begin(stage)
+    driver = begin(stage)
     stage.is_withholding = has_objected
     stage.machine.state.awaits_replicas = not has_objected
     with pytest.raises(MoveRefused, match="target has restarted"):
@@ -314,21 +314,21 @@ def test_a_master_that_may_have_lost_its_data_moves_no_slots(has_objected: bool)
     move = moves.export([(LAST, LAST)], stage.node("b"), stage.now)
     moves.accepted(move, stage.now)
     assert move.has_ended
-    assert "snapshot" not in outside.actions
+    assert "snapshot" not in driver.actions
 
 
 def test_silence_ends_an_import() -> None:
     stage = Stage("abm")
-    outside = begin(stage)
+    driver = begin(stage)
     moves = stage.machine.slot_moves
-    moves.patience = 3000
+    moves.timeout = 3000
     move = moves.establish(NAME, [(0, 0)], full_name("a"), stage.now)
-    moves.hear(move, "ACK", stage.now)
-    stage.run(2 * ACK_MS)
-    assert outside.actions == ["ACK", "ACK"]
+    moves.receive(move, "ACK", stage.now)
+    stage.run(2 * ACK_INTERVAL_MS)
+    assert driver.actions == ["ACK", "ACK"]
     stage.run(1500)
     assert move.state == CLEANING
-    assert outside.actions[-2:] == ["disconnect", "discard"]
+    assert driver.actions[-2:] == ["disconnect", "discard"]
     moves.discarded(move)
     assert (move.state, move.message) == (
         FAILED,

@@ -251,7 +251,7 @@ def test_entries_come_and_go_in_any_order() -> None:
     assert index.memory == total == 0
 
 
-def test_an_index_is_freed_in_portions() -> None:
+def test_an_index_is_freed_in_batches() -> None:
     index = SlotIndex()
     for n in range(4000):
         index.add(make_entry(b"{t}%d" % n))

@@ -6,15 +6,15 @@ import random
 
 import pytest
 
-from sentrio.cluster.machine.state import MASTER, MYSELF, ClusterNode, State, draw_name
+from sentrio.cluster.machine.state import MASTER, MYSELF, ClusterNode, State, random_name
 from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 
 def make_state(draw: random.Random, masters: int) -> State:
     """Make a cluster of masters without slots, whose epochs are 1, 2, ..."""
-    state = State(ClusterNode(draw_name(draw), MYSELF | MASTER, 0))
+    state = State(ClusterNode(random_name(draw), MYSELF | MASTER, 0))
     for _ in range(masters - 1):
-        state.add(ClusterNode(draw_name(draw), MASTER, 0))
+        state.add(ClusterNode(random_name(draw), MASTER, 0))
     for epoch, node in enumerate(state.nodes.values(), 1):
         node.config_epoch = epoch
     return state

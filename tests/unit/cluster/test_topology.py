@@ -15,7 +15,7 @@ from sentrio.cluster.machine.state import (
     PFAIL,
     ClusterNode,
     State,
-    draw_name,
+    random_name,
 )
 from sentrio.cluster.mode.commands.topology import MOST_AUDIENCES, TopologyEncoder
 from sentrio.cluster.mode.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP, ENDPOINT_UNKNOWN
@@ -32,7 +32,7 @@ class Drawn:
 
     def __init__(self, draw: random.Random) -> None:
         self.draw = draw
-        self.state = State(ClusterNode(draw_name(draw), MYSELF | MASTER, 0))
+        self.state = State(ClusterNode(random_name(draw), MYSELF | MASTER, 0))
         self.offset = 0
         self.endpoint = ENDPOINT_IP
         for _ in range(5):
@@ -43,7 +43,7 @@ class Drawn:
         return self.draw.choice(list(self.state.nodes.values()))
 
     def add(self) -> None:
-        node = ClusterNode(draw_name(self.draw), MASTER | self.draw.choice([0, HANDSHAKE]), 0)
+        node = ClusterNode(random_name(self.draw), MASTER | self.draw.choice([0, HANDSHAKE]), 0)
         node.move_to((f"10.0.0.{self.draw.randrange(9)}", 7000, 17000, 0))
         self.state.add(node)
 
@@ -53,7 +53,7 @@ class Drawn:
             self.state.remove(node)
 
     def rename(self) -> None:
-        self.state.rename(self.node(), draw_name(self.draw))
+        self.state.rename(self.node(), random_name(self.draw))
 
     def move_slots(self) -> None:
         node = self.node()

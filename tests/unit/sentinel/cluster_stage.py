@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from random import Random
 
 from sentrio.node.protocol.resp import Error, Reply
-from sentrio.sentinel.machine.machine import Half, Machine, Request, Settings
+from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest, Machine, Settings
 from sentrio.sentinel.machine.state import (
     InstanceAddress,
     InstanceLink,
@@ -54,7 +54,7 @@ class ClusterStage(Stage):
         self.asked = []
         self.opened = []
         self.closed = []
-        self.names = {}
+        self.resolver = {}
         self.crashed = False
         self.echo = True
         self._due = []
@@ -134,7 +134,7 @@ class ClusterStage(Stage):
             f"{IP},{peer},{run_id(peer)},0,{name or master.name},"
             f"{IP},{port or master.current_address.port},{epoch or master.config_epoch}"
         )
-        self.machine.hear_published(text.encode(), self.now)
+        self.machine.process_hello(text.encode(), self.now)
         self._settle()
 
     # The machine.
@@ -162,9 +162,11 @@ class ClusterStage(Stage):
             for instance in instances:
                 link = instance.link
                 if link.address.port == port:
-                    halves: list[Half] = ["commands", "messages"] if link.listens else ["commands"]
-                    for half in halves:
-                        self.machine.lost(link, half, "reset", self.now)
+                    halves: list[ConnectionType] = (
+                        ["commands", "messages"] if link.listens else ["commands"]
+                    )
+                    for connection_type in halves:
+                        self.machine.lost(link, connection_type, "reset", self.now)
         self._settle()
 
     def lead(self, letter: str) -> None:
@@ -178,7 +180,7 @@ class ClusterStage(Stage):
 
     # Outside.
 
-    def send(self, link: InstanceLink, request: Request) -> None:
+    def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         words = [word.decode() for word in request.argv]
         if words[0] != "CLUSTER":
             super().send(link, request)

@@ -13,10 +13,10 @@ from random import Random
 from sentrio.node.protocol.resp import Reply
 from sentrio.sentinel.machine.machine import (
     HELLO_CHANNEL,
-    Half,
+    ConnectionType,
+    Driver,
+    InstanceRequest,
     Machine,
-    Outside,
-    Request,
     Settings,
 )
 from sentrio.sentinel.machine.state import (
@@ -69,7 +69,7 @@ def replica_info(
     return "\r\n".join(lines) + "\r\n"
 
 
-class Stage(Outside):
+class Stage(Driver):
     """The outside of a machine that monitors ``mymaster`` at port 1000."""
 
     def __init__(self, *replicas: int, peers: int = 2, quorum: int = 2, seed: int = 1) -> None:
@@ -84,14 +84,14 @@ class Stage(Outside):
         self.sent: list[tuple[int, str]] = []  # all but PING, INFO and hellos
         self.hellos: list[tuple[int, str]] = []
         self.count: dict[str, int] = {}
-        self.asked: list[tuple[InstanceLink, Request]] = []  # requests to other sentinels
-        self.opened: list[tuple[int, Half]] = []
-        self.closed: list[tuple[int, Half]] = []
-        self.names: dict[str, str] = {}
+        self.asked: list[tuple[InstanceLink, InstanceRequest]] = []  # requests to other sentinels
+        self.opened: list[tuple[int, ConnectionType]] = []
+        self.closed: list[tuple[int, ConnectionType]] = []
+        self.resolver: dict[str, str] = {}
         self.crashed = False
         self.echo = True  # whether the sentinel receives its own hellos
-        self._due: list[tuple[InstanceLink, Half]] = []
-        self._answers: list[tuple[InstanceLink, Request, Reply]] = []
+        self._due: list[tuple[InstanceLink, ConnectionType]] = []
+        self._answers: list[tuple[InstanceLink, InstanceRequest, Reply]] = []
         self._echoes: list[tuple[InstanceLink, bytes]] = []
         for port in replicas:
             self.infos[port] = replica_info(port)
@@ -127,7 +127,7 @@ class Stage(Outside):
 
     def hear(self, port: int, epoch: int = 0, config_epoch: int = 0, master: int = MASTER) -> None:
         """Let a sentinel send a hello."""
-        self.machine.hear_published(
+        self.machine.process_hello(
             f"{IP},{port},{run_id(port)},{epoch},mymaster,{IP},{master},{config_epoch}".encode(),
             self.now,
         )
@@ -163,19 +163,19 @@ class Stage(Outside):
             rounds += 1
             assert rounds < 1000, "the exchange does not end"
             due, self._due = self._due, []
-            for link, half in due:
+            for link, connection_type in due:
                 if link.address.port in self.up:
-                    self.machine.opened(link, half, self.now)
+                    self.machine.opened(link, connection_type, self.now)
                 else:
-                    self.machine.lost(link, half, "Connection refused", self.now)
+                    self.machine.lost(link, connection_type, "Connection refused", self.now)
             echoes, self._echoes = self._echoes, []
             for link, payload in echoes:
                 if link.messages_open and link.address.port not in self.silent:
-                    self.machine.heard(link, HELLO_CHANNEL, payload, self.now)
+                    self.machine.process_message(link, HELLO_CHANNEL, payload, self.now)
             answers, self._answers = self._answers, []
             for link, request, reply in answers:
                 if link.commands_open:
-                    self.machine.answered(link, request, reply, self.now)
+                    self.machine.process_reply(link, request, reply, self.now)
 
     def kill(self, *ports: int) -> None:
         """Reset the connections to these ports, and refuse new ones."""
@@ -184,9 +184,11 @@ class Stage(Outside):
             for instance in list(self.master.instances()):
                 link = instance.link
                 if link.address.port == port:
-                    halves: list[Half] = ["commands", "messages"] if link.listens else ["commands"]
-                    for half in halves:
-                        self.machine.lost(link, half, "reset", self.now)
+                    halves: list[ConnectionType] = (
+                        ["commands", "messages"] if link.listens else ["commands"]
+                    )
+                    for connection_type in halves:
+                        self.machine.lost(link, connection_type, "reset", self.now)
         self._settle()
 
     # Replies.
@@ -198,7 +200,7 @@ class Stage(Outside):
             if link.address.port == port:
                 del self.asked[i]
                 reply = [down, leader.encode(), epoch]
-                self.machine.answered(link, request, reply, self.now)
+                self.machine.process_reply(link, request, reply, self.now)
                 self._settle()
                 return
         raise AssertionError(f"{port} was not asked")
@@ -210,17 +212,17 @@ class Stage(Outside):
 
     # Outside.
 
-    def open(self, link: InstanceLink, half: Half) -> None:
-        self.opened.append((link.address.port, half))
-        self._due.append((link, half))
+    def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
+        self.opened.append((link.address.port, connection_type))
+        self._due.append((link, connection_type))
 
-    def close(self, link: InstanceLink, half: Half) -> None:
-        self.closed.append((link.address.port, half))
-        self._due = [due for due in self._due if due != (link, half)]
-        if half == "commands":
+    def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:
+        self.closed.append((link.address.port, connection_type))
+        self._due = [due for due in self._due if due != (link, connection_type)]
+        if connection_type == "commands":
             self._answers = [answer for answer in self._answers if answer[0] is not link]
 
-    def send(self, link: InstanceLink, request: Request) -> None:
+    def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         port = link.address.port
         words = [word.decode() for word in request.argv]
         self.count[words[0]] = self.count.get(words[0], 0) + 1
@@ -249,9 +251,9 @@ class Stage(Outside):
         return "10.0.0.9"
 
     def resolve(self, host: str) -> str:
-        return self.names.get(host, "")
+        return self.resolver.get(host, "")
 
-    def tell(
+    def emit_event(
         self, level: str, event: str, subject: Instance | MonitoredCluster | None, text: str
     ) -> None:
         if level != "debug":

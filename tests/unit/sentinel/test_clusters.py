@@ -6,7 +6,7 @@ import pytest
 
 from sentrio.node.config.settings import Statement
 from sentrio.node.protocol.words import split_words
-from sentrio.sentinel.config_file import Reader, format_state
+from sentrio.sentinel.config_file import ConfigReader, format_state
 from sentrio.sentinel.machine.machine import CommandRefused
 from sentrio.sentinel.machine.state import FAILOVER_IN_PROGRESS, S_DOWN, InstanceAddress, State
 from tests.unit.sentinel.cluster_stage import ClusterStage, shard_name
@@ -321,12 +321,12 @@ def test_what_is_heard_again_at_once_costs_nothing() -> None:
     stage.run(1000)
     peer = next(iter(master.peers.values()))
     text = f"{IP},2000,{peer.run_id},0,{master.name},{IP},7000,1".encode()
-    stage.machine.hear_published(text, stage.now)
-    heard = peer.last_hello_heard
-    stage.machine.hear_published(text, stage.now + 100)
-    assert peer.last_hello_heard == heard
-    stage.machine.hear_published(text, stage.now + 600)
-    assert peer.last_hello_heard == heard + 600
+    stage.machine.process_hello(text, stage.now)
+    heard = peer.last_hello_received
+    stage.machine.process_hello(text, stage.now + 100)
+    assert peer.last_hello_received == heard
+    stage.machine.process_hello(text, stage.now + 600)
+    assert peer.last_hello_received == heard + 600
 
 
 def test_a_cluster_that_cannot_be_reached_at_first() -> None:
@@ -349,7 +349,7 @@ def read_again(state: State, more: str = "") -> State:
         texts = tuple(word.decode() for word in words[1:])
         statements.append(Statement("sentinel", texts, "file", number, line.decode()))
     found = State("")
-    Reader(found, lambda host: host, 1).read(statements)
+    ConfigReader(found, lambda host: host, 1).read(statements)
     return found
 
 
@@ -437,7 +437,7 @@ def test_nobody_takes_over_in_tilt() -> None:
     stage.obedient = False
     stage.lead("a")
     assert stage.count_sent("c", TAKEOVER) == 1
-    stage.machine.doubt_time(stage.now)
+    stage.machine.report_clock_jump(stage.now)
     stage.run(10_000)
     assert stage.count_sent("c", TAKEOVER) == 1
 
@@ -489,14 +489,14 @@ def test_a_node_that_is_back_at_its_place_is_pinged_at_once() -> None:
     stage.say([told("x", 0, port=7000)], "x")
     link = master.link
 
-    def await_stranger(there: bool) -> None:
+    def await_foreign_node(there: bool) -> None:
         while link.reaches_other_node is not there:
             stage.run(1)
 
-    await_stranger(True)
+    await_foreign_node(True)
     assert link.ping_sent > 0
     stage.say(seen, "a")
-    await_stranger(False)
+    await_foreign_node(False)
     stage.run(1)
     assert link.ping_sent == 0
 

@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.system.files import SYSTEM_FILES, Files
-from sentrio.sentinel.config_file import ConfigFile, Reader, format_state
+from sentrio.sentinel.config_file import ConfigFile, ConfigReader, format_state
 from sentrio.sentinel.machine.machine import is_ip
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
@@ -75,7 +75,7 @@ def parse(path: Path, content: str) -> tuple[State, Config]:
     config.file = str(path)
     config.read_file(str(path))
     state = State("")
-    Reader(state, find_ip, NOW).read(config.statements("sentinel"))
+    ConfigReader(state, find_ip, NOW).read(config.statements("sentinel"))
     return state, config
 
 

@@ -13,8 +13,8 @@ import trio.testing
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import CONNECT_SECONDS
-from sentrio.sentinel.connections import Connections
-from sentrio.sentinel.machine.machine import Half, Request
+from sentrio.sentinel.connections import OutboundConnections
+from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest
 from sentrio.sentinel.machine.state import InstanceAddress, InstanceLink, Master
 from tests.inprocess import FakeClock
 
@@ -33,10 +33,10 @@ class FakeNetwork:
         self.reachable.set()
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", seconds: float = math.inf
     ) -> trio.abc.Stream:
         if self.silent:
-            await trio.sleep(patience)
+            await trio.sleep(seconds)
             raise TimeoutError(errno.ETIMEDOUT, "Connection timed out")
         await self.reachable.wait()
         if self.error is not None:
@@ -54,20 +54,24 @@ class Recorder:
         self.told: list[tuple[Any, ...]] = []
         self.broken = False
 
-    def opened(self, link: InstanceLink, half: Half, now: int) -> None:
+    def opened(self, link: InstanceLink, connection_type: ConnectionType, now: int) -> None:
         if self.broken:
             raise RuntimeError("a bug")
-        self.told.append(("opened", half))
+        self.told.append(("opened", connection_type))
 
-    def lost(self, link: InstanceLink, half: Half, reason: str, now: int) -> None:
-        self.told.append(("lost", half, reason))
+    def lost(
+        self, link: InstanceLink, connection_type: ConnectionType, reason: str, now: int
+    ) -> None:
+        self.told.append(("lost", connection_type, reason))
 
-    def answered(self, link: InstanceLink, request: Request, reply: Reply, now: int) -> None:
+    def process_reply(
+        self, link: InstanceLink, request: InstanceRequest, reply: Reply, now: int
+    ) -> None:
         if self.broken:
             raise RuntimeError("a bug")
         self.told.append(("answered", request.argv[0], reply))
 
-    def heard(self, link: InstanceLink, channel: bytes, payload: bytes, now: int) -> None:
+    def process_message(self, link: InstanceLink, channel: bytes, payload: bytes, now: int) -> None:
         self.told.append(("heard", channel, payload))
 
 
@@ -79,7 +83,7 @@ class Scene:
         self.machine = Recorder()
         self.settled = 0
         network: Any = self.network
-        self.connections = Connections(
+        self.connections = OutboundConnections(
             network, Log(FakeClock(), level="nothing"), lambda: 1, self.settle
         )
         machine: Any = self.machine
@@ -91,13 +95,13 @@ class Scene:
     def settle(self) -> None:
         self.settled += 1
 
-    async def open(self, half: Half = "commands") -> Stream:
-        self.connections.open(self.link, half)
+    async def open(self, connection_type: ConnectionType = "commands") -> Stream:
+        self.connections.open(self.link, connection_type)
         await trio.testing.wait_all_tasks_blocked()
         return self.network.ends[-1]
 
     def send(self, *words: bytes, follows: bool = False) -> None:
-        self.connections.send(self.link, Request(self.instance, words, follows=follows))
+        self.connections.send(self.link, InstanceRequest(self.instance, words, follows=follows))
 
     async def received(self, end: Stream) -> bytes:
         """Return the data that have arrived at the other end."""
@@ -228,8 +232,8 @@ async def test_an_end_is_told_once(scene: Scene) -> None:
 async def test_nonsense_ends_the_connection(scene: Scene, data: bytes) -> None:
     end = await scene.open()
     await scene.say(end, data)
-    kind, half, reason = scene.machine.told[-1]
-    assert (kind, half) == ("lost", "commands")
+    kind, connection_type, reason = scene.machine.told[-1]
+    assert (kind, connection_type) == ("lost", "commands")
     assert reason.startswith("Protocol error")
 
 

@@ -8,7 +8,7 @@ from tests.unit.sentinel.stage import IP, MASTER, ME, Stage, run_id
 
 def test_a_sentinel_that_moved_keeps_its_name() -> None:
     stage = Stage(peers=2)
-    stage.machine.hear_published(
+    stage.machine.process_hello(
         f"{IP},3000,{run_id(2000)},0,mymaster,{IP},1000,0".encode(), stage.now
     )
     assert stage.events == [
@@ -22,13 +22,9 @@ def test_a_sentinel_that_moved_keeps_its_name() -> None:
 def test_it_moves_for_all_masters() -> None:
     stage = Stage(peers=1)
     other = stage.machine.monitor("other", InstanceAddress(IP, 1500), 2, stage.now)
-    stage.machine.hear_published(
-        f"{IP},2000,{run_id(2000)},0,other,{IP},1500,0".encode(), stage.now
-    )
+    stage.machine.process_hello(f"{IP},2000,{run_id(2000)},0,other,{IP},1500,0".encode(), stage.now)
     stage.events.clear()
-    stage.machine.hear_published(
-        f"{IP},3000,{run_id(2000)},0,other,{IP},1500,0".encode(), stage.now
-    )
+    stage.machine.process_hello(f"{IP},3000,{run_id(2000)},0,other,{IP},1500,0".encode(), stage.now)
     assert stage.events[-1] == (
         f"+sentinel-address-update sentinel {run_id(2000)} {IP} 3000 @ other {IP} 1500"
         " 1 additional matching instances"
@@ -40,7 +36,7 @@ def test_it_moves_for_all_masters() -> None:
 
 def test_a_new_sentinel_at_the_place_of_another_replaces_it() -> None:
     stage = Stage(peers=2)
-    stage.machine.hear_published(f"{IP},2000,{'f' * 40},0,mymaster,{IP},1000,0".encode(), stage.now)
+    stage.machine.process_hello(f"{IP},2000,{'f' * 40},0,mymaster,{IP},1000,0".encode(), stage.now)
     assert stage.names_of_events() == ["+sentinel-invalid-addr", "+sentinel"]
     assert set(stage.master.peers) == {run_id(2001), "f" * 40}
 
@@ -53,7 +49,7 @@ def test_itself_unknown_masters_and_nonsense_are_nobody() -> None:
         f"nowhere.example,2000,{run_id(1)},0,mymaster,{IP},1000,0",
         "nonsense",
     ):
-        stage.machine.hear_published(text.encode(), stage.now)
+        stage.machine.process_hello(text.encode(), stage.now)
     assert not stage.master.peers
     assert not stage.events
     assert stage.machine.state.current_epoch == 0
@@ -105,7 +101,7 @@ def test_two_configurations_of_one_epoch_are_settled() -> None:
     assert stage.master.address.port == MASTER
     assert (2001, f"10.0.0.9,26379,{ME},6,mymaster,{IP},1000,6") in stage.hellos
     # If the other sentinel has the greater run ID, this one does nothing.
-    stage.machine.hear_published(f"{IP},2009,{'z' * 40},6,mymaster,{IP},1001,6".encode(), stage.now)
+    stage.machine.process_hello(f"{IP},2009,{'z' * 40},6,mymaster,{IP},1001,6".encode(), stage.now)
     assert stage.master.config_epoch == 6
 
 

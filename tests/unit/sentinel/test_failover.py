@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.protocol.resp import Error
-from sentrio.sentinel.machine.machine import CommandRefused, Request
+from sentrio.sentinel.machine.machine import CommandRefused, InstanceRequest
 from sentrio.sentinel.machine.selection import select_replica
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
@@ -285,7 +285,7 @@ def test_so_many_replicas_are_pointed_to_the_master_at_a_time(at_a_time: int) ->
         assert told == min(3, at_a_time + done)
 
 
-def test_a_replica_that_does_not_obey_is_given_up() -> None:
+def test_a_replica_that_ignores_its_promotion_is_given_up() -> None:
     stage = Stage(1001, 1002)
     promote(stage, 1001)
     stage.run(10_500)
@@ -501,11 +501,11 @@ def test_a_master_that_queues_nothing_is_demoted_without_a_transaction(
 ) -> None:
     """Redis 7.0 refuses every command after MULTI while its memory is full."""
     stage = Stage(1001)
-    requests: list[Request] = []
+    requests: list[InstanceRequest] = []
     monkeypatch.setattr(stage, "send", lambda link, request: requests.append(request))
     replica = stage.replica(1001)
     stage.machine.failover.promotion_of(stage.master).point(replica, stage.master.address)
     refused, queued = requests[1], [request.argv for request in requests[1:5]]
     requests.clear()
-    stage.machine.answered(replica.link, refused, Error(b"OOM command not allowed"), stage.now)
+    stage.machine.process_reply(replica.link, refused, Error(b"OOM command not allowed"), stage.now)
     assert [request.argv for request in requests] == queued

@@ -96,7 +96,7 @@ def test_answers_that_make_no_sense_are_ignored(reply: object) -> None:
     stage.kill(MASTER)
     stage.run(1001)
     link, request = stage.asked.pop()
-    stage.machine.answered(link, request, reply, stage.now)
+    stage.machine.process_reply(link, request, reply, stage.now)
     assert not stage.peer(2000).has(MASTER_DOWN)
 
 
@@ -164,9 +164,9 @@ def test_a_clock_that_goes_back_is_as_bad_but_nothing_stops_for_it() -> None:
     assert stage.names_of_events() == ["+tilt", "-tilt", "+sdown"]
 
 
-def test_the_wall_clock_may_be_doubted_as_well() -> None:
+def test_a_jump_of_the_wall_clock_causes_tilt_as_well() -> None:
     stage = Stage(peers=0)
-    stage.machine.doubt_time(stage.now)
+    stage.machine.report_clock_jump(stage.now)
     assert stage.machine.tilt
     assert stage.machine.tilt_since == stage.now
 

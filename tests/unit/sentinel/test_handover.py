@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.protocol.resp import Error
-from sentrio.sentinel.machine.handover import CATCH_UP_TIMEOUT, SWAP_TIMEOUT
-from sentrio.sentinel.machine.information import read_information
-from sentrio.sentinel.machine.machine import CommandRefused, Request
+from sentrio.sentinel.machine.handover import CATCH_UP_TIMEOUT_MS, SWAP_TIMEOUT_MS
+from sentrio.sentinel.machine.info import parse_instance_info
+from sentrio.sentinel.machine.machine import CommandRefused, InstanceRequest
 from sentrio.sentinel.machine.state import InstanceLink
 from tests.unit.sentinel.stage import IP, MASTER, Stage, master_info, replica_info
 
-FAILOVER = f"FAILOVER TO {IP} 1001 TIMEOUT {CATCH_UP_TIMEOUT}"
+FAILOVER = f"FAILOVER TO {IP} 1001 TIMEOUT {CATCH_UP_TIMEOUT_MS}"
 PROMOTION = "SLAVEOF NO ONE"
 
 
@@ -51,7 +51,7 @@ def test_the_links_stay_until_the_new_master_has_rewritten_its_file(
     stage = begin()
     send = stage.send
 
-    def hold_back(link: InstanceLink, request: Request) -> None:
+    def hold_back(link: InstanceLink, request: InstanceRequest) -> None:
         if request.argv[0] == b"MULTI":
             stage.silent.add(1001)
         send(link, request)
@@ -67,9 +67,9 @@ def test_the_links_stay_until_the_new_master_has_rewritten_its_file(
 @pytest.mark.parametrize("state", ["no-failover", "failover-in-progress"])
 def test_a_replica_that_does_not_catch_up_is_not_promoted(state: str) -> None:
     stage = begin()
-    stage.run(CATCH_UP_TIMEOUT - 3000)
+    stage.run(CATCH_UP_TIMEOUT_MS - 3000)
     report(stage, state)
-    stage.run_until("-failover-abort-master-timeout", SWAP_TIMEOUT + 500)
+    stage.run_until("-failover-abort-master-timeout", SWAP_TIMEOUT_MS + 500)
     assert "FAILOVER ABORT" in stage.take_sent(MASTER)
     assert not stage.take_sent(1001)
 
@@ -93,9 +93,9 @@ def test_a_master_that_restarts_after_the_swap_is_not_kept(monkeypatch: pytest.M
     stage.infos[1001] = master_info(1001)
     report(stage, "no-failover")
     send = stage.send
-    delayed: list[tuple[InstanceLink, Request]] = []
+    delayed: list[tuple[InstanceLink, InstanceRequest]] = []
 
-    def delay(link: InstanceLink, request: Request) -> None:
+    def delay(link: InstanceLink, request: InstanceRequest) -> None:
         if link.address.port == 1001:
             delayed.append((link, request))
         else:
@@ -146,7 +146,7 @@ def test_the_links_stay_until_the_old_master_has_been_sent_its_demotion() -> Non
     stage.run(100)
     link = stage.replica(1001).link
     stage.silent.add(1001)
-    stage.machine.roles.refresh(stage.replica(1001), read_information(master_info(1001)))
+    stage.machine.roles.refresh(stage.replica(1001), parse_instance_info(master_info(1001)))
     stage.run(300)
     assert link.pending
     assert stage.master.address.port == MASTER

@@ -45,7 +45,7 @@ def test_a_foreign_master_is_down_and_its_replicas_are_not_adopted() -> None:
 def test_a_sentinel_at_the_address_of_another_one_counts_once() -> None:
     stage = Stage(quorum=3)
     hello = f"{IP},2001,{run_id(2000)},0,mymaster,{IP},{MASTER},0"
-    stage.machine.hear_published(hello.encode(), stage.now)
+    stage.machine.process_hello(hello.encode(), stage.now)
     stage.kill(MASTER)
     stage.run(1001)
     stage.agree()
@@ -61,17 +61,19 @@ def test_the_hello_of_another_deployment_with_the_same_name_is_ignored(way: str)
     """Following it would make the master a replica of the foreign one."""
     stage = Stage(1001)
     if way == "directly":
-        stage.machine.hear_published(FOREIGN_HELLO, stage.now)
+        stage.machine.process_hello(FOREIGN_HELLO, stage.now)
     else:
         restart(stage, 1001, replica_info(7, master=9000, down=-1 if way[0] == "f" else 1))
-        stage.machine.heard(stage.replica(1001).link, HELLO_CHANNEL, FOREIGN_HELLO, stage.now)
+        stage.machine.process_message(
+            stage.replica(1001).link, HELLO_CHANNEL, FOREIGN_HELLO, stage.now
+        )
     assert (stage.master.address.port, stage.master.config_epoch) == (MASTER, 0)
     assert run_id(9100) not in stage.master.peers
 
 
 def test_a_new_sentinel_may_name_a_new_master_at_a_server_of_the_group() -> None:
     stage = Stage(1001)
-    stage.machine.heard(stage.replica(1001).link, HELLO_CHANNEL, FOREIGN_HELLO, stage.now)
+    stage.machine.process_message(stage.replica(1001).link, HELLO_CHANNEL, FOREIGN_HELLO, stage.now)
     assert stage.master.address.port == 9000
 
 

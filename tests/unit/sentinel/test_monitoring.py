@@ -159,12 +159,12 @@ def test_a_connection_that_looks_dead_is_made_anew() -> None:
     assert not stage.master.has(S_DOWN)
 
 
-def test_a_deaf_connection_for_messages_is_made_anew() -> None:
+def test_a_silent_connection_for_messages_is_reopened() -> None:
     stage = Stage(peers=0)
     stage.closed.clear()
     stage.run(20_000)
     assert not stage.closed
-    stage.machine.heard(stage.master.link, HELLO_CHANNEL, b"anything", stage.now)
+    stage.machine.process_message(stage.master.link, HELLO_CHANNEL, b"anything", stage.now)
     # Hellos are still accepted, but not delivered.
     stage.echo = False
     stage.run(5900)
@@ -179,7 +179,7 @@ def test_an_attempt_to_connect_that_hangs_is_given_up() -> None:
     stage = Stage(peers=0)
     stage.kill(MASTER)
     stage.up.add(MASTER)
-    opened, stage.open = stage.open, lambda link, half: None  # type: ignore[method-assign]
+    opened, stage.open = stage.open, lambda link, connection_type: None  # type: ignore[method-assign]
     stage.run(1200)
     stage.closed.clear()
     stage.run(3000)
@@ -233,13 +233,13 @@ def test_a_script_that_keeps_it_busy_is_killed_once() -> None:
 def test_a_name_is_resolved_again_before_each_attempt() -> None:
     stage = Stage(peers=0, quorum=9)
     stage.machine.state.resolve_hostnames = True
-    stage.names["db.example"] = ""
+    stage.resolver["db.example"] = ""
     address = InstanceAddress("db.example", 1500, "")
     named = stage.machine.monitor("named", address, 1, stage.now)
     stage.up.add(1500)
     stage.run(2000)
     assert (1500, "commands") not in stage.opened
-    stage.names["db.example"] = "10.0.0.77"
+    stage.resolver["db.example"] = "10.0.0.77"
     stage.run(2000)
     assert named.link.commands_open
     assert named.address.ip == "10.0.0.77"
@@ -252,9 +252,7 @@ def test_one_link_for_all_records_of_a_sentinel() -> None:
     other = stage.machine.monitor("other", InstanceAddress(IP, 1500), 2, stage.now)
     stage.up.add(1500)
     stage.infos[1500] = master_info(1500)
-    stage.machine.hear_published(
-        f"{IP},2000,{run_id(2000)},0,other,{IP},1500,0".encode(), stage.now
-    )
+    stage.machine.process_hello(f"{IP},2000,{run_id(2000)},0,other,{IP},1500,0".encode(), stage.now)
     stage.run(100)
     peer = other.peers[run_id(2000)]
     assert peer.link is stage.peer(2000).link

@@ -11,7 +11,7 @@ import pytest
 
 from sentrio.node.protocol.resp import Map, Reply
 from sentrio.sentinel.machine.machine import Settings
-from sentrio.sentinel.scripts import MOST_QUEUED, MOST_RUNNING, Process, Scripts
+from sentrio.sentinel.scripts import MAX_QUEUED, MAX_RUNNING, ScriptProcess, ScriptQueue
 from sentrio.testing import scale_timeout
 
 LIMIT = 30.0
@@ -46,12 +46,12 @@ class Desk:
         self.events: list[tuple[str, str, str]] = []
         self.started: list[FakeProcess] = []
         self.error: OSError | None = None
-        self.scripts = Scripts(self.settings, self.tell, self.start)
+        self.scripts = ScriptQueue(self.settings, self.tell, self.start)
 
     def tell(self, level: str, event: str, text: str) -> None:
         self.events.append((level, event, text))
 
-    def start(self, argv: Sequence[str]) -> Process:
+    def start(self, argv: Sequence[str]) -> ScriptProcess:
         if self.error is not None:
             raise self.error
         process = FakeProcess(argv, 100 + len(self.started))
@@ -77,7 +77,7 @@ def test_a_script_gets_its_arguments_and_the_environment(
     script.write_text(f'#!/bin/sh\necho "$SHOP|$1|$2" > {tmp_path}/out\nexit 3\n')
     script.chmod(0o755)
     events: list[tuple[str, str, str]] = []
-    scripts = Scripts(Settings(), lambda *event: events.append(event))
+    scripts = ScriptQueue(Settings(), lambda *event: events.append(event))
     scripts.schedule(str(script), ["+sdown", "master m 127.0.0.1 1"])
     end = time.monotonic() + scale_timeout(LIMIT)
     while scripts.jobs and time.monotonic() < end:
@@ -90,7 +90,7 @@ def test_a_script_gets_its_arguments_and_the_environment(
 
 def test_a_script_that_cannot_be_executed(tmp_path: Path) -> None:
     events: list[tuple[str, str, str]] = []
-    scripts = Scripts(Settings(), lambda *event: events.append(event))
+    scripts = ScriptQueue(Settings(), lambda *event: events.append(event))
     scripts.schedule(str(tmp_path / "missing"), [])
     scripts.tick(1)
     assert events == [("warning", "-script-error", f"{tmp_path}/missing 0 2")]
@@ -101,19 +101,19 @@ def test_sixteen_run_at_once_in_order(desk: Desk) -> None:
     for number in range(20):
         desk.scripts.schedule("s", [str(number)])
     desk.scripts.tick(1)
-    assert [process.argv[1] for process in desk.started] == [str(n) for n in range(MOST_RUNNING)]
+    assert [process.argv[1] for process in desk.started] == [str(n) for n in range(MAX_RUNNING)]
     desk.started[3].code = 0
     desk.scripts.tick(2)
     assert desk.started[-1].argv == ["s", "16"]
-    assert (desk.scripts.running, len(desk.scripts.jobs)) == (MOST_RUNNING, 19)
+    assert (desk.scripts.running, len(desk.scripts.jobs)) == (MAX_RUNNING, 19)
 
 
 def test_the_queue_drops_its_oldest_that_does_not_run(desk: Desk) -> None:
     desk.scripts.schedule("first", [])
     desk.scripts.tick(1)
-    for number in range(MOST_QUEUED + 3):
+    for number in range(MAX_QUEUED + 3):
         desk.scripts.schedule("s", [str(number)])
-    assert len(desk.scripts.jobs) == MOST_QUEUED
+    assert len(desk.scripts.jobs) == MAX_QUEUED
     assert [job.argv for job in desk.scripts.jobs[:2]] == [["first"], ["s", "4"]]
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from sentrio.sentinel.machine.shards import Registry
+from sentrio.sentinel.machine.shards import ShardRegistry
 from sentrio.sentinel.machine.topology import MergedTopology, merge
 from tests.unit.sentinel.clusters import Told, node_id, views
 
@@ -25,7 +25,7 @@ def name(letter: str) -> str:
 
 
 def follow(
-    registry: Registry,
+    registry: ShardRegistry,
     told: Sequence[Told],
     before: MergedTopology | None = None,
     speakers: str = "",
@@ -38,23 +38,23 @@ def follow(
     return topology
 
 
-def leaders(registry: Registry) -> dict[str, str]:
+def leaders(registry: ShardRegistry) -> dict[str, str]:
     return {shard.name: shard.master for shard in registry.shards.values()}
 
 
 def test_names_from_shard_ids() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     ids = {D: "f1" * 20, C: "01" * 20}
     follow(registry, FIRST, ids=ids)
     assert leaders(registry) == {"shop/" + "f1" * 6: B, "shop/" + "01" * 6: A}
 
 
 def test_names_from_node_ids() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     follow(registry, FIRST)
     assert leaders(registry) == {name("a"): A, name("b"): B}
     assert registry.shards[name("a")].members == {A, C}
-    other = Registry("shop")
+    other = ShardRegistry("shop")
     follow(
         other,
         [Told("a", 3, master="c"), FIRST[1], Told("c", 3, "0-8000"), FIRST[3]],
@@ -63,7 +63,7 @@ def test_names_from_node_ids() -> None:
 
 
 def test_no_name_before_anybody_was_asked() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     topology = follow(registry, FIRST, ids={D: ""})
     assert leaders(registry) == {name("b"): B}
     assert registry.unnamed == [A]
@@ -73,7 +73,7 @@ def test_no_name_before_anybody_was_asked() -> None:
 
 
 def test_a_name_outlives_failovers_and_all_first_nodes() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     known = follow(registry, FIRST)
     failed = [Told("a", 1, flags="fail"), FIRST[1], Told("c", 3, "0-8000"), FIRST[3]]
     known = follow(registry, failed, known, "bcd")
@@ -92,7 +92,7 @@ def test_a_name_outlives_failovers_and_all_first_nodes() -> None:
 
 
 def test_an_old_master_that_claims_its_slots_stays_a_member() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     known = follow(registry, FIRST)
     failed = [Told("a", 1, flags="fail"), FIRST[1], Told("c", 3, "0-8000"), FIRST[3]]
     known = follow(registry, failed, known, "bcd")
@@ -103,7 +103,7 @@ def test_an_old_master_that_claims_its_slots_stays_a_member() -> None:
 
 
 def test_shards_come_and_go() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     known = follow(registry, FIRST)
     empty = [*FIRST, Told("e", 0), Told("f", 0, master="e")]
     known = follow(registry, empty, known)
@@ -133,7 +133,7 @@ def test_shards_come_and_go() -> None:
 
 
 def test_replicas_go_over_to_another_shard() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     known = follow(registry, FIRST)
     follow(registry, [*FIRST[:2], Told("c", 2, master="b"), FIRST[3]], known)
     assert registry.shards[name("a")].members == {A}
@@ -141,7 +141,7 @@ def test_replicas_go_over_to_another_shard() -> None:
 
 
 def test_a_shard_without_a_master_for_a_moment_stays() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     known = follow(registry, FIRST)
     unclear = [Told("a", 1, master="c"), *FIRST[1:]]  # each reports the other one as its master
     known = follow(registry, unclear, known)
@@ -151,7 +151,7 @@ def test_a_shard_without_a_master_for_a_moment_stays() -> None:
 
 
 def test_a_shard_that_is_split() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     known = follow(registry, FIRST)
     # The old master got a slot at the moment when it was replaced.
     split = [
@@ -166,7 +166,7 @@ def test_a_shard_that_is_split() -> None:
 
 
 def test_it_knows_its_shards_again() -> None:
-    registry = Registry("shop")
+    registry = ShardRegistry("shop")
     registry.restore("shop/0123456789ab", A, [C])
     registry.restore("shop/ba9876543210", B, [])
     failed = [Told("a", 1, flags="fail"), FIRST[1], Told("c", 3, "0-8000"), FIRST[3]]
@@ -180,17 +180,17 @@ def test_it_knows_its_shards_again() -> None:
 
 
 def test_of_two_names_the_smaller_one_stays() -> None:
-    first, second = Registry("shop"), Registry("shop")
+    first, second = ShardRegistry("shop"), ShardRegistry("shop")
     follow(first, FIRST)
     follow(second, [FIRST[1], Told("c", 3, "0-8000"), FIRST[3]])
     known = [Told("a", 3, master="c"), FIRST[1], Told("c", 3, "0-8000"), FIRST[3]]
     follow(first, known)
     follow(second, known)
     assert leaders(second) == {name("c"): C, name("b"): B}
-    assert not first.hear(name("c"), C, {})
-    assert not first.hear("other/0", C, {})
-    assert not first.hear(name("0"), F, {})
-    changes = second.hear(name("a"), C, {})
+    assert not first.reconcile_name(name("c"), C, {})
+    assert not first.reconcile_name("other/0", C, {})
+    assert not first.reconcile_name(name("0"), F, {})
+    changes = second.reconcile_name(name("a"), C, {})
     assert [(old, shard.name) for old, shard in changes.renamed] == [(name("c"), name("a"))]
     assert leaders(second) == leaders(first)
 
@@ -206,7 +206,7 @@ def test_all_come_to_the_same_names(seed: int) -> None:
     topology = merge(views(told))
     registries = []
     for _ in range(3):
-        registry = Registry("shop")
+        registry = ShardRegistry("shop")
         names = drawn.sample("abcdefghijkl", len(masters))
         for master, letter in zip(masters, names, strict=True):
             if drawn.random() < 0.8:
@@ -217,10 +217,10 @@ def test_all_come_to_the_same_names(seed: int) -> None:
         said = [pair for registry in registries for pair in leaders(registry).items()]
         drawn.shuffle(said)
         for heard, master in said:
-            drawn.choice(registries).hear(heard, master, {})
+            drawn.choice(registries).reconcile_name(heard, master, {})
         for heard, master in said:
             for registry in registries:
-                registry.hear(heard, master, {})
+                registry.reconcile_name(heard, master, {})
         if all(leaders(other) == leaders(registries[0]) for other in registries):
             break
     else:

@@ -1,4 +1,4 @@
-"""The server's side of HTTP: requests in any pieces, and the status of refusals."""
+"""The server's side of HTTP: requests in any chunks, and the status of refusals."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.telemetry.http import LARGEST_HEAD, OK, Answer, Conversation, HttpError
+from sentrio.node.telemetry.http import MAX_HEAD_BYTES, OK, HttpConnection, HttpError, HttpResponse
 
 GET = b"GET /metrics?x=1 HTTP/1.1\r\nHost: a\r\n\r\n"
 
@@ -30,26 +30,26 @@ def read_response(data: bytes, method: bytes = b"GET") -> tuple[int, dict[bytes,
 
 
 @given(cuts=st.sets(st.integers(1, 2 * len(GET) - 1)))
-def test_pieces(cuts: set[int]) -> None:
-    conversation = Conversation()
+def test_chunks(cuts: set[int]) -> None:
+    protocol = HttpConnection()
     paths = []
     places = [0, *sorted(cuts), 2 * len(GET)]
     for first, last in itertools.pairwise(places):
-        conversation.receive((GET + GET)[first:last])
-        while (path := conversation.next_path()) is not None:
+        protocol.receive((GET + GET)[first:last])
+        while (path := protocol.next_path()) is not None:
             paths.append(path)
-            answer = conversation.answer(Answer(OK, b"body"))
+            answer = protocol.answer(HttpResponse(OK, b"body"))
             assert read_response(answer)[0::2] == (200, b"body")
-            assert not conversation.over
+            assert not protocol.must_close
     assert paths == ["/metrics", "/metrics"]
-    assert not conversation.begun
+    assert not protocol.request_started
 
 
 def test_head_has_no_body() -> None:
-    conversation = Conversation()
-    conversation.receive(GET.replace(b"GET", b"HEAD"))
-    assert conversation.next_path() == "/metrics"
-    data = conversation.answer(Answer(OK, b"12345"))
+    protocol = HttpConnection()
+    protocol.receive(GET.replace(b"GET", b"HEAD"))
+    assert protocol.next_path() == "/metrics"
+    data = protocol.answer(HttpResponse(OK, b"12345"))
     status, headers, body = read_response(data, b"HEAD")
     assert (status, headers[b"content-length"], body) == (200, b"5", b"")
 
@@ -62,11 +62,11 @@ def test_head_has_no_body() -> None:
     ],
 )
 def test_connection_that_ends(request_head: bytes) -> None:
-    conversation = Conversation()
-    conversation.receive(request_head)
-    assert conversation.next_path() == "/healthz"
-    assert read_response(conversation.answer(Answer(OK, b"ok")))[2] == b"ok"
-    assert conversation.over
+    protocol = HttpConnection()
+    protocol.receive(request_head)
+    assert protocol.next_path() == "/healthz"
+    assert read_response(protocol.answer(HttpResponse(OK, b"ok")))[2] == b"ok"
+    assert protocol.must_close
 
 
 @pytest.mark.parametrize(
@@ -79,29 +79,29 @@ def test_connection_that_ends(request_head: bytes) -> None:
         (b"GET /metrics HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n", 400),
         (b"*1\r\n$4\r\nPING\r\n\r\n", 400),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n", 400),
-        (b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * LARGEST_HEAD, 431),
+        (b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * MAX_HEAD_BYTES, 431),
     ],
 )
 def test_refusals(data: bytes, status: int) -> None:
-    conversation = Conversation()
-    conversation.receive(data)
+    protocol = HttpConnection()
+    protocol.receive(data)
     with pytest.raises(HttpError) as raised:
-        conversation.next_path()
-    found, headers, body = read_response(conversation.answer(raised.value.answer, last=True))
+        protocol.next_path()
+    found, headers, body = read_response(protocol.answer(raised.value.answer, last=True))
     assert found == status
     assert headers[b"connection"] == b"close"
     assert body
-    assert conversation.over
+    assert protocol.must_close
 
 
 @given(data=st.binary())
 def test_nothing_breaks_it(data: bytes) -> None:
-    conversation = Conversation()
-    conversation.receive(data)
-    conversation.receive(b"")
+    protocol = HttpConnection()
+    protocol.receive(data)
+    protocol.receive(b"")
     try:
-        while conversation.next_path() is not None:
-            conversation.answer(Answer(OK, b""))
+        while protocol.next_path() is not None:
+            protocol.answer(HttpResponse(OK, b""))
     except HttpError as refused:
-        conversation.answer(refused.answer, last=True)
-    assert conversation.over
+        protocol.answer(refused.answer, last=True)
+    assert protocol.must_close

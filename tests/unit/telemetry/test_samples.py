@@ -10,7 +10,7 @@ import pytest
 from sentrio.node.engine.information import Fields
 from sentrio.node.telemetry.catalogue import METRICS
 from sentrio.node.telemetry.exposition import render
-from sentrio.node.telemetry.readiness import find_obstacle
+from sentrio.node.telemetry.readiness import unready_reason
 from sentrio.node.telemetry.samples import Sample, read_databases, read_fields, read_identity
 from sentrio.node.telemetry.telemetry import Telemetry
 from tests.inprocess import LocalServer
@@ -130,7 +130,7 @@ def test_samples_are_of_declared_metrics_with_declared_labels() -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "obstacle"),
+    ("fields", "reason"),
     [
         ({"role": "master", "loading": 0, "async_loading": 0}, ""),
         ({"role": "master", "loading": 1}, "loading the data from disk"),
@@ -150,8 +150,8 @@ def test_samples_are_of_declared_metrics_with_declared_labels() -> None:
         ({"redis_mode": "sentinel", "sentinel_masters": 0}, "no master is monitored"),
     ],
 )
-def test_readiness(fields: dict[str, object], obstacle: str) -> None:
-    assert find_obstacle(fields) == obstacle
+def test_readiness(fields: dict[str, object], reason: str) -> None:
+    assert unready_reason(fields) == reason
 
 
 def test_libraries_are_imported_only_where_there_is_a_port() -> None:

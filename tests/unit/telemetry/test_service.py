@@ -14,11 +14,11 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.node.telemetry.samples import Sample
 from sentrio.node.telemetry.service import (
-    MOST_CONNECTIONS,
-    PORTION_SECONDS,
+    MAX_CONNECTIONS,
+    TIME_SLICE_SECONDS,
     Pause,
-    Portions,
     Service,
+    TimeSlicer,
 )
 from sentrio.testing import scale_timeout
 from tests.inprocess import FakeClock
@@ -30,11 +30,11 @@ class House:
     """A service, and the state that it reports."""
 
     def __init__(self) -> None:
-        self.obstacle = ""
+        self.reason = ""
         self.scrapes = 0
         self.most_scrapes = 0
         log = Log(FakeClock(), path="/dev/null")
-        self.service = Service(log, self._collect, lambda: self.obstacle)
+        self.service = Service(log, self._collect, lambda: self.reason)
         self.address = ("", 0)
 
     async def _collect(self, pause: Pause) -> list[Sample]:
@@ -81,7 +81,7 @@ async def test_paths() -> None:
         assert metrics.endswith(b"redis_up 1.0\n")
         assert (await house.get(b"/healthz")).endswith(b"ok\n")
         assert (await house.get(b"/readyz")).startswith(b"HTTP/1.1 200 ")
-        house.obstacle = "no cluster"
+        house.reason = "no cluster"
         unready = await house.get(b"/readyz")
         assert unready.startswith(b"HTTP/1.1 503 ")
         assert unready.endswith(b"not ready: no cluster\n")
@@ -117,16 +117,16 @@ async def test_others_have_their_turns_during_a_scrape() -> None:
             await trio.lowlevel.checkpoint()
             turns += 1
 
-    portions = Portions()
+    slicer = TimeSlicer()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(count)
         await trio.lowlevel.checkpoint()
         before = turns
         for _ in range(20):
             began = time.perf_counter()
-            while time.perf_counter() - began < PORTION_SECONDS:
+            while time.perf_counter() - began < TIME_SLICE_SECONDS:
                 pass
-            await portions.pause()
+            await slicer.pause()
         # Either task may run first, in the first turn and in the last.
         assert turns - before >= 19
         done = True
@@ -151,7 +151,7 @@ async def test_who_says_nothing_is_cut_off(autojump_clock: trio.testing.MockCloc
 
 async def test_the_idle_make_room() -> None:
     async with open_house() as house:
-        idle = [await house.connect() for _ in range(MOST_CONNECTIONS)]
+        idle = [await house.connect() for _ in range(MAX_CONNECTIONS)]
         busy = idle.pop()
         await busy.send_all(b"GET /hea")
         assert (await house.get(b"/healthz")).endswith(b"ok\n")

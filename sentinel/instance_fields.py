@@ -47,7 +47,7 @@ _FLAGS: Final = (
 def describe(state: State, instance: Instance, now: int, client: bytes) -> Reply:
     """Return the map of fields of one instance, for a client at ``ip:port``."""
     link = instance.link
-    host, port = state.show_to(client, instance.address)
+    host, port = state.announced_address_for(client, instance.address)
     fields: list[tuple[str, object]] = [
         ("name", instance.name),
         ("ip", host),
@@ -89,7 +89,7 @@ def describe(state: State, instance: Instance, now: int, client: bytes) -> Reply
         ]
     elif isinstance(instance, Peer):
         fields += [
-            ("last-hello-message", now - instance.last_hello_heard),
+            ("last-hello-message", now - instance.last_hello_received),
             ("voted-leader", instance.leader or "?"),
             ("voted-leader-epoch", instance.leader_epoch),
         ]

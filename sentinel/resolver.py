@@ -18,9 +18,9 @@ from sentrio.sentinel.machine.machine import is_ip
 # The time until the next look-up, after a name was found or not found.
 REFRESH_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
-FORGET_SECONDS: Final = 3600.0
-MOST_NAMES: Final = 1000
-LOOK_UP_SECONDS: Final = 10.0
+MAX_UNUSED_SECONDS: Final = 3600.0
+MAX_NAMES: Final = 1000
+LOOKUP_TIMEOUT_SECONDS: Final = 10.0
 
 
 def look_up_now(host: str) -> str:
@@ -37,7 +37,7 @@ def look_up_now(host: str) -> str:
 
 async def look_up(host: str) -> str:
     """Return the first IP of a host name, or "" if it has none."""
-    with trio.move_on_after(LOOK_UP_SECONDS):
+    with trio.move_on_after(LOOKUP_TIMEOUT_SECONDS):
         try:
             found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
         except (OSError, ValueError):
@@ -46,7 +46,7 @@ async def look_up(host: str) -> str:
     return ""
 
 
-class Names:
+class HostResolver:
     """The host names in use, with their IPs.
 
     ``enabled`` is ``resolve-hostnames``. ``search`` returns the IP of a name, or "" if it has none.
@@ -54,9 +54,9 @@ class Names:
 
     def __init__(self, search: Callable[[str], Awaitable[str]] = look_up) -> None:
         self.enabled = False
-        self._search = search
+        self._look_up = search
         self._known: dict[str, str] = {}
-        self._asked: dict[str, float] = {}
+        self._last_used: dict[str, float] = {}
         self._due: dict[str, float] = {}
         self._wanted = trio.Event()
 
@@ -70,9 +70,9 @@ class Names:
             return host
         if not self.enabled or not host:
             return ""
-        if host not in self._asked and len(self._asked) >= MOST_NAMES:
+        if host not in self._last_used and len(self._last_used) >= MAX_NAMES:
             return ""
-        self._asked[host] = trio.current_time()
+        self._last_used[host] = trio.current_time()
         if host not in self._due:
             self._due[host] = 0.0
             self._wanted.set()
@@ -82,7 +82,7 @@ class Names:
         """Return the IP of a host like `resolve`, but look it up now if it is unknown."""
         ip = self.resolve(host)
         if not ip and self.enabled and host:
-            ip = await self._search(host)
+            ip = await self._look_up(host)
             self.learn(host, ip)
         return ip
 
@@ -92,8 +92,8 @@ class Names:
             while True:
                 now = trio.current_time()
                 for host in [host for host, due in self._due.items() if due <= now]:
-                    if now - self._asked[host] > FORGET_SECONDS:
-                        for table in (self._known, self._asked, self._due):
+                    if now - self._last_used[host] > MAX_UNUSED_SECONDS:
+                        for table in (self._known, self._last_used, self._due):
                             table.pop(host, None)
                     else:
                         self._due[host] = math.inf
@@ -103,7 +103,7 @@ class Names:
                     await self._wanted.wait()
 
     async def _refresh(self, host: str) -> None:
-        ip = await self._search(host)
+        ip = await self._look_up(host)
         if ip or host not in self._known:
             self._known[host] = ip
         self._due[host] = trio.current_time() + (REFRESH_SECONDS if ip else RETRY_SECONDS)

@@ -5,7 +5,12 @@ from __future__ import annotations
 import trio
 import trio.testing
 
-from sentrio.sentinel.names import FORGET_SECONDS, REFRESH_SECONDS, RETRY_SECONDS, Names
+from sentrio.sentinel.resolver import (
+    MAX_UNUSED_SECONDS,
+    REFRESH_SECONDS,
+    RETRY_SECONDS,
+    HostResolver,
+)
 
 
 class Directory:
@@ -25,7 +30,7 @@ async def test_names_are_looked_up_aside(
     nursery: trio.Nursery, autojump_clock: trio.abc.Clock
 ) -> None:
     directory = Directory(a="10.0.0.1")
-    names = Names(directory.search)
+    names = HostResolver(directory.search)
     names.enabled = True
     nursery.start_soon(names.run)
     assert names.resolve("::1") == "::1"
@@ -49,20 +54,20 @@ async def test_a_name_that_nobody_asks_for_is_forgotten(
     nursery: trio.Nursery, autojump_clock: trio.abc.Clock
 ) -> None:
     directory = Directory(a="10.0.0.1")
-    names = Names(directory.search)
+    names = HostResolver(directory.search)
     names.enabled = True
     nursery.start_soon(names.run)
     names.resolve("a")
-    await trio.sleep(2 * FORGET_SECONDS)
+    await trio.sleep(2 * MAX_UNUSED_SECONDS)
     count = len(directory.asked)
-    await trio.sleep(FORGET_SECONDS)
+    await trio.sleep(MAX_UNUSED_SECONDS)
     assert len(directory.asked) == count
     assert names.resolve("a") == ""
 
 
 async def test_without_permission_names_stand_for_nothing() -> None:
     directory = Directory(a="10.0.0.1")
-    names = Names(directory.search)
+    names = HostResolver(directory.search)
     assert names.resolve("a") == ""
     assert await names.find("a") == ""
     assert directory.asked == []
@@ -81,7 +86,7 @@ async def test_one_that_is_slow_holds_up_no_other(
         await trio.lowlevel.checkpoint()
         return "10.0.0.1"
 
-    names = Names(search)
+    names = HostResolver(search)
     names.enabled = True
     nursery.start_soon(names.run)
     for host in ("slow", "a"):

@@ -1,6 +1,6 @@
 """The component that runs the sentinel's state machine.
 
-It is the machine's :class:`.machine.machine.Outside`, and connects it with the clock, the network,
+It is the machine's :class:`.machine.machine.Driver`, and connects it with the clock, the network,
 host names, the log, subscribers and scripts. It also saves the machine's state in the config file.
 There are two ways, because of rule 1 of :mod:`.machine`:
 
@@ -32,9 +32,16 @@ from sentrio.node.server.process import CannotStart
 from sentrio.node.services.pubsub import PubSub
 from sentrio.node.system.files import explain
 from sentrio.node.system.log import LEVELS
-from sentrio.sentinel.config_file import ConfigFile, Reader
-from sentrio.sentinel.connections import Connections
-from sentrio.sentinel.machine.machine import Half, Machine, Outside, Request, Settings, is_ip
+from sentrio.sentinel.config_file import ConfigFile, ConfigReader
+from sentrio.sentinel.connections import OutboundConnections
+from sentrio.sentinel.machine.machine import (
+    ConnectionType,
+    Driver,
+    InstanceRequest,
+    Machine,
+    Settings,
+    is_ip,
+)
 from sentrio.sentinel.machine.state import (
     Instance,
     InstanceAddress,
@@ -43,8 +50,8 @@ from sentrio.sentinel.machine.state import (
     MonitoredCluster,
     State,
 )
-from sentrio.sentinel.names import Names, look_up_now
-from sentrio.sentinel.scripts import Scripts
+from sentrio.sentinel.resolver import HostResolver, look_up_now
+from sentrio.sentinel.scripts import ScriptQueue
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server, ShutdownRequest
@@ -54,7 +61,7 @@ PAUSE_SECONDS: Final = 0.1  # before the next tick after an unexpected error
 CRASH_CODE: Final = 99
 
 
-class Watcher(Component, Outside):
+class SentinelDriver(Component, Driver):
     """Runs the machine and implements its outside.
 
     Raises CannotStart if there is no config file, or if it is not writable.
@@ -79,21 +86,25 @@ class Watcher(Component, Outside):
         self._saved = 0
         self._save_wanted = trio.Event()
         self._retry_at = 0  # no save before replies until then, after one has failed
-        self.names = Names()
+        self.resolver = HostResolver()
         settings = Settings()
-        self.scripts = Scripts(settings, self._tell_of_script)
+        self.scripts = ScriptQueue(settings, self._emit_script_event)
         random = self.engine.keyspace.random
         self.file = _check_file(server)
         state = State("")
         self.machine = Machine(state, settings, self, random)
-        Reader(state, self._resolve_at_start, self.now()).read(self._config.statements("sentinel"))
-        self.names.enabled = state.resolve_hostnames
+        ConfigReader(state, self._resolve_at_start, self.now()).read(
+            self._config.statements("sentinel")
+        )
+        self.resolver.enabled = state.resolve_hostnames
         state.my_id = state.my_id or f"{random.getrandbits(160):040x}"
         state.port = self._config.integer("port")
         if self._config.boolean("tls-replication") and self._config.integer("tls-port"):
             state.port = self._config.integer("tls-port")
-        state.requirepass = self._config.octets("requirepass").decode("utf-8", "replace")
-        self.connections = Connections(server.tls.to_masters, self._log, self.now, self.settle)
+        state.requirepass = self._config.raw_bytes("requirepass").decode("utf-8", "replace")
+        self.connections = OutboundConnections(
+            server.tls.to_masters, self._log, self.now, self.settle
+        )
         self.connections.serve(self.machine)
         self.connections.source_address = self._config.text("bind-source-addr")
         self.machine.unsaved = True
@@ -101,7 +112,7 @@ class Watcher(Component, Outside):
         with contextlib.suppress(OSError):
             self.save_now()
         server.hub.barriers.add(BARRIER_STATE_FILE, self._save_before_replies)
-        server.shutdown_hooks.append(self._save_finally)
+        server.shutdown_hooks.append(self._save_at_shutdown)
 
     @property
     def state(self) -> State:
@@ -118,7 +129,7 @@ class Watcher(Component, Outside):
             return host
         ip = look_up_now(host) if self.state.resolve_hostnames else ""
         if ip:
-            self.names.learn(host, ip)
+            self.resolver.learn(host, ip)
         else:
             self._log.warning(f"Failed to resolve hostname '{host}'")
         return ip
@@ -132,7 +143,7 @@ class Watcher(Component, Outside):
         try:
             self.file.save(self.file.draft(self.state), number)
         except OSError as error:
-            self._complain(error)
+            self._log_save_error(error)
             raise
         self._note_saved(number)
 
@@ -151,7 +162,7 @@ class Watcher(Component, Outside):
             self._log.notice("Sentinel new configuration saved on disk")
         self.connections.barrier.open(number)
 
-    def _complain(self, error: OSError) -> None:
+    def _log_save_error(self, error: OSError) -> None:
         self._retry_at = self.now() + int(RETRY_SECONDS * 1000)
         self._log.warning(
             "WARNING: Sentinel was not able to save the new configuration on disk!!!: "
@@ -172,7 +183,7 @@ class Watcher(Component, Outside):
             except OSError:
                 return
 
-    def _save_finally(self, request: ShutdownRequest) -> None:
+    def _save_at_shutdown(self, request: ShutdownRequest) -> None:
         try:
             self.save_now()
         except OSError:
@@ -190,7 +201,7 @@ class Watcher(Component, Outside):
             try:
                 await self.file.save_aside(lines, number)
             except OSError as error:
-                self._complain(error)
+                self._log_save_error(error)
                 await trio.sleep(RETRY_SECONDS)
                 self._save_wanted.set()
             else:
@@ -201,7 +212,7 @@ class Watcher(Component, Outside):
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             await nursery.start(self.connections.run)
-            nursery.start_soon(self.names.run)
+            nursery.start_soon(self.resolver.run)
             nursery.start_soon(self._save_forever)
             self._log.notice(f"Sentinel ID is {self.state.my_id}")
             self.machine.begin(self.now())
@@ -209,7 +220,7 @@ class Watcher(Component, Outside):
             while True:
                 await self._wait_for_deadline()
                 try:
-                    self.take_turn()
+                    self.run_tick()
                 except Exception:
                     # Keep the sentinel running, since the next tick may succeed.
                     self.engine.statistics.unexpected += 1
@@ -226,14 +237,14 @@ class Watcher(Component, Outside):
             self._planned = 0
         await trio.lowlevel.checkpoint()
 
-    def take_turn(self) -> None:
+    def run_tick(self) -> None:
         """Run a tick of the machine, and of the scripts. Report a jump of the wall clock."""
         now = self.now()
         wall = self._clock.wall()
         passed = (wall - self._last_wall) * 1000
         trigger = self.machine.settings.tilt_trigger
         if self._last_tick and now - self._last_tick <= trigger and not 0 <= passed <= trigger:
-            self.machine.doubt_time(now)
+            self.machine.report_clock_jump(now)
         self._last_tick = now
         self._last_wall = wall
         self.machine.tick(now)
@@ -255,13 +266,13 @@ class Watcher(Component, Outside):
 
     # The methods of Outside.
 
-    def open(self, link: InstanceLink, half: Half) -> None:
-        self.connections.open(link, half)
+    def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
+        self.connections.open(link, connection_type)
 
-    def close(self, link: InstanceLink, half: Half) -> None:
-        self.connections.close(link, half)
+    def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:
+        self.connections.close(link, connection_type)
 
-    def send(self, link: InstanceLink, request: Request) -> None:
+    def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         self._hold_unsaved()
         self.connections.send(link, request)
 
@@ -272,35 +283,35 @@ class Watcher(Component, Outside):
         return self.connections.local_ip(link)
 
     def resolve(self, host: str) -> str:
-        return self.names.resolve(host)
+        return self.resolver.resolve(host)
 
-    def tell(
+    def emit_event(
         self, level: str, event: str, subject: Instance | MonitoredCluster | None, text: str
     ) -> None:
         self._log.write(LEVELS[level], f"{event} {text}")
         if level == "debug":
             return
         if event == "+switch-master" and self.state.translations and isinstance(subject, Master):
-            tell = partial(self._tell_of_switch, subject, text)
+            tell = partial(self._format_switch_master, subject, text)
             self._pubsub.publish_to_each(encode(event), tell)
         else:
             self._pubsub.publish(encode(event), encode(text))
         if level == "warning" and subject is not None and subject.options.notification_script:
             self.scripts.schedule(subject.options.notification_script, [event, text])
 
-    def _tell_of_switch(self, master: Master, text: str, session: Session) -> bytes:
+    def _format_switch_master(self, master: Master, text: str, session: Session) -> bytes:
         """Return the message of +switch-master with the addresses that the client can reach."""
         words = text.rsplit(" ", 4)  # the name, then a host and a port, twice
         known = [master.address, *(replica.address for replica in master.replicas.values())]
         for at in (1, 3):
             given = InstanceAddress(words[at], int(words[at + 1]))
             address = next((each for each in known if each.is_same(given)), given)
-            host, port = self.state.show_to(session.socket.address, address)
+            host, port = self.state.announced_address_for(session.socket.address, address)
             words[at : at + 2] = [host, str(port)]
         return encode(" ".join(words))
 
-    def _tell_of_script(self, level: str, event: str, text: str) -> None:
-        self.tell(level, event, None, text)
+    def _emit_script_event(self, level: str, event: str, text: str) -> None:
+        self.emit_event(level, event, None, text)
 
     def log(self, level: str, text: str) -> None:
         self._log.write(LEVELS[level], text)

@@ -16,8 +16,8 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.sentinel.commands import SentinelCommands
 from sentrio.sentinel.composition import compose, set_defaults
-from sentrio.sentinel.names import Names
-from sentrio.sentinel.watcher import Watcher
+from sentrio.sentinel.driver import SentinelDriver
+from sentrio.sentinel.resolver import HostResolver
 from tests.faulty import FaultyFiles
 from tests.inprocess import FakeClock, LocalClient
 from tests.wire import OK, Error, render
@@ -42,7 +42,7 @@ class Desk:
         config.read_file(str(path))
         log = Log(self.clock, path=str(self.log_path))
         self.server = compose(config, log, self.clock, SystemNetwork(), self.files)
-        self.watcher = find_component(self.server.engine.components, Watcher)
+        self.driver = find_component(self.server.engine.components, SentinelDriver)
         self.client = LocalClient(self.server.engine)
 
     def close(self) -> None:
@@ -127,10 +127,10 @@ def test_scripts_can_be_set_where_that_is_not_denied(tmp_path: Path) -> None:
     assert reply == Error(b"ERR Client reconfiguration script seems non existing or non executable")
     assert "sentinel notification-script shop /bin/true\n" in desk.path.read_text()
     # From now on the script runs for events of level warning, and for no others.
-    master = desk.watcher.state.masters["shop"]
-    desk.watcher.tell("notice", "+slave", master, "a slave")
-    desk.watcher.tell("warning", "+sdown", master, "a master")
-    assert [job.argv[1:] for job in desk.watcher.scripts.jobs] == [
+    master = desk.driver.state.masters["shop"]
+    desk.driver.emit_event("notice", "+slave", master, "a slave")
+    desk.driver.emit_event("warning", "+sdown", master, "a master")
+    assert [job.argv[1:] for job in desk.driver.scripts.jobs] == [
         ["+set", "master shop 127.0.0.1 7000 notification-script /bin/true"],
         ["+sdown", "a master"],
     ]
@@ -140,17 +140,17 @@ def test_scripts_can_be_set_where_that_is_not_denied(tmp_path: Path) -> None:
 
 
 def test_a_wall_clock_that_jumps_brings_tilt(desk: Desk) -> None:
-    machine = desk.watcher.machine
-    desk.watcher.names.enabled = False
+    machine = desk.driver.machine
+    desk.driver.resolver.enabled = False
     desk.client("SENTINEL", "REMOVE", "shop")  # so that no connections are opened
     for step in (0.1, 0.1, 1.5):
         desk.clock.ns += 100_000_000
         desk.clock.start += step - 0.1
-        desk.watcher.take_turn()
+        desk.driver.run_tick()
         assert not machine.tilt
     desk.clock.ns += 100_000_000
     desk.clock.start -= 5
-    desk.watcher.take_turn()
+    desk.driver.run_tick()
     assert machine.tilt
     assert "+tilt #tilt mode entered" in desk.log
     reply = desk.client("INFO", "sentinel")
@@ -170,8 +170,8 @@ async def test_who_monitors_by_name_waits_for_the_name(
         told.append(host)
         return "" if host == "no.example" else "10.0.0.1"
 
-    desk.watcher.names = Names(search)
-    desk.watcher.names.enabled = True
+    desk.driver.resolver = HostResolver(search)
+    desk.driver.resolver.enabled = True
     nursery.start_soon(find_component(desk.server.engine.components, SentinelCommands).run)
     await trio.testing.wait_all_tasks_blocked()
     unknown = Error(b"ERR Invalid IP address or hostname specified")
@@ -181,14 +181,14 @@ async def test_who_monitors_by_name_waits_for_the_name(
         await trio.testing.wait_all_tasks_blocked()
         assert desk.client.read() == reply
     assert "sentinel monitor a shop.example 7000 1\n" in desk.path.read_text()
-    assert desk.watcher.state.masters["a"].address.ip == "10.0.0.1"
+    assert desk.driver.state.masters["a"].address.ip == "10.0.0.1"
     assert told == ["shop.example", "no.example"]
     # For a client that has disconnected, the command has no effect.
     leaving = LocalClient(desk.server.engine)
     leaving.send("SENTINEL", "MONITOR", "c", "third.example", 7000, 1)
     leaving.close()
     await trio.testing.wait_all_tasks_blocked()
-    assert list(desk.watcher.state.masters) == ["a"]
+    assert list(desk.driver.state.masters) == ["a"]
     nursery.cancel_scope.cancel()
     desk.close()
 
@@ -251,9 +251,9 @@ def test_clients_get_addresses_that_they_can_reach(tmp_path: Path) -> None:
                 client("SENTINEL", what, "shop")
             )
         client("PSUBSCRIBE" if client is far else "SUBSCRIBE", "+switch-master")
-    master_record = desk.watcher.state.masters["shop"]
+    master_record = desk.driver.state.masters["shop"]
     text = "shop 127.0.0.1 7000 127.0.0.1 7001"
-    desk.watcher.tell("warning", "+switch-master", master_record, text)
+    desk.driver.emit_event("warning", "+switch-master", master_record, text)
     assert render(near.read()).endswith(f"'{text}']")
     assert render(far.read()).endswith("'shop 203.0.113.1 7000 203.0.113.2 9001']")
     far.close()

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from sentrio.sentinel.machine.hello import Hello, parse_hello
-from sentrio.sentinel.machine.information import read_information
+from sentrio.sentinel.machine.info import parse_instance_info
 
 ID = "0123456789abcdef0123456789abcdef01234567"
 
 
 def test_a_master_tells_its_replicas_in_both_formats() -> None:
-    information = read_information(
+    info = parse_instance_info(
         f"# Server\r\nrun_id:{ID}\r\n# Replication\r\nrole:master\r\nconnected_slaves:4\r\n"
         "slave0:ip=10.0.0.2,port=6380,state=online,offset=14,lag=1\r\n"
         "slave1:10.0.0.3,6381,online\r\n"
@@ -19,34 +19,34 @@ def test_a_master_tells_its_replicas_in_both_formats() -> None:
         "slave3:ip=,port=0,state=online\r\nslave4:nonsense\r\n"
         "slave_expires_tracked_keys:0\r\n"
     )
-    assert information.run_id == ID
-    assert information.role == "master"
-    assert information.replicas == [("10.0.0.2", 6380), ("10.0.0.3", 6381), ("fe80::1", 6382)]
+    assert info.run_id == ID
+    assert info.role == "master"
+    assert info.replicas == [("10.0.0.2", 6380), ("10.0.0.3", 6381), ("fe80::1", 6382)]
 
 
 def test_a_replica_tells_how_it_is() -> None:
-    information = read_information(
+    info = parse_instance_info(
         f"run_id:{ID}\r\nrole:slave\r\nmaster_host:master.example\r\nmaster_port:6379\r\n"
         "master_link_status:down\r\nmaster_link_down_since_seconds:12\r\n"
         "slave_repl_offset:42\r\nslave_priority:7\r\nreplica_announced:0\r\n"
     )
-    assert information.role == "slave"
-    assert information.master_host == "master.example"
-    assert information.master_port == 6379
-    assert information.master_link_up is False
-    assert information.master_link_down_time == 12_000
-    assert information.offset == 42
-    assert information.priority == 7
-    assert information.replica_announced is False
+    assert info.role == "slave"
+    assert info.master_host == "master.example"
+    assert info.master_port == 6379
+    assert info.master_link_up is False
+    assert info.master_link_down_time == 12_000
+    assert info.offset == 42
+    assert info.priority == 7
+    assert info.replica_announced is False
 
 
 def test_what_is_missing_or_damaged_has_no_value() -> None:
-    information = read_information("run_id:short\r\nrole:other\r\nmaster_port:x\r\nno line\r\n")
-    assert information.run_id == ""
-    assert information.role == ""
-    assert information.master_port is None
-    assert information.offset is None
-    assert information.master_link_down_time == 0
+    info = parse_instance_info("run_id:short\r\nrole:other\r\nmaster_port:x\r\nno line\r\n")
+    assert info.run_id == ""
+    assert info.role == ""
+    assert info.master_port is None
+    assert info.offset is None
+    assert info.master_link_down_time == 0
 
 
 def test_a_hello_is_read_as_it_is_written() -> None:

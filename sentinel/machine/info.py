@@ -11,7 +11,7 @@ from sentrio.node.client.info import count_keys, list_replicas, parse_info, pars
 RUN_ID_LENGTH: Final = 40
 
 
-class Information:
+class InstanceInfo:
     """The fields of INFO that a sentinel uses. Missing ones have Redis's defaults.
 
     ``role`` is "master" or "slave", or "" if there is no valid role. The fields that only a replica
@@ -52,38 +52,38 @@ class Information:
         self.replica_announced: bool | None = None
 
 
-def read_information(reply: bytes | str) -> Information:
+def parse_instance_info(reply: bytes | str) -> InstanceInfo:
     """Read the reply to INFO (the first half of ``sentinelRefreshInstanceInfo``).
 
     Malformed fields are ignored.
     """
-    info = parse_info(reply)
-    information = Information()
-    if len(info.get("run_id", "")) >= RUN_ID_LENGTH:
-        information.run_id = info["run_id"][:RUN_ID_LENGTH]
-        information.ids.append(information.run_id)
+    fields = parse_info(reply)
+    info = InstanceInfo()
+    if len(fields.get("run_id", "")) >= RUN_ID_LENGTH:
+        info.run_id = fields["run_id"][:RUN_ID_LENGTH]
+        info.ids.append(info.run_id)
     for name in ("master_replid", "master_replid2"):
-        if info.get(name, "").strip("0"):
-            information.ids.append(info[name])
+        if fields.get(name, "").strip("0"):
+            info.ids.append(fields[name])
     for role in ("master", "slave"):
-        if info.get("role", "").startswith(role):
-            information.role = role
-    information.failover_state = info.get("master_failover_state", "")
-    information.replicas = list_replicas(info)
-    information.has_keys = bool(count_keys(info))
-    _read_replica_fields(information, info)
-    return information
+        if fields.get("role", "").startswith(role):
+            info.role = role
+    info.failover_state = fields.get("master_failover_state", "")
+    info.replicas = list_replicas(fields)
+    info.has_keys = bool(count_keys(fields))
+    _read_replica_fields(info, fields)
+    return info
 
 
-def _read_replica_fields(information: Information, info: Mapping[str, str]) -> None:
-    seconds = parse_integer(info.get("master_link_down_since_seconds", "")) or 0
-    information.master_link_down_time = seconds * 1000
-    information.master_host = info.get("master_host")
-    information.master_port = parse_integer(info.get("master_port", ""))
-    information.master_lacks_history = info.get("master_lacks_history") == "1"
-    information.priority = parse_integer(info.get("slave_priority", ""))
-    information.offset = parse_integer(info.get("slave_repl_offset", ""))
-    if "master_link_status" in info:
-        information.master_link_up = info["master_link_status"].lower() == "up"
-    if "replica_announced" in info:
-        information.replica_announced = parse_integer(info["replica_announced"]) != 0
+def _read_replica_fields(info: InstanceInfo, fields: Mapping[str, str]) -> None:
+    seconds = parse_integer(fields.get("master_link_down_since_seconds", "")) or 0
+    info.master_link_down_time = seconds * 1000
+    info.master_host = fields.get("master_host")
+    info.master_port = parse_integer(fields.get("master_port", ""))
+    info.master_lacks_history = fields.get("master_lacks_history") == "1"
+    info.priority = parse_integer(fields.get("slave_priority", ""))
+    info.offset = parse_integer(fields.get("slave_repl_offset", ""))
+    if "master_link_status" in fields:
+        info.master_link_up = fields["master_link_status"].lower() == "up"
+    if "replica_announced" in fields:
+        info.replica_announced = parse_integer(fields["replica_announced"]) != 0

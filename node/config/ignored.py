@@ -44,7 +44,7 @@ def _bool(
         mutable=mutable,
         hidden=hidden,
         deny_loading=deny_loading,
-        meaning=False,
+        has_effect=False,
     )
 
 
@@ -68,7 +68,7 @@ def _int(
         aliases=(alias,) if alias else (),
         mutable=mutable,
         hidden=hidden,
-        meaning=False,
+        has_effect=False,
     )
 
 
@@ -79,7 +79,7 @@ def _memory(
     upper: int,
     help: str,
 ) -> Directive:
-    return Memory(name, default, lower, upper, help, meaning=False)
+    return Memory(name, default, lower, upper, help, has_effect=False)
 
 
 def _text(
@@ -99,7 +99,7 @@ def _text(
         mutable=mutable,
         hidden=hidden,
         sensitive=sensitive,
-        meaning=False,
+        has_effect=False,
         absent_if_empty=True,
     )
 
@@ -114,7 +114,7 @@ def _enum(
     deny_loading: bool = False,
 ) -> Directive:
     return Enum(
-        name, default, choices, help, mutable=mutable, deny_loading=deny_loading, meaning=False
+        name, default, choices, help, mutable=mutable, deny_loading=deny_loading, has_effect=False
     )
 
 
@@ -157,7 +157,7 @@ REPLICATION: Final[list[Directive]] = [
         "import-mode",
         False,
         "Suspend expiry and eviction for an import tool; cannot be enabled.",
-        meaning=False,
+        has_effect=False,
         check=check_import_mode,
     ),
 ]
@@ -313,7 +313,9 @@ TYPES_AND_SCRIPTS: Final[list[Directive]] = [
         INT_MAX,
         "Nodes at each end of a list that are never compressed.",
     ),
-    Text("locale-collate", "", "Locale for SORT ALPHA, which compares bytes here.", meaning=False),
+    Text(
+        "locale-collate", "", "Locale for SORT ALPHA, which compares bytes here.", has_effect=False
+    ),
 ]
 
 PROCESS: Final[list[Directive]] = [
@@ -331,14 +333,14 @@ PROCESS: Final[list[Directive]] = [
     ),
     _text("bgsave-cpulist", "CPUs for snapshots.", alias="bgsave_cpulist", mutable=False),
     _bool("disable-thp", True, "Disable transparent huge pages.", mutable=False),
-    Text("ignore-warnings", "", "System warnings that are ignored.", meaning=False),
+    Text("ignore-warnings", "", "System warnings that are ignored.", has_effect=False),
     _bool("activerehashing", True, "Rehash in the background."),
     _bool("jemalloc-bg-thread", True, "Let the allocator purge memory in a background thread."),
     Bool(
         "activedefrag",
         False,
         "Defragment memory while running; cannot be enabled.",
-        meaning=False,
+        has_effect=False,
         check=check_defragmentation,
     ),
     _memory(

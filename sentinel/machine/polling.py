@@ -44,12 +44,12 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 # Milliseconds.
-SLOW_PERIOD: Final = 10_000
-PERIOD: Final = 1_000
-FAILOVER_PERIOD: Final = 200
-DOUBT: Final = 5_000  # how long all nodes are asked every second after a change
-PATIENCE: Final = 5_000  # how long to wait for a reply
-VALIDITY: Final = 15_000  # how long a view counts without being confirmed
+SLOW_PERIOD_MS: Final = 10_000
+PERIOD_MS: Final = 1_000
+FAILOVER_PERIOD_MS: Final = 200
+FAST_POLLING_MS: Final = 5_000  # how long all nodes are asked every second after a change
+REPLY_TIMEOUT_MS: Final = 5_000  # how long to wait for a reply
+VIEW_VALIDITY_MS: Final = 15_000  # how long a view counts without being confirmed
 NEVER: Final = 1 << 62
 
 ENTRY: Final = ""  # the key of the entry's probe, whose node ID is not known yet
@@ -67,7 +67,7 @@ def cluster_of(instance: Instance) -> MonitoredCluster | None:
     return instance.cluster if isinstance(instance, Master) else None
 
 
-class Inquiry:
+class ViewPoller:
     """Asks the nodes of all clusters for their views, and records the replies."""
 
     def __init__(self, machine: Machine, monitor: ClusterMonitor) -> None:
@@ -82,17 +82,20 @@ class Inquiry:
         machine = self._machine
         now = machine.now
         self._forget_old_views(cluster)
-        self._keep_probes(cluster)
+        self._update_probes(cluster)
         reachable = [i for i in self._instances(cluster) if i.link.commands_open]
         period = self._period(cluster)
-        leeway = machine.leeway
+        early_send_ms = machine.early_send_ms
         for instance in reachable:
-            self._ask_if_due(cluster, instance, period - leeway)
-        if period == SLOW_PERIOD and not 0 <= now - cluster.polled_one_at < PERIOD - leeway:
+            self._ask_if_due(cluster, instance, period - early_send_ms)
+        if (
+            period == SLOW_PERIOD_MS
+            and not 0 <= now - cluster.polled_one_at < PERIOD_MS - early_send_ms
+        ):
             cluster.polled_one_at = now
-            polls = [(self.poll_of(cluster, i).asked, n) for n, i in enumerate(reachable)]
+            polls = [(self.poll_of(cluster, i).requested_at, n) for n, i in enumerate(reachable)]
             if polls:
-                self._ask_if_due(cluster, reachable[min(polls)[1]], PERIOD - leeway)
+                self._ask_if_due(cluster, reachable[min(polls)[1]], PERIOD_MS - early_send_ms)
 
     def ask(self, cluster: MonitoredCluster, instance: Instance) -> None:
         """Ask a node now, unless a reply is outstanding."""
@@ -109,25 +112,28 @@ class Inquiry:
 
     def is_newer(self, cluster: MonitoredCluster, instance: Instance, number: int) -> bool:
         """Return whether a node has replied to the request with that number or a later one."""
-        return instance.node_id in cluster.views and self.poll_of(cluster, instance).heard >= number
+        return (
+            instance.node_id in cluster.views
+            and self.poll_of(cluster, instance).last_answered >= number
+        )
 
     def ask_all(self, cluster: MonitoredCluster) -> None:
         """Ask all nodes of a cluster now."""
         for instance in self._instances(cluster):
             self.ask(cluster, instance)
 
-    def doubt(self, cluster: MonitoredCluster) -> None:
+    def refresh_soon(self, cluster: MonitoredCluster) -> None:
         """Ask all nodes every second for a while, since the topology may be changing."""
-        cluster.doubt_until = self._machine.now + DOUBT
+        cluster.fast_polling_until = self._machine.now + FAST_POLLING_MS
         self._machine.wake_soon()
 
     def poll_of(self, cluster: MonitoredCluster, instance: Instance) -> Poll:
         """Return the record of a node's requests."""
         return cluster.polls.setdefault(instance.node_id or str(instance.address), Poll())
 
-    def is_calm(self, cluster: MonitoredCluster) -> bool:
+    def is_steady(self, cluster: MonitoredCluster) -> bool:
         """Return whether the topology is known, and only one node in turn is asked for its view."""
-        return not cluster.dirty and not cluster.probes and self._period(cluster) == SLOW_PERIOD
+        return not cluster.dirty and not cluster.probes and self._period(cluster) == SLOW_PERIOD_MS
 
     def _instances(self, cluster: MonitoredCluster) -> list[Instance]:
         return [*cluster.instances(self._machine.state), *cluster.probes.values()]
@@ -136,15 +142,15 @@ class Inquiry:
         machine = self._machine
         masters = cluster.masters(machine.state)
         if any(master.has(FAILOVER_IN_PROGRESS) for master in masters):
-            return FAILOVER_PERIOD
+            return FAILOVER_PERIOD_MS
         if (
-            machine.now < cluster.doubt_until
+            machine.now < cluster.fast_polling_until
             or cluster.registry.unnamed
             or cluster.topology.covered != ALL_SLOTS
             or any(master.has(S_DOWN | O_DOWN) for master in masters)
         ):
-            return PERIOD
-        return SLOW_PERIOD
+            return PERIOD_MS
+        return SLOW_PERIOD_MS
 
     def _ask_if_due(self, cluster: MonitoredCluster, instance: Instance, period: int) -> None:
         machine = self._machine
@@ -156,24 +162,24 @@ class Inquiry:
             poll.link = link
             poll.link_since = link.commands_since
             poll.pending = 0
-            poll.asked = 0
-        since = now - poll.asked
-        if poll.pending and 0 <= since < PATIENCE:
+            poll.requested_at = 0
+        since = now - poll.requested_at
+        if poll.pending and 0 <= since < REPLY_TIMEOUT_MS:
             return
         if 0 <= since < period:
-            machine.wake_at(poll.asked + period)
+            machine.wake_at(poll.requested_at + period)
             return
         if not link.commands_open:
             return
-        poll.asked = now
+        poll.requested_at = now
         poll.pending += 1
         command = machine.command(instance, "CLUSTER")
         self._serial += 1
-        hear = partial(self._hear_nodes, instance, self._serial)
-        machine.ask(instance, [command, b"NODES"], hear)
+        on_reply = partial(self._process_nodes_reply, instance, self._serial)
+        machine.ask(instance, [command, b"NODES"], on_reply)
         if instance.node_id not in cluster.shard_ids:
-            hear = partial(self._hear_shard_id, instance)
-            machine.ask(instance, [command, b"MYSHARDID"], hear)
+            on_reply = partial(self._process_shard_id_reply, instance)
+            machine.ask(instance, [command, b"MYSHARDID"], on_reply)
 
     # Replies.
 
@@ -183,16 +189,16 @@ class Inquiry:
         known = self._machine.state.clusters
         return cluster if cluster is not None and cluster.name in known else None
 
-    def _hear_nodes(self, instance: Instance, number: int, reply: Reply) -> None:
+    def _process_nodes_reply(self, instance: Instance, number: int, reply: Reply) -> None:
         """Process the reply to CLUSTER NODES. ``number`` is that of the request."""
         cluster = self._find_cluster(instance)
         if cluster is None:
             return
         poll = self.poll_of(cluster, instance)
         poll.pending = max(0, poll.pending - 1)
-        poll.heard = number
+        poll.last_answered = number
         if not isinstance(reply, bytes | bytearray):
-            self._complain(cluster, instance, reply)
+            self._log_error(cluster, instance, reply)
             self._forget(cluster, instance.node_id)
             return
         text = _TIMES.sub(rb" \1", bytes(reply))
@@ -203,27 +209,27 @@ class Inquiry:
             if cluster.dirty:
                 self._monitor.follow(cluster)
             else:
-                self._monitor.go_on(cluster)
+                self._monitor.advance_takeovers(cluster)
             return
         try:
             view = ReceivedView(bytes(reply))
         except NotClusterNodes as error:
-            self._complain(cluster, instance, Error(str(error).encode()))
+            self._log_error(cluster, instance, Error(str(error).encode()))
             self._forget(cluster, instance.node_id)
             return
-        self.poll_of(cluster, instance).complaint = ""
+        self.poll_of(cluster, instance).last_error = ""
         view.text = text
         view.link = instance.link
         view.reached = (instance.address.ip, instance.address.port)
         if not instance.node_id:
             instance.node_id = view.own.id
-        self._recognize(cluster, instance, view)
+        self._verify_node_id(cluster, instance, view)
         self._put(cluster, view)
         if view.own.shard_id:
             cluster.shard_ids[view.own.id] = view.own.shard_id
         self._monitor.follow(cluster)
 
-    def _complain(self, cluster: MonitoredCluster, instance: Instance, reply: Reply) -> None:
+    def _log_error(self, cluster: MonitoredCluster, instance: Instance, reply: Reply) -> None:
         """Log a node's error reply, but only once while it stays the same."""
         poll = self.poll_of(cluster, instance)
         text = (
@@ -231,13 +237,15 @@ class Inquiry:
             if isinstance(reply, Error)
             else "unexpected reply"
         )
-        if poll.complaint != text:
-            poll.complaint = text
+        if poll.last_error != text:
+            poll.last_error = text
             self._machine.log(
                 "warning", f"CLUSTER NODES failed at {instance.address} ({cluster.name}): {text}"
             )
 
-    def _recognize(self, cluster: MonitoredCluster, instance: Instance, view: ReceivedView) -> None:
+    def _verify_node_id(
+        self, cluster: MonitoredCluster, instance: Instance, view: ReceivedView
+    ) -> None:
         """Check that the view comes from the node that is expected at the address.
 
         If another node answers there, the expected one cannot be reached.
@@ -251,7 +259,7 @@ class Inquiry:
                     "warning",
                     f"The node at {instance.address} is {view.own.id}, not {instance.node_id}",
                 )
-            self._machine.links.miss(link)
+            self._machine.links.mark_ping_pending(link)
         returned = link.reaches_other_node and not is_other
         link.reaches_other_node = is_other
         if returned:
@@ -261,9 +269,9 @@ class Inquiry:
         """Record a node's view as the newest one."""
         cluster.views.pop(view.own.id, None)
         cluster.views[view.own.id] = view
-        cluster.viewed[view.own.id] = self._machine.now
+        cluster.view_confirmed_at[view.own.id] = self._machine.now
 
-    def _hear_shard_id(self, instance: Instance, reply: Reply) -> None:
+    def _process_shard_id_reply(self, instance: Instance, reply: Reply) -> None:
         cluster = self._find_cluster(instance)
         if cluster is None:
             return
@@ -287,14 +295,14 @@ class Inquiry:
     def _forget(self, cluster: MonitoredCluster, node_id: str) -> None:
         """Discard a node's view."""
         if cluster.views.pop(node_id, None) is not None:
-            del cluster.viewed[node_id]
+            del cluster.view_confirmed_at[node_id]
             cluster.dirty = True
-            self.doubt(cluster)
+            self.refresh_soon(cluster)
 
     def _forget_old_views(self, cluster: MonitoredCluster) -> None:
         now = self._machine.now
-        for node_id, since in list(cluster.viewed.items()):
-            if not 0 <= now - since < VALIDITY:
+        for node_id, since in list(cluster.view_confirmed_at.items()):
+            if not 0 <= now - since < VIEW_VALIDITY_MS:
                 self._forget(cluster, node_id)
         for instance in cluster.instances(self._machine.state):
             if instance.has(S_DOWN):
@@ -302,7 +310,7 @@ class Inquiry:
 
     # Probes.
 
-    def _keep_probes(self, cluster: MonitoredCluster) -> None:
+    def _update_probes(self, cluster: MonitoredCluster) -> None:
         """Add the probes that are needed now, and remove all others."""
         machine = self._machine
         wanted: dict[str, InstanceAddress] = {}
@@ -327,7 +335,7 @@ class Inquiry:
             machine.links.drop_unresponsive(probe)
             machine.links.maintain(probe)
             poll = self.poll_of(cluster, probe)
-            if poll.pending and not 0 <= machine.now - poll.asked < PATIENCE:
+            if poll.pending and not 0 <= machine.now - poll.requested_at < REPLY_TIMEOUT_MS:
                 machine.links.drop_commands(probe.link)
                 poll.pending = 0
 
