@@ -20,7 +20,6 @@ from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 
 if TYPE_CHECKING:
-    from sentrio.cluster.machine.state import State
     from sentrio.node.composition import NodeComponents
     from sentrio.node.engine.guards import Guard
     from sentrio.node.server.server import Server
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
 def install_mode(
     server: Server,
     node: NodeComponents,
-    install_router: Callable[[Server, State, Guard], Component] | None = None,
+    install_router: Callable[[Server, Guard], Component] | None = None,
 ) -> list[Component]:
     """Make the components of cluster mode. Raises ConfigFileError if `nodes.conf` is unusable.
 
@@ -58,7 +57,7 @@ def install_mode(
     configure()
     further: list[Component] = []
     if install_router is not None:
-        further.append(install_router(server, cluster.state, redirector.guard))
+        further.append(install_router(server, redirector.guard))
     else:
         engine.guards.add(STAGE_ROUTE, redirector.guard)
     inquiries = ClusterInquiries(engine, cluster, redirector)

@@ -165,9 +165,9 @@ class _Tracker(Tracker):
         if target is not client.session:
             identity = client.identity
             identity.protocol = 3
-            self._ear = self._dispatcher.open_pool(identity)
-            self._ear.on_push = self._tell
-            self._ear.on_loss = self._restart
+            self._ear = self._dispatcher.open_pool(
+                identity, on_push=self._tell, on_loss=self._restart
+            )
 
     def attach(self, own: Pool) -> None:
         if self._ear is None:

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.directives import refuse_ignored
-from sentrio.cluster.router.door import Door
 from sentrio.cluster.router.router import Router
 from sentrio.node.client.address import parse_address
 from sentrio.node.composition import DATA_TYPES, list_data_groups
@@ -96,9 +95,7 @@ def compose(
         entries = [parse_address(each) for each in config.text("cluster").split(",") if each]
         if not entries:
             raise ConfigFileError("A router needs the addresses of nodes: --cluster HOST:PORT,...")
-        router = Router(server, entries)
-        door = router.logins.door = Door(router.dispatcher, connections)
-        router.directory.on_lock = door.follow_nodes
+        router = Router(server, entries, connections=connections)
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, router)

@@ -50,6 +50,7 @@ class Directory:
         network: Connector,
         log: Log,
         entries: Iterable[Address],
+        on_lock: Callable[[bool], None] | None,
     ) -> None:
         self._dispatcher = dispatcher
         self._network = network
@@ -63,13 +64,9 @@ class Directory:
         self._doubted = trio.Event()
         self._faults: dict[Target, str] = {}  # what was last logged about each node
         self.known = trio.Event()  # set once the cluster has answered
-        # Called with the ID and the address of each master.
-        self.on_master: Callable[[bytes, Target], None] = _ignore
         # Called with whether the nodes require a password. None: they are not asked.
-        self.on_lock: Callable[[bool], None] | None = None
+        self._on_lock = on_lock
         self._lock_due = -math.inf
-        # Returns the ID of the node that this router is a part of, or "".
-        self.get_host_id: Callable[[], str] = str
 
     def doubt(self) -> None:
         """Ask again soon, because a node has contradicted what is known."""
@@ -105,8 +102,9 @@ class Directory:
         One replica in common is not enough: it may have been reset, and have joined another.
         """
         listed = view.lines.keys()
-        if host_id := self.get_host_id():
-            return host_id in listed
+        host = self._dispatcher.engine.cluster
+        if host is not None:  # this router is a part of a node
+            return host.node_id in listed
         return bool(listed & self._masters) or 2 * len(listed & self._members) >= len(self._members)
 
     async def run(self) -> None:
@@ -171,10 +169,10 @@ class Directory:
 
     async def _try_lock(self, probe: UpstreamProbe) -> None:
         """Find out whether the nodes require a password, unless that was done a moment ago."""
-        if self.on_lock is not None and trio.current_time() >= self._lock_due:
+        if self._on_lock is not None and trio.current_time() >= self._lock_due:
             self._lock_due = trio.current_time() + LOCK_SECONDS
             with contextlib.suppress(Unreachable):
-                self.on_lock(await probe.is_locked())
+                self._on_lock(await probe.is_locked())
 
     def _note(self, target: Target, error: Unreachable) -> None:
         """Log a fault once, unless it is that of a node that is merely down."""
@@ -198,6 +196,7 @@ class Directory:
             self._masters = masters
             self._members = masters | {line.id for line in lines if line.master in masters}
         failed = {line.id for line in lines if "fail" in line.flags}
+        host = dispatcher.engine.cluster
         owners: list[Target | None] = [None] * SLOTS
         found: dict[str, Target] = {}  # by ID
         for first, last, nodes in parse_slot_map(reply, asked.host):
@@ -210,7 +209,8 @@ class Directory:
                 self.find_probe(target)
                 if address is nodes[0]:
                     owners[first : last + 1] = [target] * (last + 1 - first)
-                    self.on_master(address.node_id.encode(), target)
+                    if host is not None and address.node_id == host.node_id:
+                        dispatcher.myself = target
         listed = set(found.values())
         for target, probe in list(self._probes.items()):
             if not (target in listed or target in self._entries or probe.is_asking):
@@ -243,7 +243,3 @@ class Directory:
                 target.is_failed = "fail" in line.flags
                 unlisted.append(target)
         return unlisted
-
-
-def _ignore(node_id: bytes, target: Target) -> None:
-    return None

@@ -104,6 +104,7 @@ class Dispatcher:
         "patience_ns",
         "owners",
         "bystanders",
+        "myself",
         "targets",
         "pools",
         "shared",
@@ -113,8 +114,8 @@ class Dispatcher:
         "refusal",
         "connect",
         "doubt",
-        "on_delay",
-        "on_masters",
+        "_on_delay",
+        "_on_masters",
         "_serial",
         "_delayed",
         "_surveyed_ns",
@@ -122,12 +123,22 @@ class Dispatcher:
         "_layout",
     )
 
-    def __init__(self, engine: Engine, hub: Hub) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        hub: Hub,
+        connect: Callable[[Upstream], None],
+        doubt: Callable[[], None],
+        on_delay: Callable[[], None],
+        on_masters: Callable[[], None],
+    ) -> None:
         self.engine = engine
         self.hub = hub
         self.patience_ns = 0  # router-timeout
         self.owners: list[Target | None] = [None] * SLOTS
         self.bystanders: list[Target] = []  # the nodes without slots: replicas, and some masters
+        # The node that this router is a part of, once it is known to be a master.
+        self.myself: Target | None = None
         self.targets: dict[tuple[str, int], Target] = {}  # by host and port
         self.pools: dict[Pool, None] = {}  # all of them
         # The pools that clients share, by identity.
@@ -136,10 +147,10 @@ class Dispatcher:
         self.was_open = False  # a node has accepted a connection without a password
         self.origin = UNKNOWN  # the server whose replies are being passed on
         self.refusal = b""  # the error for all requests, while no node tells the router the owners
-        self.connect: Callable[[Upstream], None] = _ignore_upstream  # begins to open a connection
-        self.doubt: Callable[[], None] = _ignore  # asks again who owns the slots
-        self.on_delay: Callable[[], None] = _ignore  # a hold with a time has been added
-        self.on_masters: Callable[[], None] = _ignore  # there are masters that are new
+        self.connect = connect  # begins to open a connection
+        self.doubt = doubt  # asks again who owns the slots
+        self._on_delay = on_delay  # a hold with a time has been added
+        self._on_masters = on_masters  # there are masters that are new
         self._serial = 0  # that of the last request
         self._delayed: list[Hold] = []  # holds that end at a time
         self._surveyed_ns = -FRESH_NS  # when the nodes were last asked who owns the slots
@@ -163,9 +174,15 @@ class Dispatcher:
             pool = self.shared[identity.key] = self.open_pool(identity)
         return pool
 
-    def open_pool(self, identity: Identity) -> Pool:
+    def open_pool(
+        self,
+        identity: Identity,
+        on_push: Callable[[bytes], None] | None = None,
+        on_loss: Callable[[Target], None] | None = None,
+        on_move: Callable[[int], None] | None = None,
+    ) -> Pool:
         """Return new connections for one client alone. The caller has to close them."""
-        pool = Pool(self, identity)
+        pool = Pool(self, identity, on_push, on_loss, on_move)
         self.pools[pool] = None
         return pool
 
@@ -258,7 +275,7 @@ class Dispatcher:
             hold.due = request.tried_ns + RETRY_NS
             hold.reasons += 1
             self._delayed.append(hold)
-            self.on_delay()
+            self._on_delay()
         if is_outage:
             hold.is_outage = request.is_stalled = True
         hold.requests.append(request)
@@ -487,7 +504,7 @@ class Dispatcher:
             if target is not None:
                 target.broken_ns = self.engine.clock.monotonic_ns()
         if not known.issuperset(owners):
-            self.on_masters()
+            self._on_masters()
         self.flush()
 
     @property
@@ -561,11 +578,3 @@ def _get_serial(request: Request) -> int:
 
 def _get_first_serial(refusal: tuple[Request, bytes]) -> int:
     return refusal[0].serial
-
-
-def _ignore_upstream(upstream: Upstream) -> None:
-    return None
-
-
-def _ignore() -> None:
-    return None

@@ -7,12 +7,12 @@ owner of its slot and promises the reply, where a node would answer MOVED.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.mode.routing import CHANNELS, CROSS_SLOT, FIRST, NO_KEYS, find_kind
+from sentrio.cluster.mode.routing import CHANNELS, FIRST, NO_KEYS, find_kind
 from sentrio.cluster.router.dispatcher import Dispatcher
 from sentrio.cluster.router.precedence import claim_keys
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool, Request, Sender, Target
@@ -23,6 +23,9 @@ from sentrio.node.engine.session import GATE_MULTI, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.server.connection import Connection
+
+if TYPE_CHECKING:
+    from sentrio.cluster.router.parts import RouterParts
 
 # A client must wait before more of its requests are sent if it has not read this many bytes of
 # replies, or if its *window* of requests without a reply is full. The size of a reply is not known
@@ -182,13 +185,7 @@ class Guard:
     handlers    how commands are routed that need more than one reply of one node, by name. The
                 names of subcommands begin with that of the container.
     fallback    routes the requests of all other clients of a node, and those that the node can
-                execute itself
-    myself      the node itself, if it is one. Its address is also that of a connection.
-    split       routes a request whose keys are in several slots, or which concerns all nodes
-    wait        routes a blocking command
-    queue       checks whether a command can be part of a transaction
-    prove       checks whether the client may call a command that this server executes
-    screen      checks whether a client that is not known needs a password
+                execute itself. None: this server is no node.
     """
 
     __slots__ = (
@@ -196,33 +193,29 @@ class Guard:
         "handlers",
         "local",
         "fallback",
-        "myself",
-        "split",
-        "wait",
-        "queue",
-        "prove",
-        "screen",
+        "_parts",
         "_kinds",
     )
 
-    def __init__(self, dispatcher: Dispatcher) -> None:
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        parts: RouterParts,
+        local: frozenset[bytes],
+        fallback: Callable[[Session, Command, list[bytes]], Reply] | None,
+    ) -> None:
         self.dispatcher = dispatcher
         self.handlers: dict[bytes, Handler] = dict.fromkeys(UNSHAREABLE, _refuse_unshareable)
-        self.local: frozenset[bytes] = frozenset()  # the names of commands for this server
-        self.fallback: Callable[[Session, Command, list[bytes]], Reply] = _let_pass
-        self.myself: Target | None = None
-        self.split: Handler = _refuse
-        self.wait: Handler = _refuse
-        self.queue: Handler = _allow
-        self.prove: Handler = _allow
-        self.screen: Handler = _allow
+        self.local = local  # the names of commands for this server
+        self.fallback = fallback
+        self._parts = parts
         self._kinds: dict[Command, int] = {}
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Return None if this server executes the request, an error, or NO_REPLY."""
         client = session.promises
         if client is None:
-            return self.fallback(session, command, argv)
+            return None if self.fallback is None else self.fallback(session, command, argv)
         assert isinstance(client, Client)
         kind = self._kinds.get(command, -1)
         if (
@@ -234,7 +227,7 @@ class Guard:
             and session.out_size < MAX_UNREAD
         ):
             slot = key_slot(argv[1])
-            if self.myself is not None and self._stays(client, command, argv, slot):
+            if self.dispatcher.myself is not None and self._stays(client, command, argv, slot):
                 return None
             self.forward(client, command, argv, slot)
             return NO_REPLY
@@ -256,7 +249,7 @@ class Guard:
         session = client.session
         gate = session.gate
         if gate & GATE_MULTI and command.name not in UNQUEUED:
-            return self.queue(client, command, argv)
+            return self._parts.transactions.queue(client, command, argv)
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
             if command.name not in SUBSCRIBED_ALLOWED:
                 return None
@@ -268,7 +261,7 @@ class Guard:
         if session.out_size >= MAX_UNREAD:
             return self._wait_drained(client, command, argv)
         if not client.is_settled:
-            refusal = None if client.is_known else self.screen(client, command, argv)
+            refusal = None if client.is_known else self._parts.logins.screen(client, command, argv)
             if refusal is not None:
                 return refusal
             if client.preface:
@@ -280,16 +273,19 @@ class Guard:
             client.pool = pool
             client.is_settled = client.is_known and not client.preface
         if kind == HERE:
-            return self.prove(client, command, argv)
+            return self._parts.logins.prove(client, command, argv)
         if not client.count:
             client.claimed.clear()
         if not claim_keys(client.claimed, session, command, argv):
             return self.wait_even(client, command, argv)
         if kind == SPECIAL:
-            return self.handlers.get(command.name, self.wait)(client, command, argv)
+            handler = self.handlers.get(command.name)
+            if handler is None:
+                return self._parts.waiting.wait(client, command, argv)
+            return handler(client, command, argv)
         slot = self.find_slot(command, argv)
         if slot == SEVERAL or (slot == NONE and _concerns_all(command)):
-            return self.split(client, command, argv)
+            return self._parts.splitting.split(client, command, argv)
         if slot != NONE and self._stays(client, command, argv, slot):
             return None
         self.forward(client, command, argv, slot)
@@ -300,14 +296,14 @@ class Guard:
 
         It cannot while an earlier request of the client may be on its way to this node.
         """
-        myself = self.myself
+        myself = self.dispatcher.myself
         if myself is None or self.dispatcher.owners[slot] is not myself or client.own is not None:
             return False
         if client.count:
             upstream = client.pool.upstreams.get(myself)
             if client.pool.holds or (upstream is not None and upstream.is_busy):
                 return False
-        return self.fallback(client.session, command, argv) is None
+        return self.fallback is None or self.fallback(client.session, command, argv) is None
 
     def find_slot(self, command: Command, argv: list[bytes]) -> int:
         """Return the slot of all keys of a request, NONE if it has no keys, or SEVERAL."""
@@ -374,9 +370,9 @@ class Guard:
         old = client.own
         if old is not None and old.identity.key == identity.key:
             return old
-        own = client.own = self.dispatcher.open_pool(identity)
-        own.on_loss = client.note_loss
-        own.on_move = client.note_move
+        own = client.own = self.dispatcher.open_pool(
+            identity, on_loss=client.note_loss, on_move=client.note_move
+        )
         if client.tracker is not None:
             client.tracker.attach(own)
         if old is not None:
@@ -487,20 +483,8 @@ def _concerns_all(command: Command) -> bool:
     return any(tip.startswith("request_policy:all") for tip in command.spec.tips)
 
 
-def _refuse(client: Client, command: Command, argv: list[bytes]) -> Reply:
-    return CROSS_SLOT
-
-
 def _refuse_unshareable(client: Client, command: Command, argv: list[bytes]) -> Reply:
     return Error(
         b"ERR '%b' concerns one node, and a router does not pass it on. Send it to the node's own "
         b"port." % command.name
     )
-
-
-def _allow(client: Client, command: Command, argv: list[bytes]) -> Reply:
-    return None
-
-
-def _let_pass(session: Session, command: Command, argv: list[bytes]) -> Reply:
-    return None

@@ -22,7 +22,6 @@ from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.door import Door
-    from sentrio.node.acl.users import Users
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Session
 
@@ -44,15 +43,19 @@ ADMITTED: Final = (b"-ERR No such client", b"-ERR syntax error", b"-ERR value is
 
 
 class Logins:
-    """Chooses the identity of each client."""
+    """Chooses the identity of each client.
 
-    def __init__(self, guard: Guard) -> None:
+    Without a ``door``, this server is a node with users of its own. Its engine authenticates
+    clients, and the router only notes their credentials for requests to other nodes.
+    """
+
+    def __init__(self, guard: Guard, door: Door | None) -> None:
         self._guard = guard
         self._dispatcher = guard.dispatcher
-        self._is_node = False  # otherwise other servers authenticate clients
-        self.door: Door | None = None  # None: this server is a node
-        guard.prove = self.prove
-        guard.screen = self.screen
+        self._door = door
+        self._is_node = door is None
+        if self._is_node:
+            guard.dispatcher.engine.users.on_login.append(_note_login)
         guard.handlers |= {
             b"auth": self.authenticate,
             b"hello": self.greet,
@@ -115,21 +118,12 @@ class Logins:
         blocking.cancel(wait)
         session.retry(wait.argv)
 
-    def trust(self, users: Users) -> None:
-        """Let the engine authenticate clients, because this server is a node with users.
-
-        The router only notes the credentials for requests to other nodes.
-        """
-        self._is_node = True
-        self._guard.prove = _allow
-        users.on_login.append(_note_login)
-
     def _log_in(
         self, client: Client, command: Command, argv: list[bytes], user: bytes, password: bytes
     ) -> Reply:
         session = client.session
-        assert self.door is not None
-        login = self.door.translate(user, password)
+        assert self._door is not None
+        login = self._door.translate(user, password)
         if login is None:
             return Error(WRONG_PASSWORD)
         user, password = login
@@ -166,8 +160,8 @@ class Logins:
             client.user = pool.identity.user
             client.password = pool.identity.password
             client.is_known = True
-            if self.door is not None and (client.user or client.password):
-                self.door.admit(session)
+            if self._door is not None and (client.user or client.password):
+                self._door.admit(session)
             session.db = session.engine.keyspace.databases[pool.identity.db]
             client.is_settled = False
         if session.blocked is not wait:
@@ -225,6 +219,8 @@ class Logins:
         All users may call most of them, if they have authenticated. For CLIENT KILL and the like
         they need the right. So they do for MULTI, or a node would execute the commands singly.
         """
+        if self._is_node:
+            return None
         if command.flags & NO_AUTH or client.permitted is argv:
             return None
         pool = self._dispatcher.find_pool(client.identity)  # on its own, EXEC would end a watch
@@ -243,7 +239,7 @@ class Logins:
 
     def tell_role(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Answer ROLE as a master without replicas does."""
-        refusal = self._guard.prove(client, command, argv)
+        refusal = self.prove(client, command, argv)
         return Encoded(encode([b"master", 0, []], 2)) if refusal is None else refusal
 
     def _decide(self, client: Client, wait: Wait, pool: Pool, right: bytes, wire: bytes) -> None:
@@ -294,7 +290,3 @@ def _without_credentials(argv: list[bytes]) -> list[bytes] | None:
     """Return HELLO without its credentials, or None if it has none."""
     at = _find_credentials(argv)
     return argv[:at] + argv[at + 3 :] if at else None
-
-
-def _allow(client: Client, command: Command, argv: list[bytes]) -> Reply:
-    return None

@@ -13,13 +13,11 @@ from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.engine.guards import STAGE_ROUTE, Guard
 
 if TYPE_CHECKING:
-    from sentrio.cluster.machine.state import State
-    from sentrio.cluster.router.upstream import Target
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server
 
 
-def install_router(server: Server, state: State, route: Guard) -> Router:
+def install_router(server: Server, route: Guard) -> Router:
     """Make the component, and let it route the requests of clients at its port.
 
     ``route`` is the guard for all other clients.
@@ -28,17 +26,8 @@ def install_router(server: Server, state: State, route: Guard) -> Router:
     secure = not config.integer("port")
     port = config.integer("tls-port" if secure else "port")
     host = next((host for host in config.values("bind") if host.strip("-") not in ANY), LOOPBACK)
-    router = Router(server, [Address(host.strip("-"), port)])
-    router.guard.fallback = route
-    router.logins.trust(server.engine.users)
+    router = Router(server, [Address(host.strip("-"), port)], route=route)
     suffix = b":%d" % config.integer("router-port")
-
-    def meet(node_id: bytes, target: Target) -> None:
-        if node_id.decode() == state.myself.name:
-            router.guard.myself = target
-
-    router.directory.on_master = meet
-    router.directory.get_host_id = lambda: state.myself.name
 
     def accept(connection: Connection) -> None:
         if connection.session.socket.local_address.endswith(suffix):

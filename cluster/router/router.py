@@ -12,6 +12,7 @@ from sentrio.cluster.router.caching import Caching
 from sentrio.cluster.router.cursors import Cursors
 from sentrio.cluster.router.directory import NO_ACCESS, Directory
 from sentrio.cluster.router.dispatcher import RETRY_NS, Dispatcher
+from sentrio.cluster.router.door import Door
 from sentrio.cluster.router.encoded import read_text, write_text
 from sentrio.cluster.router.guard import Client, Guard
 from sentrio.cluster.router.logins import Logins
@@ -38,9 +39,11 @@ if TYPE_CHECKING:
 
     from sentrio.cluster.router.upstream import Request, Upstream
     from sentrio.node.client.address import Address
+    from sentrio.node.engine.guards import Guard as EngineGuard
     from sentrio.node.engine.session import Session
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server
+    from sentrio.node.services.clients.connection import Connections
 
 READ_SIZE: Final = 4096
 FEW_IDENTITIES: Final = 16  # whose connections stay open without clients
@@ -54,8 +57,19 @@ LOCAL: Final = frozenset(
 class Router(Component):
     """Serves the clients of a router."""
 
-    def __init__(self, server: Server, entries: Iterable[Address]) -> None:
-        """``entries`` are nodes from which the router learns of the others."""
+    def __init__(
+        self,
+        server: Server,
+        entries: Iterable[Address],
+        *,
+        connections: Connections | None = None,
+        route: EngineGuard | None = None,
+    ) -> None:
+        """``entries`` are nodes from which the router learns of the others.
+
+        A router of its own passes its ``connections``, whose clients the nodes authenticate. A node
+        passes ``route``, its guard for the clients at its other ports.
+        """
         super().__init__(server.engine)
         config = server.config
         self._hub = server.hub
@@ -65,28 +79,32 @@ class Router(Component):
         self._most_shared = FEW_IDENTITIES  # with more shared pools, unused ones are closed
         # The connections to nodes and their bytes. Counted in each tick, to keep INFO cheap.
         self._links = self._link_memory = 0
-        self.dispatcher = Dispatcher(server.engine, server.hub)
-        self.dispatcher.connect = self._connect
-        self.dispatcher.on_delay = self._wake
-        self.guard = Guard(self.dispatcher)
-        self.guard.local = LOCAL
+        self.dispatcher = Dispatcher(
+            server.engine,
+            server.hub,
+            connect=self._connect,
+            doubt=self._doubt,
+            on_delay=self._wake,
+            on_masters=self._meet_masters,
+        )
+        door = None if connections is None else Door(self.dispatcher, connections)
+        self.guard = Guard(self.dispatcher, self, LOCAL, route)
         self.splitting = Splitting(self.guard)
         self.splitting.revisions[b"info"] = self._add_section
-        self.logins = Logins(self.guard)
-        Transactions(self.guard, self.splitting)
+        self.logins = Logins(self.guard, door)
+        self.transactions = Transactions(self.guard, self.splitting)
         Caching(self.guard)
         Cursors(self.guard)
         self._subscriptions = Subscriptions(self.guard)
-        self.dispatcher.on_masters = self._meet_masters
-        self._waiting = Waiting(self.guard, self.splitting, self._start)
+        self.waiting = Waiting(self.guard, self.splitting, self._start)
         RemoteRunner(self.guard, self.splitting, self._start)
         self.directory = Directory(
             self.dispatcher,
             self._network,
             server.log,
             entries,
+            on_lock=None if door is None else door.follow_nodes,
         )
-        self.dispatcher.doubt = self.directory.doubt
         self._watchdog = Watchdog(self.dispatcher, self.directory, self._start)
         config.on_change(("router-split", "router-timeout"), self._configure)
         config.on_change(("masteruser", "masterauth", "requirepass"), self._log_in)
@@ -145,7 +163,7 @@ class Router(Component):
         for key, pool in list(dispatcher.shared.items()):
             if key not in used and not pool.is_busy:
                 dispatcher.close_pool(pool)
-        self._waiting.close_idle()
+        self.waiting.close_idle()
         self._most_shared = max(FEW_IDENTITIES, 2 * len(dispatcher.shared))
 
     def _list_clients(self) -> list[Client]:
@@ -168,7 +186,7 @@ class Router(Component):
         client = session.promises
         if isinstance(client, Client):
             self._subscriptions.forget(client)
-            self._waiting.take_back(client)
+            self.waiting.take_back(client)
             self.guard.close_own(client)
 
     def _start(self, task: Callable[[], Awaitable[None]]) -> None:
@@ -181,6 +199,9 @@ class Router(Component):
             await task()
         except Exception:
             self.dispatcher.report_bug()
+
+    def _doubt(self) -> None:
+        self.directory.doubt()
 
     def _wake(self) -> None:
         self._delayed.set()

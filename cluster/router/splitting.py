@@ -95,7 +95,6 @@ class Splitting:
         self.revisions: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
         self._guard = guard
         self._dispatcher = guard.dispatcher
-        guard.split = self.split
         guard.handlers |= dict.fromkeys(SPECIAL_MERGES, self._broadcast)
 
     def split(self, client: Client, command: Command, argv: list[bytes]) -> Reply:

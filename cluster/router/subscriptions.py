@@ -160,10 +160,12 @@ class Subscriptions:
         if client.feed is None:
             identity = Identity(client.user, client.password, 3, client.session.db.index)
             client.anchor = None
-            client.feed = self._dispatcher.open_pool(identity)
             duplicates = Duplicates()
-            client.feed.on_push = partial(self._deliver, client, duplicates)
-            client.feed.on_loss = partial(self._recover, client, duplicates)
+            client.feed = self._dispatcher.open_pool(
+                identity,
+                on_push=partial(self._deliver, client, duplicates),
+                on_loss=partial(self._recover, client, duplicates),
+            )
         return client.feed
 
     def unsubscribe(self, client: Client, command: Command, argv: list[bytes]) -> Reply:

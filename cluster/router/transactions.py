@@ -106,7 +106,6 @@ class Transactions:
         self._guard = guard
         self._splitting = splitting
         self._dispatcher = guard.dispatcher
-        guard.queue = self.queue
         guard.handlers |= {
             b"watch": self.watch,
             b"unwatch": self.unwatch,

@@ -317,16 +317,23 @@ class Pool:
         "is_given_up",
     )
 
-    def __init__(self, dispatcher: Dispatcher, identity: Identity) -> None:
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        identity: Identity,
+        on_push: Callable[[bytes], None] | None,
+        on_loss: Callable[[Target], None] | None,
+        on_move: Callable[[int], None] | None,
+    ) -> None:
         self.dispatcher = dispatcher
         self.identity = identity
         self.upstreams: dict[Target, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
         self.extras: list[list[bytes]] = []
         self.prepare: Callable[[Target], Awaitable[list[bytes]]] | None = None
-        self.on_push: Callable[[bytes], None] | None = None
-        self.on_loss: Callable[[Target], None] | None = None
-        self.on_move: Callable[[int], None] | None = None
+        self.on_push = on_push
+        self.on_loss = on_loss
+        self.on_move = on_move
         self.rights: set[bytes] = set()
         self.keepers = 0
         self.is_given_up = False

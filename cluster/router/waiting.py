@@ -95,7 +95,6 @@ class Waiting:
         self._start = start
         # Connections that no client has borrowed, by identity.
         self._idle: dict[tuple[bytes, bytes, int, int], list[Pool]] = {}
-        guard.wait = self.wait
         guard.handlers |= {
             b"lmove": self.move,
             b"rpoplpush": self.move,
@@ -384,9 +383,10 @@ class _Attempt(_Conversation):
                 if self._timeout >= 0 and is_observed:
                     if observer is None:
                         identity = Identity(identity.user, identity.password, 3, identity.db)
-                        observer = self._dispatcher.open_pool(identity)
+                        observer = self._dispatcher.open_pool(
+                            identity, on_push=self._wake, on_loss=self._wake, on_move=self._wake
+                        )
                         observer.extras = [[b"CLIENT", b"TRACKING", b"ON"]]
-                        observer.on_push = observer.on_loss = observer.on_move = self._wake
                     is_observed = await self._observe(observer, _watched_keys(command, argv))
                 if command.name in MOVES:
                     reply = await self._move(command, argv)

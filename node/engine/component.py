@@ -84,7 +84,10 @@ def has_periodic_work(component: Component) -> bool:
 
 
 def find_component(components: Sequence[Component], kind: type[C]) -> C:
-    """Return the first component of class ``kind``, for one that uses it. Raises LookupError."""
+    """Return the first component of class ``kind``. Raises LookupError.
+
+    This is for code that is given a finished server. Components get each other as arguments.
+    """
     for component in components:
         if isinstance(component, kind):
             return component

@@ -1,0 +1,20 @@
+"""The parts of a router to which its guard hands the requests that it cannot simply forward."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from sentrio.cluster.router.logins import Logins
+    from sentrio.cluster.router.splitting import Splitting
+    from sentrio.cluster.router.transactions import Transactions
+    from sentrio.cluster.router.waiting import Waiting
+
+
+class RouterParts(Protocol):
+    """The parts send their requests through the guard, so they are made after it."""
+
+    logins: Logins  # checks passwords, and the rights for commands that this server executes
+    splitting: Splitting  # routes requests that concern several slots or all nodes
+    transactions: Transactions  # checks whether a command can be queued
+    waiting: Waiting  # routes blocking commands
