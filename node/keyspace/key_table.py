@@ -289,11 +289,16 @@ def copy_texts() -> None:
 _copying: Final[list[Callable[[], None]]] = []
 
 share_tables: Callable[[bool], None] = _share
-make_table: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
+_table_type: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
 
 if USE_C:
     from sentrio.node.native import containers, key_table
 
-    make_table = key_table.KeyTable
+    _table_type = key_table.KeyTable
     share_tables = key_table.share
     _copying.extend((key_table.copy_texts, containers.copy_texts))
+
+
+def make_table(packer: Packer | None = None) -> KeyTable:
+    """Return an empty table. Without a packer, it packs no values."""
+    return _table_type() if packer is None else _table_type(packer)
