@@ -274,7 +274,7 @@ class Keyspace:
         for db in other.databases:
             if db.count:
                 move_to_trash(db, self.trash)
-        self.trash.on_filled()
+        self.trash.announce()
 
     # The LFU counter: 16 bits of minutes, 8 bits of a logarithmic count (Redis's evict.c).
 

@@ -18,7 +18,7 @@ def clear(db: Database) -> int:
     if count:
         fail_replaced_watches(db, None)
         move_to_trash(db, keyspace.trash)
-        keyspace.trash.on_filled()
+        keyspace.trash.announce()
         if db.key_index is not None:
             db.key_index = db.key_index.fresh()
     db.use_table(make_table(keyspace.packer))

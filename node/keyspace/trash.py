@@ -35,8 +35,7 @@ class Trash:
     def __init__(self) -> None:
         self.memory = 0
         self.freed = 0
-        # Called after something was added. Set by the component that frees it.
-        self.on_filled: Callable[[], None] = _ignore
+        self.on_filled: list[Callable[[], None]] = []  # called after something was added
         # Freed from right to left.
         self._items: deque[Collection | DiscardedTable | KeyIndex | ValueIndex] = deque()
 
@@ -48,12 +47,17 @@ class Trash:
         if isinstance(value, Collection) and len(value) > LAZY_FREE_SIZE:
             self._items.append(value)
             self.memory += value.accounted
-            self.on_filled()
+            self.announce()
+
+    def announce(self) -> None:
+        """Tell the component that frees the trash that there is some."""
+        for notify in self.on_filled:
+            notify()
 
     def discard_database(self, table: KeyTable, index: KeyIndex | None, memory: int) -> None:
         """Add all data of a database, with its index. Together they occupy ``memory`` bytes.
 
-        The caller must call :attr:`on_filled` afterwards.
+        The caller must call :meth:`announce` afterwards.
         """
         self.memory += memory
         rest = memory if index is None else memory - index.memory
@@ -115,7 +119,3 @@ class DiscardedTable:
             return size
         self._trash.defer(value, value.accounted)
         return 0
-
-
-def _ignore() -> None:
-    return None

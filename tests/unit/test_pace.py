@@ -18,7 +18,7 @@ from tests import pace
         (4.0, 1.0, 2, 4.0),
         (1.0, 12.0, 2, 3.0),
         (2.0, 8.0, 2, 4.0),
-        (5.0, 90.0, 2, pace.MOST),
+        (5.0, 90.0, 2, pace.MAX_PACE),
     ],
 )
 def test_pace(

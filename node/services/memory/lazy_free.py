@@ -33,7 +33,7 @@ class Reclamation(Component):
         super().__init__(server.engine)
         self._full = trio.Event()
         self._portion = LARGEST_PORTION  # elements, adapted to the time that they take
-        self.engine.keyspace.trash.on_filled = self._wake
+        self.engine.keyspace.trash.on_filled.append(self._wake)
 
     def _wake(self) -> None:
         self._full.set()
