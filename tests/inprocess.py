@@ -142,7 +142,7 @@ class LocalServer:
 
     def advance(self, seconds: float) -> None:
         """Let time pass: end waits that have timed out, and do the periodic work once."""
-        self.clock.sleep(seconds)
+        self.clock.ns += round(seconds * 1e9)
         self.engine.refresh()
         self.engine.blocking.expire(self.engine.ended_ns)
         for component in self.engine.components:
