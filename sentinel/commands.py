@@ -1,7 +1,7 @@
 """The commands of a sentinel: SENTINEL, ROLE and PUBLISH, and its section of INFO.
 
-Behaviour and error texts follow ``sentinelCommand`` and its neighbours in sentinel.c of Redis 7.2.
-A command that changes the sentinel's state is answered only after the state has been saved.
+Behaviour and error texts follow ``sentinelCommand`` and related functions in sentinel.c of Redis
+7.2. A command that changes the sentinel's state is answered only after the state has been saved.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ BAD_PORT: Final = "Invalid port number."
 BAD_NOTIFICATION_SCRIPT: Final = "Notification script seems non existing or non executable"
 BAD_RECONFIG_SCRIPT: Final = "Client reconfiguration script seems non existing or non executable"
 
-# The phases in which statements are carried out.
+# The phases in which statements are applied.
 GLOBAL: Final = 0
 MASTERS: Final = 1
 NODES: Final = 2
@@ -97,7 +97,7 @@ def is_executable(path: str) -> bool:
 
 
 class ConfigReader:
-    """Carries out the statements of a config file on an empty state.
+    """Applies the statements of a config file to an empty state.
 
     ``resolve`` returns the IP of a host, and may block.
     """
@@ -109,7 +109,7 @@ class ConfigReader:
         # By cluster and shard, the nodes: ID, address, and whether it is the master.
         self._nodes: dict[tuple[str, str], list[tuple[str, InstanceAddress, bool]]] = {}
         # By the statement's name: its phase, the valid numbers of words after the name, and the
-        # method that carries it out.
+        # method that applies it.
         self.known: dict[str, tuple[int, tuple[int, ...], Callable[[Sequence[str]], None]]] = {
             "myid": (GLOBAL, (1,), self._set_id),
             "current-epoch": (GLOBAL, (1,), self._set_current_epoch),
@@ -140,7 +140,7 @@ class ConfigReader:
         }
 
     def read(self, statements: Sequence[Statement]) -> None:
-        """Carry out all statements. Raises ConfigFileError, which names file, line and reason."""
+        """Apply all statements. Raises ConfigFileError, which names file, line and reason."""
         plan: list[list[tuple[Statement, Callable[[Sequence[str]], None]]]] = [[], [], [], []]
         for statement in statements:
             if not statement.words:

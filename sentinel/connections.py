@@ -1,6 +1,6 @@
 """The connections that a sentinel opens to masters, replicas and other sentinels.
 
-Each half of a link is a connection of its own, with one task that reads and one that writes. While
+A link has up to two connections, each with one task that reads and one that writes. While
 the sentinel has unsaved state, requests wait at a barrier until that is on disk. PING, INFO, AUTH
 and CLIENT SETNAME reveal nothing of the state and are sent at once. So a sentinel whose disk is
 full goes on monitoring, although it neither votes nor leads a failover.
@@ -42,7 +42,7 @@ STATELESS_COMMANDS: Final = frozenset(((b"PING",), (b"INFO",), (b"AUTH",), (b"CL
 
 
 class LinkConnection:
-    """One half of a link.
+    """One connection of a link: for commands, or for messages.
 
     ``queue`` are the encoded requests to send, and ``asked`` the requests that have no reply yet,
     in the order of the replies. ``local_ip`` is "" until the connection is open.
@@ -159,7 +159,7 @@ class OutboundConnections:
 
     @contextlib.contextmanager
     def _log_errors(self) -> Iterator[None]:
-        """Log an unexpected error. It costs only the connection, which is then opened again."""
+        """Log and suppress an unexpected error. At worst the connection is closed and reopened."""
         try:
             yield
         except Exception:

@@ -2,7 +2,7 @@
 
 It is the machine's :class:`.machine.machine.Driver`, and connects it with the clock, the network,
 host names, the log, subscribers and scripts. It also saves the machine's state in the config file.
-There are two ways, because of rule 1 of :mod:`.machine`:
+To uphold rule 1 of :mod:`.machine.machine`, the file is written in two ways:
 
 - A thread writes the file whenever the state is unsaved. Requests to other processes that depend on
   it wait at a barrier meanwhile.
@@ -62,7 +62,7 @@ CRASH_CODE: Final = 99
 
 
 class SentinelDriver(Component, Driver):
-    """Runs the machine and implements its outside.
+    """Runs the sentinel's state machine, and performs its I/O.
 
     Raises CannotStart if there is no config file, or if it is not writable.
     """
@@ -264,7 +264,7 @@ class SentinelDriver(Component, Driver):
             self._planned = self.machine.deadline
             self._wait.deadline = trio.current_time() + (self._planned - self.now()) / 1000
 
-    # The methods of Outside.
+    # The methods of Driver.
 
     def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         self.connections.open(link, connection_type)

@@ -1,9 +1,9 @@
 """The notification and reconfiguration scripts: their queue and their processes.
 
-Behaviour follows ``sentinelScheduleScriptExecution`` and its neighbours in sentinel.c. If a script
-exits with code 1 or is ended by a signal, it is run again, up to ten times, and the delay doubles
-each time. A script that runs for too long is killed. The caller passes the time, and nothing here
-waits.
+Behaviour follows ``sentinelScheduleScriptExecution`` and related functions in sentinel.c. If a
+script exits with code 1 or is ended by a signal, it is run again, up to ten times, and the delay
+doubles each time. A script that runs for too long is killed. The caller passes the time, and
+nothing here waits.
 """
 
 from __future__ import annotations

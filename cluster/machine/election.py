@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 FIXED_DELAY_MS: Final = 500  # until other masters know of the failure
 RANDOM_DELAY_MS: Final = 500
 RANK_DELAY_MS: Final = 1_000  # for each replica with more data
-MIN_ELECTION_TIMEOUT_MS: Final = 2_000  # the least time to wait for votes
+MIN_ELECTION_TIMEOUT_MS: Final = 2_000  # how long to wait for votes, at least
 NEVER: Final = -(1 << 62)
 
 # Why a replica does not start a failover. A reason is logged when it changes, and then at most
@@ -52,18 +52,23 @@ RELOG_INTERVAL_MS: Final = 10_000
 
 
 class Election:
-    """Asks for votes as a replica, and votes as a master."""
+    """Both sides of an election: the replica that requests votes, and the master that grants them.
+
+    An attempt expires after twice the node timeout, but at least ``MIN_ELECTION_TIMEOUT_MS``. The
+    next attempt is scheduled after twice that time. A vote is on disk before it is sent, so a
+    master never votes twice in one epoch, even across a crash.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._state = machine.state
         self._settings = machine.settings
-        # When this replica asks for votes, or has asked. NEVER: no election is scheduled.
+        # When the votes are, or were, to be requested. NEVER if no election is scheduled.
         self._starts_at = NEVER
-        self._votes_requested = False  # whether it has asked for votes in the election
-        self._epoch = 0  # the epoch of the last election that it has started
-        self.won_epoch = -1  # the epoch of the last election that it has won
-        self._votes: set[ClusterNode] = set()  # masters that have voted for it in the election
+        self._votes_requested = False  # in the current election
+        self._epoch = 0  # of the last election that this replica started
+        self.won_epoch = -1  # of the last election that this replica won
+        self._votes: set[ClusterNode] = set()  # masters that voted for this replica
         self._rank = 0  # how many replicas had more data when the delay was set
         self._reason = NO_REASON
         self._logged_at = NEVER
@@ -86,7 +91,7 @@ class Election:
             self._reason = NO_REASON
             return
         if machine.driver.is_busy():
-            return  # it could neither apply the rest of its master's stream nor serve the slots
+            return  # during a script, the node can neither apply its master's stream nor serve
         if machine.driver.lacks_data():
             self._log_cant_failover(NO_DATA)
             return
@@ -118,6 +123,7 @@ class Election:
         return self._state.size // 2 + 1
 
     def _should_fail_over(self, manual: bool) -> bool:
+        """Return whether this replica has a reason to replace a master that owns slots."""
         master = self._machine.myself.master
         if master is None or not master.slot_count:
             return False
@@ -222,8 +228,8 @@ class Election:
         self._logged_at = machine.now
         master = machine.myself.master
         # Shortly after a failure the delay is normal, and not worth a line.
-        timeout = self._settings.node_timeout + 5_000
-        if master is not None and master.failed and machine.now - master.failed_at < timeout:
+        quiet_ms = self._settings.node_timeout + 5_000
+        if master is not None and master.failed and machine.now - master.failed_at < quiet_ms:
             return
         machine.log("notice", f"Currently unable to failover: {reason}")
 

@@ -41,7 +41,7 @@ class FailureDetector:
         self._machine = machine
         self._state = machine.state
         self._settings = machine.settings
-        self._first_update_at = 0  # when judge() was first called; 0: not yet
+        self._first_update_at = 0  # when update_cluster_state() first ran; 0 before that
         self._loaded_at = 0  # when this node, a master with replicas, had loaded its data
         self._minority_at = 0  # when this node last reached only a minority of the masters
         # Of the masters with slots: how many are neither PFAIL nor FAIL, and how many are FAIL.
@@ -51,7 +51,7 @@ class FailureDetector:
     # PFAIL.
 
     def mark_unresponsive(self) -> None:
-        """Mark nodes as PFAIL that have owed an answer for longer than the node timeout."""
+        """Set PFAIL on nodes that have left a ping unanswered for the node timeout."""
         machine = self._machine
         now = machine.now
         for node in self._state.others():
@@ -59,7 +59,7 @@ class FailureDetector:
                 node.ping_sent = now  # it cannot be pinged, which counts as not answering
             if node.in_handshake or not node.ping_sent:
                 continue
-            # Any data received count as an answer, since a large message may delay the pong.
+            # Any received data counts as an answer, since a large message may delay the pong.
             delay = min(now - node.ping_sent, now - node.data_received)
             if delay > self._settings.node_timeout and not node.flags & (PFAIL | FAIL):
                 machine.log("debug", f"*** NODE {node.name} possibly failing")
@@ -201,7 +201,7 @@ class FailureDetector:
 
     @property
     def _is_rejoining(self) -> bool:
-        """Whether this node is in a minority, or was too recently to have heard all news."""
+        """Whether this node is in a minority, or left it too recently to have caught up."""
         rejoin = min(max(self._settings.node_timeout, MIN_REJOIN_DELAY_MS), MAX_REJOIN_DELAY_MS)
         return self._machine.now - self._minority_at < rejoin
 
@@ -212,18 +212,18 @@ class FailureDetector:
 
     @property
     def may_lack_data(self) -> bool:
-        """Whether this master has restarted, and a replica has more data or may yet say so."""
+        """Whether this master has restarted, and a replica has, or may yet report, more data."""
         return self._state.awaits_replicas or self._machine.driver.is_withholding_data()
 
     def _awaits_first_pong(self, node: ClusterNode) -> bool:
         """Return whether ``node`` has yet to answer this master, which has just started.
 
-        It may know that another master has this one's slots by now.
+        Its pong may reveal that another master has taken over this master's slots.
         """
         state = self._state
         myself = state.myself
-        is_old = state.up or myself.is_replica or node is myself
-        return not is_old and node.pong_received <= self._first_update_at
+        is_exempt = state.up or myself.is_replica or node is myself
+        return not is_exempt and node.pong_received <= self._first_update_at
 
     def _count_masters(self) -> None:
         """Count the masters with slots, and those of them that are reachable or have failed."""

@@ -2,7 +2,7 @@
 
 Each node keeps a link open to each other node. It pings one node at random every second, and each
 node at least once in half the node timeout. A PING, PONG or MEET carries the sender's own state and
-gossip about a few other nodes. So whatever one node learns reaches all of them soon.
+gossip about a few other nodes. So information spreads quickly from any node to the whole cluster.
 
 A node learns nothing from unknown senders, with two exceptions: a MEET, which asks it to begin a
 handshake, and the answer to a handshake that it has begun. Nor does it learn from packets that
@@ -42,21 +42,21 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
 MIN_HANDSHAKE_TIMEOUT_MS: Final = 1_000
-# The system resends a lost SYN after this time, and then at growing intervals.
+# The kernel retransmits a lost SYN after this time, and then at growing intervals.
 SYN_RETRANSMIT_MS: Final = 1_000
-# How long connecting may take. The system retries at growing intervals, so a longer attempt could
+# How long connecting may take. The kernel retries at growing intervals, so a longer attempt could
 # miss the end of an outage by as long as the outage has lasted. (Redis waits for the node timeout.)
 CONNECT_TIMEOUT_MS: Final = 2_000
-PING_SAMPLE_SIZE: Final = 5  # random nodes, of which the one silent for longest is pinged
+PING_SAMPLE_SIZE: Final = 5  # random nodes, of which the one with the oldest pong is pinged
 MIN_GOSSIP_ENTRIES: Final = 3  # entries in a packet, if there are as many nodes
-# How far in the future, by this node's clock, a pong may be that another node reports.
+# A gossiped pong time is ignored if it is further ahead of this node's clock than this.
 MAX_CLOCK_SKEW_MS: Final = 500
-# The flags that a node takes over from gossip.
+# The flags that are copied from a gossip entry about an unknown node.
 GOSSIPED_FLAGS: Final = MASTER | REPLICA | PFAIL | FAIL | NOADDR | NOFAILOVER
 
 
 class GossipProtocol:
-    """Keeps the links, and sends and processes packets."""
+    """Maintains the links to all other nodes, and sends and processes packets."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -91,10 +91,10 @@ class GossipProtocol:
             node.ping_sent = machine.now
 
     def _restart_pending_connects(self) -> None:
-        """Reconnect to nodes that are still being connected to, since one node is back.
+        """Restart pending connection attempts, because a failing node has just returned.
 
-        An outage may have ended for them too, and the system's own next attempt may be far off.
-        Connections younger than a second are left alone: the system retries those soon, and a node
+        The outage may be over for the other nodes too, and the kernel's next retry may be far off.
+        Connections younger than a second are left alone: the kernel retries them soon, and a node
         that stays unreachable is tried once a second at most, however many others return.
         """
         machine = self._machine
@@ -115,7 +115,7 @@ class GossipProtocol:
         waiting = node.ping_sent
         self.ping(link, message.MEET if node.flags & MEET else message.PING)
         if waiting:
-            # It has owed an answer since before this link existed.
+            # Keep the time of the older unanswered ping, so that reconnecting delays no PFAIL.
             node.ping_sent = waiting
         node.flags &= ~MEET
 
@@ -123,7 +123,7 @@ class GossipProtocol:
         """Add a node whose address is known and whose name is not. Return the node."""
         machine = self._machine
         node = ClusterNode(random_name(machine.random), flags, machine.now)
-        # until the node sends it, which a 7.0 node never does
+        # A placeholder until the node announces its shard. Redis 7.0 never does.
         node.shard = random_name(machine.random)
         node.ip = ip
         if self._state.tls:
@@ -293,7 +293,7 @@ class GossipProtocol:
     # Receiving.
 
     def process(self, link: ClusterLink, packet: Packet) -> None:
-        """Process a packet."""
+        """Process a received packet of any type (``clusterProcessPacket``)."""
         machine = self._machine
         state = self._state
         sender = self._sender(link, packet)
@@ -400,8 +400,8 @@ class GossipProtocol:
     def _learn_own_address(self, link: ClusterLink, kind: int) -> None:
         """Learn this node's address from an inbound link.
 
-        A known one changes only by a MEET, or if another node has it now. (In Redis it stays then,
-        and the node sends its own clients to the other one.)
+        A known address changes only on a MEET, or if another node now has it. (Redis keeps the
+        address in the latter case, and redirects its own clients to the other node.)
         """
         myself = self._machine.myself
         if self._settings.announce_ip or not link.local or myself.ip == link.local:
@@ -482,7 +482,7 @@ class GossipProtocol:
                 packet.config_epoch < sender.config_epoch
                 and machine.now - sender.demoted_at < self._settings.node_timeout
             ):
-                return  # sent before it became a replica, and received after the news of that
+                return  # a delayed packet from before the sender became a replica
             if sender.is_replica or not sender.is_master:
                 state.make_master(sender)
                 # The epoch that it has sent until now was its master's.
@@ -533,7 +533,7 @@ class GossipProtocol:
                     self._move(node, entry.address)
 
     def _adopt_pong_time(self, node: ClusterNode, entry: GossipEntry) -> None:
-        """Take over the time of a newer pong that another node has received, which saves a ping."""
+        """Adopt a newer pong time that another node reports, which saves a ping."""
         if node.ping_sent or self._machine.failures.count_reports(node):
             return
         pong_time = entry.pong_received * 1000
@@ -565,7 +565,7 @@ class GossipProtocol:
             return  # the sender itself has just been removed
         has_no_extensions = packet.hostname is None and packet.shard is None
         if has_no_extensions and packet.mflags & message.MFLAG_EXT_DATA:
-            return  # it does not know yet that this node understands extensions, and has sent none
+            return  # the sender does not know yet that this node supports extensions
         hostname = packet.hostname or ""
         if sender.hostname != hostname:
             sender.hostname = hostname

@@ -57,11 +57,11 @@ from sentrio.cluster.machine.state import (
 )
 
 TICKS_PER_SECOND: Final = 10
-PING_TOLERANCE_MS: Final = 20  # a ping is sent up to this much early, rather than a tick late
+PING_TOLERANCE_MS: Final = 20  # a ping may be sent this much early, rather than a tick late
 
 
 class Settings:
-    """The configuration of the machine. Times are in milliseconds."""
+    """The ``cluster-*`` directives that the machine reads. Times are in milliseconds."""
 
     def __init__(self) -> None:
         self.node_timeout = 15_000
@@ -78,7 +78,12 @@ class Settings:
 
 
 class Driver:
-    """The interface by which the machine acts on the world: a server, or a simulation."""
+    """The machine's interface to its environment: a server, or a simulation.
+
+    Methods do not block. Results that take time, such as that of a connection attempt, are reported
+    later as events of the :class:`Machine`. Sets of slots are integers in which bit n stands for
+    slot n.
+    """
 
     def open_link(self, node: ClusterNode) -> ClusterLink:
         """Begin to connect to a node's bus.
@@ -124,7 +129,7 @@ class Driver:
     def is_busy(self) -> bool:
         """Return whether the server is in the middle of a script, which may have unlogged writes.
 
-        Pauses and changes of its role take effect afterwards. Then it calls :meth:`Machine.settle`.
+        Pauses and role changes wait for the script. The driver then calls :meth:`Machine.settle`.
         """
         return False
 
@@ -157,11 +162,11 @@ class Driver:
         raise NotImplementedError
 
     def find_nonempty_slots(self, slots: int) -> int:
-        """Return in which of these slots, as bits, this node has keys."""
+        """Return the subset of ``slots`` in which this node has keys."""
         raise NotImplementedError
 
     def delete_keys(self, slots: int) -> None:
-        """Delete the keys of slots, as bits, that other nodes own."""
+        """Delete all keys in ``slots``, which other nodes now own."""
         raise NotImplementedError
 
     def deliver(self, channel: bytes, message: bytes, sharded: bool) -> None:
@@ -183,7 +188,21 @@ class MessageCounts:
 
 
 class Machine:
-    """A node's part in the cluster."""
+    """One node's side of the cluster protocol.
+
+    Every event takes ``now`` in Unix milliseconds. After each event the caller must call
+    :meth:`settle`, and save the state if :attr:`unsaved` is set. Ticks are due ten times a second,
+    unless :meth:`idle_time` allows a longer pause.
+
+    Example::
+
+        machine = Machine(state, Settings(), driver, Random())
+        machine.meet("10.0.0.2", 6379, 16379, now)
+        machine.tick(now)               # calls driver.open_link()
+        machine.link_opened(link, now)  # calls driver.send() with a MEET
+        machine.receive(link, decode(pong), now)
+        machine.settle(now)
+    """
 
     def __init__(self, state: State, settings: Settings, driver: Driver, random: Random) -> None:
         self.state = state
@@ -196,7 +215,7 @@ class Machine:
         # Whether state that must survive a crash has changed since it was last saved (rule 1). The
         # machine sets it, and the saver clears it.
         self.unsaved = False
-        # Whether State.up may be outdated, and settle() has to judge it again.
+        # Whether State.up may be outdated, so that settle() has to recompute it.
         self._must_recheck = True
         # Whether settle() has to send this node's role and slots to all nodes.
         self._must_broadcast_pong = False
@@ -213,14 +232,14 @@ class Machine:
     def myself(self) -> ClusterNode:
         return self.state.myself
 
-    # For the parts.
+    # Helpers for the parts of the machine.
 
     def save(self) -> None:
-        """Have the state saved: it has changed in a way that must survive a crash."""
+        """Mark the state as unsaved: it has changed in a way that must survive a crash."""
         self.unsaved = True
 
     def schedule_pong_broadcast(self) -> None:
-        """Have a ping sent to all nodes after this event, since this node's claims have changed."""
+        """Send a PONG to all nodes after this event, because this node's role or slots changed."""
         self._must_broadcast_pong = True
 
     def recheck_state(self) -> None:
@@ -298,7 +317,7 @@ class Machine:
         self.gossip.connect_all()
         ahead = 0
         if now + PING_TOLERANCE_MS >= self._ping_due:
-            # At whole intervals, so that the nodes of one machine wake together.
+            # Align to whole intervals, so that the nodes on one host wake up together.
             interval = self.settings.ping_interval
             self._ping_due = (
                 now + PING_TOLERANCE_MS - (now + PING_TOLERANCE_MS) % interval + interval

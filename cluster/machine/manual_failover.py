@@ -23,7 +23,7 @@ from sentrio.cluster.machine.state import ClusterNode
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
-PAUSE_FACTOR: Final = 2  # times the time limit, after which the pause ends in any case
+PAUSE_FACTOR: Final = 2  # times the failover timeout; the pause then ends in any case
 
 UNKNOWN: Final = -1
 
@@ -50,7 +50,7 @@ class ManualFailover:
     def is_pausing(self) -> bool:
         """Return whether this node is a master that is paused for one of its replicas.
 
-        It is not while another master may take some of its slots.
+        False while a slot migration may still hand some of its slots to another master.
         """
         machine = self._machine
         return (

@@ -6,9 +6,9 @@ All numbers are big-endian. Texts of fixed width are padded with zero bytes.
 - PING, PONG, MEET: ``count`` gossip entries of 104 bytes, then ``extensions`` extensions. An
   extension begins with 8 bytes that hold its length (a multiple of 8 that includes them) and its
   type.
-  Valkey has types for what clients are told instead of the sender's address. Ours, which also has
-  the addresses for single networks, is sent only to nodes that know it (:data:`MFLAG_ADDRESSES`),
-  because others log each extension of an unknown type.
+  Valkey has extension types for the address that a node announces to clients. Our own type also
+  carries per-network addresses. It is sent only to nodes that set :data:`MFLAG_ADDRESSES`, because
+  other servers log each extension of an unknown type.
 - FAIL: the name of the node that has failed.
 - PUBLISH, PUBLISHSHARD: two lengths, the channel, the message.
 - UPDATE: a config epoch, a node's name, and the node's slots.
@@ -17,7 +17,7 @@ All numbers are big-endian. Texts of fixed width are padded with zero bytes.
 :func:`decode` is strict: the length in the header must match the content, names must be valid, and
 the sender's address must be one that can be looked up. It skips extensions of unknown types. It
 also skips gossip entries and extensions whose texts the cluster configuration file could not hold,
-because a node may pass on in good faith what another one has made up.
+rather than rejecting the packet, because a correct node may be relaying bad data.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ TYPE_NAMES: Final = (
 MFLAG_PAUSED: Final = 1 << 0  # the sender has paused its clients for a manual failover
 MFLAG_FORCEACK: Final = 1 << 1  # a manual failover: vote even if the master is up
 MFLAG_EXT_DATA: Final = 1 << 2  # the sender understands extensions
-MFLAG_ADDRESSES: Final = 1 << 23  # the sender understands EXTENSION_ADDRESSES; no other server's
+MFLAG_ADDRESSES: Final = 1 << 23  # the sender understands EXTENSION_ADDRESSES (Sentrio only)
 
 EXTENSION_HOSTNAME: Final = 0
 EXTENSION_HUMAN_NAME: Final = 1
@@ -189,7 +189,7 @@ class Packet:
         self.ip = ""  # "": the address that the receiver sees
         self.flags = 0  # as in `ClusterNode.flags`
         self.down = False  # whether it considers the cluster to be down
-        self.mflags = 0  # a set of SAYS_... bits
+        self.mflags = 0  # a set of MFLAG_... bits
 
         # PING, PONG and MEET.
         self.gossip: list[GossipEntry] = []
@@ -197,7 +197,7 @@ class Packet:
         self.hostname: str | None = None
         self.human_name: str | None = None
         self.shard: str | None = None
-        # The text of the sender's ClientAddresses. Those that a node receives are not checked yet.
+        # The text of the sender's ClientAddresses. decode() does not validate it.
         self.client_addresses = ""
         self.for_valkey = False  # send them in Valkey's extensions, which have no room for networks
         # Removed nodes: the name, and for how many seconds gossip about it is to be ignored.
@@ -225,7 +225,14 @@ class Packet:
 
 
 def encode(packet: Packet) -> bytes:
-    """Encode a packet."""
+    """Return the wire format of a packet.
+
+    >>> data = encode(Packet(PING, "a" * 40))
+    >>> data[:4], len(data)
+    (b'RCmb', 2256)
+    >>> decode(data).type == PING
+    True
+    """
     count = 0
     extensions: list[bytes] = []
     mflags = packet.mflags
@@ -321,7 +328,7 @@ def _extension(type: int, data: bytes) -> bytes:
 
 
 def decode(data: bytes) -> Packet:
-    """Decode exactly one packet. Raises Malformed."""
+    """Decode exactly one complete packet. Raises Malformed if it is invalid or truncated."""
     if len(data) < HEADER_SIZE:
         raise Malformed("shorter than a header")
     (
@@ -485,18 +492,26 @@ def _address(data: bytes) -> str | None:
 
 
 class PacketSplitter:
-    """Splits the stream of a link into packets."""
+    """Splits the byte stream of a link into packets of at most ``MAX_PACKET_BYTES``.
+
+    >>> data = encode(Packet(PING, "a" * 40))
+    >>> splitter = PacketSplitter()
+    >>> splitter.feed(data[:100])
+    []
+    >>> splitter.feed(data[100:] + data) == [data, data]
+    True
+    """
 
     __slots__ = ("_chunks", "_size", "_wanted", "_bytes_to_skip")
 
     def __init__(self) -> None:
         self._chunks: list[bytes] = []  # received data of an incomplete packet
         self._size = 0  # bytes in `_chunks`
-        self._wanted = PREFIX_SIZE  # bytes of `_chunks` that the next step takes
-        self._bytes_to_skip = 0  # bytes that are yet to come of a packet that is discarded
+        self._wanted = PREFIX_SIZE  # bytes needed before parsing can continue
+        self._bytes_to_skip = 0  # the outstanding bytes of a discarded packet
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Take received data. Return the packets that they complete, not decoded.
+        """Add received data, and return the packets that it completes, still encoded.
 
         Raises Malformed if the stream is not of this protocol. It must not be fed after that.
         """
@@ -552,5 +567,5 @@ class PacketSplitter:
 
     @property
     def size(self) -> int:
-        """Bytes held of an incomplete packet."""
+        """The number of buffered bytes of the incomplete packet."""
         return self._size

@@ -75,7 +75,7 @@ class Ownership:
             machine.replicate(node, now)
 
     def take_slots(self, slots: int, source: ClusterNode | None) -> None:
-        """Take slots, as bits, whose owner has granted that, in a new epoch."""
+        """Claim slots, as bits, in a new epoch, after their owner has granted the migration."""
         machine = self._machine
         myself = self._state.myself
         if source is not None:
@@ -110,11 +110,12 @@ class Ownership:
         machine.election.reset()
 
     def verify_with_data(self, used: int) -> None:
-        """Compare the slots that have keys after a start, as bits, with the owners.
+        """Reconcile the loaded data with the slot owners. ``used`` has a bit per non-empty slot.
 
-        Outdated keys are deleted, as they would have been without the restart. A master takes over
-        unassigned slots that it has other keys of. Other slots of other nodes are marked as being
-        imported, in case no other node has their keys. (``verifyClusterConfigWithData``.)
+        Outdated keys are deleted, as they would have been without the restart. Otherwise a master
+        claims each non-empty slot that is unassigned. A non-empty slot of another node is marked as
+        importing, in case this node has the only copy of its keys.
+        (``verifyClusterConfigWithData``.)
         """
         machine = self._machine
         state = self._state
@@ -158,7 +159,7 @@ class Ownership:
         return True
 
     def bump_epoch_past_next(self) -> None:
-        """Take an epoch greater than the next one, which another node may have taken unheard."""
+        """Take a new config epoch, skipping one that another node may have taken unnoticed."""
         self._state.current_epoch = self._state.max_epoch + 1
         self._take_epoch()
         self._machine.schedule_pong_broadcast()
@@ -296,9 +297,10 @@ class Ownership:
         one by then, its old claims would take the slots back, although it has given them away. Then
         no node would have them, and their keys would be deleted. (In Redis, this happens.)
 
-        The source gets them if it has replaced this master since. Then it has been its replica, or
-        it claims other slots of this master, too, or all of them after a time in which a master can
-        fail and be replaced. It always gets slots that are migrating to it.
+        The source's claim does win if the source has since replaced this master. That is assumed if
+        it was demoted after the transfer, if it claims other slots of this master too, or if it
+        claims all of them more than a node timeout later. It always wins slots that are migrating
+        to it.
         """
         machine = self._machine
         state = self._state
@@ -317,9 +319,10 @@ class Ownership:
         return contested & source.transferred_slots
 
     def _protect_imports(self, source: ClusterNode) -> None:
-        """Take a larger epoch than the source of imported slots, if this node has not.
+        """Make sure that this node's epoch is larger than that of the source of imported slots.
 
-        That ends its old claims to them. It is done once, lest two nodes outbid each other forever.
+        This invalidates the source's old claims. It is done only once, so that two nodes cannot
+        keep raising their epochs.
         """
         myself = self._state.myself
         if (

@@ -1,8 +1,8 @@
 """Replica migration: a master with several replicas gives one to a master without any.
 
-The replica that migrates has the smallest name of all replicas whose masters have the most. Its
-master must keep ``cluster-migration-barrier`` replicas, and the other master must have been without
-a working replica for five seconds. (``clusterHandleSlaveMigration`` in cluster.c.)
+Among the replicas of the masters with the most replicas, the one with the smallest name migrates.
+Its master must keep ``cluster-migration-barrier`` replicas, and the other master must have been
+without a working replica for five seconds. (``clusterHandleSlaveMigration`` in cluster.c.)
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class ReplicaMigration:
             machine.replicate(target, machine.now)
 
     def _find_orphan(self) -> ClusterNode | None:
-        """Return the first orphaned master, and note for all masters since when they are."""
+        """Return the first orphaned master, and update ``orphaned_at`` of all nodes."""
         found: ClusterNode | None = None
         for node in self._state.nodes.values():
             orphaned = (

@@ -66,7 +66,11 @@ ACK_INTERVAL_MS: Final = 1_000
 
 
 class SlotMove:
-    """One migration, as one node sees it. Times are in milliseconds."""
+    """One slot migration, as its source or its target sees it.
+
+    ``ranges`` are inclusive (first, last) pairs. Times are Unix milliseconds. ``state`` is one of
+    the constants above, whose values CLUSTER GETSLOTMIGRATIONS shows.
+    """
 
     def __init__(
         self, name: str, is_export: bool, ranges: list[tuple[int, int]], source: str, target: str
@@ -83,9 +87,7 @@ class SlotMove:
         self.updated = 0  # when the state last changed
         self.last_received_at = 0  # when the other side last sent something
         self.acked_at = 0  # when this side last sent an ACK
-        self.probed_at = (
-            0  # when the source asked whether the target has taken the slots; 0: not yet
-        )
+        self.probed_at = 0  # when the source pinged the target after the grant; 0: not yet
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
 
@@ -119,11 +121,11 @@ class MoveRefused(Exception):
 
 
 class TryAgain(Exception):
-    """Keys of an earlier attempt, or of an earlier time as the owner, are still being deleted."""
+    """The import must wait until old keys in its slots have been deleted."""
 
 
 class MigrationDriver:
-    """The interface by which moves act on the world: a server, or a simulation."""
+    """The interface of slot migrations to their environment: a server, or a simulation."""
 
     def connect(self, move: SlotMove, target: ClusterNode) -> None:
         """Connect to the target and send :attr:`SlotMove.request`.
@@ -152,9 +154,9 @@ class MigrationDriver:
         """Postpone all requests that may change keys of exactly these slots. 0: none."""
 
     def is_empty(self, move: SlotMove) -> bool:
-        """Return whether no keys are left of a time when this node had the slots.
+        """Return whether the slots are free of keys from when this node last owned them.
 
-        Otherwise delete them, and then let the source ask again.
+        If not, start deleting those keys. The source retries afterwards.
         """
         return True
 
@@ -174,19 +176,23 @@ class MigrationDriver:
         """Tell this node's replicas, and its append-only file, how an import has ended."""
 
     def discard(self, move: SlotMove) -> None:
-        """Delete the concealed keys. Calls :meth:`SlotMoves.discarded` when that is done."""
+        """Delete the hidden keys. Calls :meth:`SlotMoves.discarded` when that is done."""
 
     def is_loading(self) -> bool:
         """Return whether the data are incomplete, because they are being loaded."""
         return False
 
     def is_intact(self, move: SlotMove) -> bool:
-        """Return whether no one has deleted or replaced all data since the slots are concealed."""
+        """Return whether the dataset has not been flushed or replaced since the import began."""
         return True
 
 
 class SlotMoves:
-    """All moves to and from this node, and the recent ones that have ended."""
+    """All moves to and from this node, and the recent ones that have ended.
+
+    A slot is part of at most one active import. ``all`` holds the newest move first, and at most
+    ``max_log_length`` that have ended.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self.driver = MigrationDriver()  # replaced by the component that has the connections
@@ -290,8 +296,8 @@ class SlotMoves:
     def import_refusal_reason(self) -> str:
         """Return why this master must not take a slot now, or "" if it may.
 
-        If a replica replaces it, that would get the slot without its keys. And the import's new
-        epoch would win back all other slots from the replica, with outdated keys.
+        A replica that replaces this master would get the slot without its keys. The import's new
+        epoch would also win all other slots back from that replica, with outdated keys.
         """
         machine = self._machine
         if machine.failures.may_be_replaced:
@@ -303,7 +309,7 @@ class SlotMoves:
         return ""
 
     def observe(self, name: str, ranges: list[tuple[int, int]], source: str, now: int) -> None:
-        """Note an import of this replica's master, or one that a file tells of."""
+        """Note an import of this replica's master, or one that is replayed from a file."""
         self._machine.now = now
         master = self._machine.myself.master or self._machine.myself
         move = SlotMove(name, False, ranges, source, master.name)
@@ -352,8 +358,8 @@ class SlotMoves:
         if move.has_ended or move.state == CLEANING:
             return
         if move.is_export and move.state == GRANTED:
-            # The target has taken the slots, or will not. Writes wait for its news, which are lost
-            # if its link to this node has failed. The pong comes over another link.
+            # The target has decided by now, and writes stay paused until its claim arrives. Its own
+            # link to this node may have failed, so ping it: the pong uses this node's link.
             target = self._state.find(move.target)
             if target is not None and target.link is not None:
                 self._machine.gossip.ping(target.link, PING)
@@ -539,8 +545,9 @@ class SlotMoves:
     def _resolve_grant(self, move: SlotMove) -> None:
         """Keep slots that the target was allowed to take, if it has not.
 
-        The target says so by answering a ping that was sent after its time. Or it is unreachable,
-        while this node is with the majority of masters, which would tell of a claim.
+        That is certain once the target answers a ping sent after the grant expired, without
+        claiming them. It is also assumed if the target is unreachable while this node reaches a
+        majority of masters, which would have relayed a claim.
         """
         target = self._state.find(move.target)
         if target is None or (target.flags & (FAIL | PFAIL) and self._state.up):
@@ -594,9 +601,9 @@ class SlotMoves:
                 self.fail(move, "Slots are no longer owned by myself")
 
     def _resolve_inherited_import(self, move: SlotMove) -> None:
-        """Decide about an import of this node's former master, or of its former self.
+        """Decide about an import of this node's former master, or its own before a restart.
 
-        If this node has any of the slots, the import had succeeded, and the others have moved on.
+        If this node owns any of the slots, the import succeeded, and the rest have moved since.
         """
         machine = self._machine
         lost = move.slots & ~slot_bits(machine.myself.slots)
@@ -617,7 +624,11 @@ def parse_ranges(bounds: list[int]) -> list[tuple[int, int]]:
 
 
 def combine_ranges(ranges: list[tuple[int, int]]) -> int:
-    """Return the slots of all ranges as bits."""
+    """Return the slots of inclusive ranges as an integer in which bit n stands for slot n.
+
+    >>> bin(combine_ranges([(0, 1), (4, 4)]))
+    '0b10011'
+    """
     slots = 0
     for first, last in ranges:
         slots |= (1 << last + 1) - (1 << first)

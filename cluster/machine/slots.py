@@ -19,7 +19,13 @@ _WILDCARD: Final = re.compile(rb"[*?[\\]")
 
 
 def compute_slot(key: bytes) -> int:
-    """Do the work of `key_slot`, without scanner.c."""
+    """Return the slot of a key. This is the pure Python fallback of `key_slot`.
+
+    >>> compute_slot(b"foo")
+    12182
+    >>> compute_slot(b"{foo}:bar")
+    12182
+    """
     opening = key.find(b"{")
     if opening >= 0:
         closing = key.find(b"}", opening + 1)
@@ -36,6 +42,11 @@ def pattern_slot(pattern: bytes) -> int | None:
     """Return the slot of all keys that match a glob-style pattern, or None if there are several.
 
     There is one slot if the pattern names a key, or if a hash tag precedes its first wildcard.
+
+    >>> pattern_slot(b"{foo}:*")
+    12182
+    >>> pattern_slot(b"foo*") is None
+    True
     """
     wildcard = _WILDCARD.search(pattern)
     if wildcard is None:
@@ -55,9 +66,12 @@ _BYTES: Final = {crc & (SLOTS - 1): byte for byte, crc in enumerate(_CRCS)}
 
 
 def slot_tag(slot: int) -> bytes:
-    """Return the shortest text in a slot: one to three digits and letters.
+    """Return the shortest hash tag that maps to a slot: one to three digits and letters.
 
-    It is the same that Valkey uses in the cursors of CLUSTERSCAN.
+    Valkey uses the same tag in the cursors of CLUSTERSCAN.
+
+    >>> key_slot(slot_tag(1000))
+    1000
     """
     last = _find_last(0, slot)
     if last:

@@ -132,7 +132,7 @@ class ClusterNode:
         self.master: ClusterNode | None = None
         self.replicas: list[ClusterNode] = []
 
-        # When the oldest unanswered ping was sent, or connecting began. 0: the node owes no answer.
+        # When the oldest unanswered ping was sent, or connecting began. 0: no ping is pending.
         self.ping_sent = 0
         self.pong_received = 0  # when this node, or one that reported it, last received a pong
         self.data_received = 0  # when the last packet of any type was received
@@ -259,9 +259,10 @@ class State:
         # unknown. Any master's claim to them is accepted, whatever its epoch.
         self.unclaimed = 0
 
-        # Slots, as bits, that this master has lost with their keys. If it has keys there, even from
-        # an old file, they are outdated. That ends when the slot, or an import of it, returns. A
-        # promoted replica does not know which keys are outdated, so it deletes none.
+        # Slots, as bits, that this master has lost with their keys. Any keys that it still has
+        # there, even from an old file, are outdated. A bit is cleared when the node gets the slot
+        # back or imports it again. A promoted replica does not know which keys are outdated, so it
+        # deletes none.
         self.stale_slots = 0
 
         # Open slots of this node (CLUSTER SETSLOT): the target of each slot that is being
@@ -273,7 +274,7 @@ class State:
         # first in packets and in nodes.conf, and the other one second.
         self.tls = False
 
-        # Finds the clients that get the same addresses. None: all do.
+        # Groups clients by the addresses announced to them. None if all get the same.
         self.audiences: Audiences | None = None
 
         # The largest epoch that this node has received or taken. Only a hard reset lowers it.
@@ -284,12 +285,11 @@ class State:
         # Names of removed nodes, and until when gossip about them is ignored.
         self.forgotten: dict[str, int] = {}
 
-        # The verdict of FailureDetector.judge: whether the cluster is up, and the number of masters
-        # with slots, of which a majority decides.
+        # Whether the cluster is up. Set by FailureDetector.update_cluster_state.
         self.up = False
         # This master has just loaded its data, and a replica may yet turn out to have more.
         self.awaits_replicas = False
-        self.size = 0
+        self.size = 0  # the number of masters with slots, of which a majority decides
 
         # Slots whose owner has changed, as bits. The component that reads them clears them.
         self.moved = 0

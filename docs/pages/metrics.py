@@ -27,7 +27,7 @@ A server is ready when it has loaded its data. A replica must also be connected 
 fully synchronized, a node of a cluster must see the cluster as up, and a sentinel must monitor at
 least one master.
 
-A scrape runs in portions of half a millisecond, and clients are served in between. At most 32
+A scrape runs in slices of half a millisecond, and clients are served in between. At most 32
 connections are accepted, and each request must arrive within ten seconds.
 
 Names, types and labels are those of

@@ -16,7 +16,7 @@ from sentrio.node.protocol import pattern as glob
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
-# What is done with a key. A pattern must allow all of it.
+# Kinds of access to a key. A single pattern must allow all the access that a command needs.
 READ: Final = 1
 WRITE: Final = 2
 BOTH: Final = READ | WRITE
@@ -44,19 +44,24 @@ class RuleError(Exception):
 
 
 class Patterns:
-    """Patterns that a text is compared with at once.
+    """A set of glob patterns, compiled for matching a key or channel against all of them.
 
-    Most end with their only ``*``, or have none. The time for these hardly depends on their number:
-    only those are considered that begin with the text's first byte. If there are several, the
-    beginning of the text is looked up in a set, for each of their lengths.
+    Most ACL patterns are literals or prefixes (``cache:*``), and matching these takes nearly
+    constant time. Prefixes are grouped by their first byte. If a group has several, the start of
+    the text is looked up in a set, once per distinct prefix length. Other patterns are tried one by
+    one.
+
+    >>> patterns = Patterns([b"cache:*", b"user:?"])
+    >>> patterns.match(b"cache:1"), patterns.match(b"user:12")
+    (True, False)
     """
 
     __slots__ = ("_texts", "_prefixes", "_starts", "_groups", "_others")
 
     def __init__(self, patterns: Sequence[bytes]) -> None:
         self._texts: set[bytes] = set()  # patterns without a special character
-        self._prefixes: set[bytes] = set()  # the others up to their only ``*``, at the end
-        # For each first byte, the place in ``_groups`` of the prefixes that begin with it. It fits
+        self._prefixes: set[bytes] = set()  # patterns of the form ``prefix*``, without the star
+        # For each first byte, the index in ``_groups`` of the prefixes that begin with it. It fits
         # into a byte, because no pattern begins with a zero or a space.
         self._starts = bytes(256)
         self._groups = [_Group()]
@@ -113,7 +118,7 @@ class _Group:
 
 
 class Selector:
-    """One set of rules. At first it allows nothing but, if ``all_channels``, all channels."""
+    """One set of rules. A new selector allows nothing, except all channels if ``all_channels``."""
 
     __slots__ = (
         "allows_by_default",
@@ -131,7 +136,7 @@ class Selector:
 
     def __init__(self, all_channels: bool = False) -> None:
         # Commands, by full name (``config|get``).
-        self.allows_by_default = False  # those that are no exceptions are allowed: +@all
+        self.allows_by_default = False  # +@all: commands are allowed unless in `exceptions`
         self.exceptions: set[bytes] = set()
         # Commands that are allowed only with one of these first arguments, in lower case.
         self.first_arguments: dict[bytes, list[bytes]] = {}
@@ -356,16 +361,16 @@ class Selector:
         return b" ".join([b"&" + pattern for pattern in self.channels])
 
     def describe_restriction(self) -> list[bytes]:
-        """Return the databases, after a word that names them. Empty: all are allowed.
+        """Return the ``databases`` field of ACL GETUSER and its value, or [] if all are allowed.
 
-        Only Valkey knows them, so others do not see this if it is not used.
+        Only Valkey has this field, so it is omitted unless a ``db=`` rule is in use.
         """
         if self.databases is None:
             return []
         return [b"databases", describe_databases(self.databases) if self.databases else b""]
 
     def describe(self) -> bytes:
-        """Return words that make an equal selector out of a new one."""
+        """Return the rules that recreate this selector, as ACL LIST shows them."""
         words = [self.describe_keys()]
         if not self.all_channels:
             words.append(b"resetchannels")
@@ -397,5 +402,5 @@ def _parse_databases(text: bytes) -> list[int]:
 
 
 def _has_space(text: bytes) -> bool:
-    """Return whether a text cannot stand in a line of rules."""
+    """Return whether a text contains whitespace or a zero byte, which a rule cannot."""
     return len(text.split()) > 1 or text.strip() != text or b"\0" in text

@@ -1,8 +1,8 @@
 """Users: their passwords, and whether they may execute a request.
 
-:meth:`User.check` is called before each request of a user who does not have all rights. What it
-needs to know of a command is found out once and kept until the rules change. Then a request for one
-key costs a look-up and the comparison with the patterns.
+:meth:`User.check` is called before each request of a user who does not have all rights. It chooses
+a strategy for each command once, and caches it until the rules change. A single-key request then
+costs one dictionary lookup and one pattern match.
 
 The words and texts are those of ``ACLSetUser``, ``ACLDescribeUser`` and ``ACLCheckAllUserPerm``
 (acl.c) in Redis 7.2.
@@ -28,14 +28,15 @@ COMMAND: Final = 2
 KEY: Final = 3
 CHANNEL: Final = 4
 
-# How a user's first selector decides about a command: by the access to its first argument (a set of
-# READ and WRITE), to each argument (plus _EACH), or to every other one (plus _PAIRS), or this:
+# Strategies for checking a command against a user's first selector. A bare access mask (READ,
+# WRITE) checks the first argument as a key. Adding _EACH checks every argument, and adding _PAIRS
+# every second one.
 _EACH: Final = 1 << 2
 _PAIRS: Final = 2 << 2
-_ALWAYS: Final = 3 << 2  # it is allowed
-_FULL_CHECK: Final = _ALWAYS + 1  # look at everything
+_ALWAYS: Final = 3 << 2  # allowed with any arguments
+_FULL_CHECK: Final = _ALWAYS + 1  # no shortcut: check all selectors
 
-# The positions of channels: of the first one, and whether more follow, and whether they are
+# Commands whose first argument is a channel: whether more channels follow, and whether they are
 # patterns. Ending a subscription is always allowed.
 _CHANNELS: Final[dict[bytes, tuple[bool, bool]]] = {
     b"publish": (False, False),
@@ -91,7 +92,18 @@ class Denial:
 
 
 class User:
-    """A user with passwords, flags and selectors."""
+    """An ACL user: passwords, flags and selectors.
+
+    A new user is disabled and may do nothing. ``selectors`` is never empty, and its first element
+    holds the rules that are not in parentheses. Sessions keep a reference to their user, so changes
+    are made in place (:meth:`adopt`).
+
+    >>> user = User(b"app")
+    >>> for rule in (b"on", b"nopass", b"~cache:*"):
+    ...     user.apply(rule, {})
+    >>> user.describe()
+    b'user app on nopass sanitize-payload ~cache:* resetchannels -@all'
+    """
 
     __slots__ = (
         "name",
@@ -134,7 +146,7 @@ class User:
         self._prepare()
 
     def _prepare(self) -> None:
-        """Forget what was found out about commands, after the rules have changed."""
+        """Clear the per-command caches after the rules have changed."""
         self.unlimited = any(selector.is_unlimited for selector in self.selectors)
         self._strategies = {}
         self._patterns = {}
@@ -143,18 +155,18 @@ class User:
 
     @property
     def is_open(self) -> bool:
-        """True if clients are this user without a password."""
+        """Whether clients can act as this user without authenticating."""
         return self.enabled and self.needs_no_password
 
     def accepts(self, password: bytes) -> bool:
-        """Return whether a client with this password may be the user."""
+        """Return whether the user is enabled and the password is valid."""
         if not self.enabled:
             return False
         if self.needs_no_password:
             return True
         digest = digest_password(password)
         found = False
-        for known in self.passwords:  # all of them, so that the time tells nothing
+        for known in self.passwords:  # no early exit, to avoid a timing leak
             found = hmac.compare_digest(known, digest) or found
         return found
 
@@ -210,9 +222,9 @@ class User:
     # Checks.
 
     def permits(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether a request is allowed, if that can be said at once.
+        """Return True if the cached single-key fast path allows a request.
 
-        False means nothing: :meth:`check` decides. It must have the right number of arguments.
+        False is not a denial: call :meth:`check` then. ``argv`` must have a valid arity.
         """
         patterns = self._patterns.get(command)
         return patterns is not None and patterns.match(argv[1])
@@ -242,7 +254,7 @@ class User:
         return True
 
     def _choose_strategy(self, command: Command) -> int:
-        """Return how the first selector decides about a command."""
+        """Return the cheapest strategy that is sufficient for a command."""
         first = self.selectors[0]
         if self.unlimited:
             return _ALWAYS
@@ -256,8 +268,8 @@ class User:
         if len(keys) != 1 or not _begins_request(keys[0], command.spec.key_finder is not None):
             return _FULL_CHECK
         only = keys[0]
-        # If the flags depend on the arguments, these are all that are possible. So whatever is
-        # allowed by them is allowed.
+        # If the flags depend on the arguments, the key spec has all possible flags. So a request
+        # that passes with them is certainly allowed.
         access = find_access(only.flags)
         if only.last == 0:
             return access
@@ -266,7 +278,7 @@ class User:
         return _FULL_CHECK
 
     def _check_all(self, command: Command, argv: Sequence[bytes], database: int) -> Denial | None:
-        """Ask each selector. Return the greatest denial, of equal ones the last in the request."""
+        """Try each selector. Return the denial of the highest kind, then of the last position."""
         worst: Denial | None = None
         keys: list[tuple[int, int]] | None = None
         for selector in self.selectors:
@@ -336,7 +348,7 @@ def digest_password(password: bytes) -> bytes:
 
 
 def _read_password(rule: bytes, plain: bytes) -> bytes:
-    """Return the digest of the password in a rule, which ``plain`` or another mark begins."""
+    """Return the digest in a password rule. A rule that starts with ``plain`` is cleartext."""
     if rule[:1] == plain:
         return digest_password(rule[1:])
     digest = rule[1:]
@@ -367,7 +379,7 @@ def join_selectors(words: Sequence[bytes]) -> Iterator[bytes]:
 
 
 def find_access(flags: tuple[str, ...]) -> int:
-    """Return what is done with a key, given the words of its specification."""
+    """Return the access mask (READ, WRITE) for the flags of a key spec."""
     access = _accesses.get(flags, -1)
     if access < 0:
         access = 0 if _READING.isdisjoint(flags) else READ
@@ -378,10 +390,10 @@ def find_access(flags: tuple[str, ...]) -> int:
 
 
 def find_keys(command: Command, argv: Sequence[bytes]) -> list[tuple[int, int]]:
-    """Return the places of all keys in a request, and what is done with each.
+    """Return the position and the access mask of each key in a request.
 
-    They are those that route the request in a cluster. If they cannot be found, the command itself
-    refuses the request.
+    These are the keys that route the request in a cluster. A malformed request yields none, since
+    the command itself will reject it.
     """
     try:
         return [(position, find_access(flags)) for position, flags in command.keys_with_flags(argv)]

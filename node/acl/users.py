@@ -73,7 +73,7 @@ class Users:
                 raise SetUserError(rule, error.text) from None
 
     def put(self, user: User) -> User:
-        """Add a user, or give a known one these rules. Return the user that clients have."""
+        """Add a user, or update the existing one in place. Return the registered object."""
         known = self.named.get(user.name)
         if known is None:
             self.named[user.name] = user
@@ -139,7 +139,7 @@ class Users:
 
 
 class SetUserError(Exception):
-    """A rule that cannot be applied, and the reason. None: its parenthesis is not closed."""
+    """A rule that cannot be applied. ``reason`` is None for an unclosed parenthesis."""
 
     def __init__(self, rule: bytes, reason: bytes | None = None) -> None:
         super().__init__(rule, reason)

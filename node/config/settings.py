@@ -107,6 +107,14 @@ class Config:
     examine     called with each statement as it is read; may raise ConfigError to reject it
     file        absolute path of the file that CONFIG REWRITE writes, or empty
     loaded      names of the directives that were set explicitly
+
+    Example:
+    >>> from sentrio.node.config import make_config
+    >>> config = make_config()
+    >>> config.read_text(b"maxmemory 1mb", "example")
+    >>> config.on_change("maxmemory", lambda: print(config.integer("maxmemory")))
+    >>> config.set([("maxmemory", "2kb")])
+    2048
     """
 
     def __init__(self, directory: str = "", warn: Callable[[str], None] | None = None) -> None:
@@ -143,7 +151,7 @@ class Config:
 
     @property
     def snapshot(self) -> Mapping[str, Value]:
-        """The values of all directives: the same object until one of them changes."""
+        """The values of all directives. A change replaces the mapping, so identity detects it."""
         return self._values
 
     def _store(self, values: Mapping[str, Value]) -> None:
@@ -235,7 +243,7 @@ class Config:
         return str(Path(self.text("dir"), self.text(name)))
 
     def pin_path(self, name: str) -> None:
-        """Make an immutable directive name its file by its full path once `dir` changes.
+        """Make an immutable file directive absolute when `dir` changes, so the file stays put.
 
         Otherwise a restart after CONFIG REWRITE would look for the file in the new folder.
         """

@@ -77,6 +77,9 @@ def parse_memory(text: str) -> int | None:
     Units may be in upper or lower case. `k m g` are powers of 1000, `kb mb gb` powers of 1024. As
     in Redis, missing digits count as 0, and a size that does not fit into 64 bits becomes the
     largest one that does.
+
+    >>> parse_memory("1k"), parse_memory("1KB"), parse_memory("1.5gb")
+    (1000, 1024, None)
     """
     match = _MEMORY.match(text)
     if match is None or len(match[1]) > 127:
@@ -107,6 +110,9 @@ def options_text(arguments: list[bytes]) -> bytes:
 
     If `--save` is last or directly followed by another option, it means `save ""`. `--sentinel` in
     such a place produces no line, since it only selects the program.
+
+    >>> options_text([b"--port", b"6380", b"--save"]).splitlines()
+    [b'port "6380" ', b'save ""']
     """
     lines: list[bytes] = []
     wants_value = False

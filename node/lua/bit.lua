@@ -3,8 +3,8 @@
 local checks = ...
 local floor, select = math.floor, select
 
--- Return the argument as an unsigned integer of 32 bits. Adding this sum rounds, to the nearest
--- even integer in doubt.
+-- Return the argument as an unsigned integer of 32 bits. Adding and subtracting 2^52 + 2^51
+-- rounds to the nearest integer, with ties to even.
 local function check_bits(number, ...)
     local value = checks.number(number, ...)
     value = (value + 6755399441055744 - 6755399441055744) % 2 ^ 32
@@ -15,7 +15,7 @@ local function to_signed(bits)
     return bits < 2 ^ 31 and bits or bits - 2 ^ 32
 end
 
--- The common bits of all pairs of half bytes.
+-- The bitwise AND of all pairs of nibbles.
 local COMMON = {}
 for first = 0, 15 do
     for second = 0, 15 do

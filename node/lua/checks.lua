@@ -1,4 +1,4 @@
--- Errors of functions written in Lua, in the words and with the positions of those written in C.
+-- Argument checks for libraries written in Lua, with the messages and positions of C functions.
 
 local error, floor, getinfo, select, tonumber, tostring, type =
     error, math.floor, debug.getinfo, select, tonumber, tostring, type
@@ -54,7 +54,7 @@ function checks.number(number, ...)
     return value
 end
 
--- Return it without its fraction.
+-- Return a numeric argument, truncated to an integer.
 function checks.integer(number, ...)
     local value = checks.number(number, ...)
     if value ~= value or value >= 2 ^ 63 or value < -2 ^ 63 then
@@ -63,7 +63,7 @@ function checks.integer(number, ...)
     return value < 0 and -floor(-value) or floor(value)
 end
 
--- Return what is left of an integer in 32 bits.
+-- Wrap an integer to signed 32 bits.
 function checks.to_int(value)
     value = value % 2 ^ 32
     return value < 2 ^ 31 and value or value - 2 ^ 32

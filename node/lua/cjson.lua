@@ -1,5 +1,5 @@
 -- The library `cjson` for installations without a C compiler. cjson.c has the same functions, and
--- says more.
+-- more documentation.
 
 local checks = ...
 local byte, char, find, format, gsub, match, sub =
@@ -73,8 +73,8 @@ local function measure_array(options, table)
     return last > 0 and last or 0
 end
 
--- Add a value to the parts, of which there are `count`. Returns the new count. `used` is what a
--- function in C would have on its stack, whose end also ends the nesting.
+-- Add a value to the parts, of which there are `count`. Returns the new count. `used` is the number
+-- of stack slots that the C version would use here, which also limits the nesting.
 local function encode_value(options, parts, count, value, depth, used)
     local kind = type(value)
     if kind == "string" then
@@ -124,8 +124,8 @@ local function encode_value(options, parts, count, value, depth, used)
     return count + 1
 end
 
--- Decoding. A token is its kind, what it says, and the position after it. Invalid ones say why, and
--- their third value is their own position.
+-- Decoding. A token is its kind, its value, and the position after it. An invalid token has the
+-- reason as its value, and its own position.
 
 local MARKS = {
     ["{"] = "T_OBJ_BEGIN", ["}"] = "T_OBJ_END", ["["] = "T_ARR_BEGIN", ["]"] = "T_ARR_END",

@@ -26,8 +26,8 @@ from sentrio.node.protocol.resp import (
 Value = Any  # bytes | int | float | bool | None | list | dict
 
 # A function that scripts call. It gets the list of its arguments: bytes, floats, booleans and None.
-# If it is REGISTERING, it gets also dictionaries for tables, and integers for Lua functions. These
-# can be run like scripts, until they are forgotten.
+# A REGISTERING function also gets dictionaries for tables, and integer handles for Lua functions. A
+# handle can be run like a script until it is passed to `forget`.
 Function = Callable[[list[Any]], Value]
 
 # Kinds of functions, a set of bits.
@@ -54,7 +54,7 @@ _OK: Final[Value] = {b"ok": b"OK"}
 
 
 def make_error(text: bytes) -> Value:
-    """Return an error that has been counted already."""
+    """Return an error table that is marked as already counted in INFO errorstats."""
     return {b"err": text, b"ignore_error_stats_update": True}
 
 
@@ -63,6 +63,9 @@ def make_value(reply: Reply, protocol: int) -> Value:
 
     The protocol is the one that the script has chosen by ``redis.setresp``. In RESP2, null becomes
     false, because Lua's arrays end at nil.
+
+    >>> make_value([b"a", None], 2), make_value([b"a", None], 3)
+    ([b'a', False], [b'a', None])
     """
     kind = type(reply)
     if kind is bytes or kind is int:

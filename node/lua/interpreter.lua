@@ -1,4 +1,4 @@
--- Explains errors of scripts, and compiles them.
+-- Compiles scripts, and adds the source position to their errors.
 --
 -- The argument is what machine.c or portable.py offers: the table `api`, which becomes `redis`, and
 -- the functions `keep` and `prepare`. Returns `connect`, which must be called once the globals are
@@ -7,7 +7,7 @@
 local machine = ...
 local getinfo, ipairs, pairs, tostring, type = debug.getinfo, ipairs, pairs, tostring, type
 
--- The files of functions that scripts call, but which are not theirs.
+-- Internal source files, whose frames are skipped when locating an error.
 local OWN = { ["=machine"] = true, ["=portable"] = true, ["=seal"] = true }
 
 -- Return the error as a table that says where the script was. A function written in C has no line:

@@ -1,6 +1,7 @@
 """Compiles and runs scripts in a sandbox, where they call functions of Python.
 
-The work is done by ``lua_libraries.Machine`` (machine.c), or by its slower equal in portable.py.
+The work is done by ``lua_libraries.Machine`` (machine.c), or by its slower equivalent in
+portable.py.
 """
 
 from __future__ import annotations
@@ -40,10 +41,10 @@ class Interpreter:
         """Create the state.
 
         ``functions`` (with their kinds) and ``constants`` form the table ``redis``, which is also
-        called ``server``. ``pause`` is called now and then while a script runs later than
+        called ``server``. ``pause`` is called periodically once a script has run past
         ``machine.pause_at``. If it returns a text, the script ends with that error. ``make``
         creates the replies that are neither text, numbers nor arrays (``conversion.make_reply``).
-        ``library`` has the names in ``redis`` that :meth:`load` leaves.
+        ``library`` lists the fields of ``redis`` that remain visible during :meth:`load`.
         """
         self._sandbox = Sandbox(portable=portable)
         connect, api = cast(
@@ -108,8 +109,9 @@ class Interpreter:
 def _choose_stack_limit() -> int:
     """Return how many bytes of the C stack a script may use.
 
-    It can use that twice, since the iterator of ``gmatch`` may be called deeper in the stack than
-    where its pattern was checked. The rest is for Python, and for the calls that Lua limits itself.
+    A script may use up to twice this limit, since the iterator of ``gmatch`` may be called deeper
+    in the stack than where its pattern was checked. The rest is for Python, and for the calls that
+    Lua limits itself.
     """
     size = resource.getrlimit(resource.RLIMIT_STACK)[0]
     if not 0 < size < DEFAULT_STACK_BYTES:

@@ -1,4 +1,5 @@
--- What machine.c does, for installations without a C compiler. portable.py converts the values.
+-- The fallback of machine.c, for installations without a C compiler. portable.py converts the
+-- values.
 
 local error, rawget, select, type, xpcall = error, rawget, select, type, xpcall
 local create, getinfo, sethook = coroutine.create, debug.getinfo, debug.sethook
@@ -71,7 +72,7 @@ local function are_too_large(count, arguments)
     return machine.limit > 0 and size > machine.limit
 end
 
--- Offer a function to scripts. It gets the number of its arguments and a table of them, since lupa
+-- Expose a function to scripts. It gets the number of its arguments and a table of them, since lupa
 -- takes fewer than Lua's stack holds. It returns its reply and whether the script has to end.
 function machine.define(name, call, is_raising, is_silent)
     api[name] = function(...)

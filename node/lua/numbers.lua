@@ -43,7 +43,7 @@ function numbers.from_bytes(text, first, last)
     return high, low
 end
 
--- Round to the nearest integer, in doubt to the even one.
+-- Round to the nearest integer, with ties to even.
 local function round(value)
     local whole = floor(value)
     local rest = value - whole

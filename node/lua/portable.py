@@ -24,14 +24,14 @@ from sentrio.node.protocol.resp import Error, Reply
 
 MAX_REPLY_DEPTH: Final = 200
 INT64_MIN: Final = -(1 << 63)
-# What a value of a result counts towards the limit, beside its text. As in machine.c.
+# The overhead that each value of a result counts towards the memory limit. As in machine.c.
 VALUE_BYTES: Final = 16
 TABLE_BYTES: Final = 56
 NO_MEMORY: Final[Failure] = (b"ERR not enough memory", False, None, 0)
 
 
 class PortableMachine:
-    """What ``lua_libraries.Machine`` is, with the same attributes and methods."""
+    """The pure Python equivalent of ``lua_libraries.Machine``, with the same interface."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class PortableMachine:
         return self._runtime.get_memory_used() or 0
 
     def define(self, name: bytes, function: Function, kind: int) -> None:
-        """Offer a function to scripts."""
+        """Expose a Python function to scripts as ``redis.<name>``."""
 
         def call(count: int, arguments: lua51.LuaTable) -> tuple[object, bool]:
             if not self.pause_at:
@@ -95,7 +95,7 @@ class PortableMachine:
                 return self._to_reply(result, MAX_REPLY_DEPTH)
             except MemoryError:
                 return NO_MEMORY
-        if not details:  # the explanation has failed
+        if not details:  # the error handler itself has failed
             return b"ERR %b" % result if isinstance(result, bytes) else b"ERR ?", False, None, 0
         is_counted, source, line = details
         text = result if isinstance(result, bytes) else b"ERR unknown error"

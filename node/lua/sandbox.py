@@ -50,7 +50,7 @@ class Sandbox:
             unpack_returned_tuples=True,
             attribute_filter=_refuse_attribute,
             # Unlimited, but counted. Before a limit is set, note that lupa calls Lua unprotected:
-            # if memory ends there, and not in a script, so does the process.
+            # running out of memory there, rather than in a script, aborts the process.
             max_memory=0,
         )
         self.is_compiled: Final = not portable

@@ -1,5 +1,5 @@
 -- The library `struct` for installations without a C compiler. struct.c has the same functions, and
--- says more.
+-- more documentation.
 
 local checks, numbers = ...
 local floor, select, tonumber, unpack = math.floor, select, tonumber, unpack

@@ -47,7 +47,7 @@ class Api:
         constants: dict[bytes, object],
         library: Sequence[bytes] = (),
     ) -> Interpreter:
-        """Return an interpreter that has also these functions and constants.
+        """Return an interpreter that also has these functions and constants.
 
         Function libraries see only the names in ``library`` while they are loaded.
         """
@@ -180,7 +180,7 @@ class Api:
 
 
 def _refuse(name: bytes) -> Value:
-    """Return the error of a function that libraries call while they are loaded."""
+    """Return the error for a function that is not available while a library is loading."""
     return {b"err": b"ERR redis.%b can only be called inside a script invocation" % name}
 
 

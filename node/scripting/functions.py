@@ -95,7 +95,7 @@ class Functions(Component):
         self.functions: dict[bytes, Script] = {}  # of all libraries, by name in lower case
         self._compiled: list[bytes] = []  # the texts that `libraries` has been made of
         self._loading: Library | None = None  # the library whose text is running
-        # The functions that the interpreter keeps for it: its text, and those given to
+        # The interpreter's handles for that library: of its text, and of every function passed to
         # `register_function`, successfully or not.
         self._handles: list[int] = []
         for name in (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro"):
@@ -142,7 +142,7 @@ class Functions(Component):
     # Compiling.
 
     def _synchronize(self) -> None:
-        """Compile the libraries again if a file or a master has brought others."""
+        """Recompile the libraries if loading a file or a full resync has replaced their texts."""
         texts = self.engine.keyspace.libraries
         if texts is self._compiled:
             return
@@ -214,7 +214,7 @@ class Functions(Component):
             return _error(given)
         name, callback, flags, description = given
         if NAME.match(name) is None:
-            return _error(b"Library names " + NAME_RULE)  # so says Redis
+            return _error(b"Library names " + NAME_RULE)  # sic, as in Redis
         if name in library.functions:
             return _error(b"Function already exists in the library")
         library.functions[name] = Script(interpreter, callback, name, flags, is_function=True)

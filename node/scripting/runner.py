@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
     from sentrio.node.lua.interpreter import Interpreter
 
-# How long a script runs before the server does other work for the first time, and then.
+# How long a script runs before it first yields to the server, and between later yields.
 FIRST_SLICE_NS: Final = 10_000_000
 SLICE_NS: Final = 5_000_000
 
-# The memory of a logged request beside its text, for each word, approximately.
+# The approximate memory overhead of each argument of a logged request.
 WORD_BYTES: Final = 48
 
 # Replication of a script's changes (redis.set_repl).
@@ -51,7 +51,7 @@ OOM: Final = b"OOM command not allowed when used memory > 'maxmemory'."
 REPLY_TOO_LARGE: Final = b"ERR The command was executed, but its reply is too large for a script"
 CROSS_SLOT: Final = b"ERR Script attempted to access keys that do not hash to the same slot"
 NOT_LOCAL: Final = b"ERR Script attempted to access a non local key in a cluster node"
-# The beginnings of a cluster's refusals, and what scripts get instead.
+# Prefixes of cluster errors, and the errors that scripts get in their place.
 REROUTED: Final = (
     (
         b"CLUSTERDOWN The cluster is down and only",
@@ -68,7 +68,7 @@ _CHECKS: Final = Group("scripting")
 
 @_CHECKS.command("script", 1, since="", summary="")
 def _placeholder(ctx: Session, argv: list[bytes]) -> Reply:
-    """Stand for a script when guards are asked about it."""
+    """Represent a script as a command in calls to the guards. Never executed."""
 
 
 def _make_check(flags: int | None) -> Command:
@@ -103,7 +103,7 @@ class Script:
         self.name = name  # the name in errors: a script's SHA1, or a function's name
         self.flags = flags  # None: a script that declares nothing, and is checked less
         self.is_function = is_function
-        self.check = _make_check(flags)  # what guards are asked about
+        self.check = _make_check(flags)  # the command that represents it to the guards
 
 
 class ScriptRun:
@@ -142,7 +142,13 @@ class ScriptRun:
 
 
 class Runner:
-    """Runs one script at a time."""
+    """Runs one script at a time, for EVAL and FCALL.
+
+    A script is atomic. After ``FIRST_SLICE_NS`` it is suspended periodically, so that the server
+    can answer with BUSY or accept SCRIPT KILL, but no other client's command touches the data in
+    between. Its commands run as ``client``, with the caller's user and database, and its writes are
+    propagated as one unit.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -247,7 +253,7 @@ class Runner:
             engine.ended_ns = engine.clock.monotonic_ns()
             self._pause_ns = machine.pause_at = engine.ended_ns + SLICE_NS
         if run.stop:
-            machine.pause_at = 0  # not one more command
+            machine.pause_at = 0  # stop before the next command
         return run.stop or None
 
     # Checks before a script.
@@ -343,7 +349,7 @@ class Runner:
         return make_value(reply, client.protocol)
 
     def _is_stale(self, argv: list[bytes]) -> bool:
-        """Return whether only commands may run that need no current data."""
+        """Return whether this is a stale replica, which runs only commands flagged STALE."""
         guards = self.engine.guards.ask
         return guards(STAGE_REPLICA, STAGE_REPLICA, self.client, _PLAIN, argv) is not None
 
@@ -357,7 +363,7 @@ class Runner:
         """Return why a command cannot run now, or None.
 
         Once a script has written, it should not stop in the middle because the disk is full, for
-        example. Then only the cluster refuses its commands, and the limit of its growth.
+        example. From then on, only cluster routing and the growth limit can reject its commands.
         """
         engine = self.engine
         client = self.client
@@ -392,10 +398,10 @@ class Runner:
         return None
 
     def _exceeds_growth_limit(self, run: ScriptRun, command: Command, argv: list[bytes]) -> bool:
-        """Count a request that may need memory. Return whether the script has taken too much.
+        """Account for a request that may allocate. Return whether the script is over its limit.
 
-        Nothing is evicted while a script runs, and its changes are logged only at its end. The
-        messages for its own client wait as long.
+        Nothing is evicted while a script runs, and its changes are logged only at its end. Messages
+        that it publishes to its own client are buffered until then, too.
         """
         engine = self.engine
         if self.client.obeys or (run.script.flags or 0) & ALLOW_OOM:

@@ -1,7 +1,8 @@
 """EVAL and its relatives, SCRIPT, and the task that continues scripts that take long.
 
 Behaviour follows Redis's eval.c. Scripts are kept until SCRIPT FLUSH if they came by SCRIPT LOAD.
-Of those that came by EVAL, the latest :data:`MAX_EVAL_SCRIPTS` are kept, as in Redis 7.4.
+Of the scripts that came by EVAL, the most recently used :data:`MAX_EVAL_SCRIPTS` are kept, as in
+Redis 7.4.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class Scripts(Component):
         # The scripts and their texts, by SHA1 in lower case.
         self.scripts: dict[bytes, Script] = {}
         self.texts: dict[bytes, bytes] = {}
-        self._evaluated: dict[bytes, None] = {}  # those of EVAL, the latest last
+        self._evaluated: dict[bytes, None] = {}  # scripts from EVAL, in LRU order
         self.evicted = 0  # how many of them have been removed
         self._suspended = trio.Event()
         self.engine.suspension.on_suspend.append(self._on_suspend)
@@ -113,14 +114,14 @@ class Scripts(Component):
             self._abandon()
 
     def _on_suspend(self) -> None:
-        """Begin to continue a script that has just been suspended."""
+        """Wake the task that resumes the script that has just been suspended."""
         run = self.runner.run
         if run is not None:
             self.engine.suspension.refusal = describe_busy(run.script)
         self._suspended.set()
 
     def _configure(self) -> None:
-        """Limit the memory of scripts to that of all data, or to a part of the machine's."""
+        """Limit the memory of scripts to `maxmemory`, or else to a quarter of the host's memory."""
         maxmemory = min(self._config.integer("maxmemory"), MAX_INTEGER)
         self.runner.memory_limit = max(maxmemory or total_memory() // 4, MIN_MEMORY_LIMIT_BYTES)
         self.engine.output_limits.script_reply = self.runner.memory_limit

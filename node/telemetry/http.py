@@ -64,7 +64,7 @@ class HttpConnection:
         self.must_close = False
 
     def receive(self, data: bytes) -> None:
-        """Take bytes from the client. No bytes mean that it has closed its side."""
+        """Add bytes from the client. Empty data means that it has closed its side."""
         if data:
             self.request_started = True
         try:

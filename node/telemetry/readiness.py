@@ -15,6 +15,9 @@ def unready_reason(info: Mapping[str, object]) -> str:
     it has loaded its dataset; a replica also needs a completed synchronization and a connected
     master. A cluster node is ready while it considers the cluster up, and a sentinel while it
     monitors at least one master.
+
+    >>> unready_reason({"role": "master", "loading": 1})
+    'loading the data from disk'
     """
     if _is_set(info.get("loading")):
         return "loading the data from disk"

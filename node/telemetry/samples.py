@@ -31,6 +31,9 @@ def read_fields(fields: Fields) -> Iterator[Sample]:
     """Yield the samples of single fields, and of fields that contain several values.
 
     Fields without a metric are ignored.
+
+    >>> [(sample.name, sample.value) for sample in read_fields([("used_memory", 1024)])]
+    [('memory_used_bytes', 1024.0)]
     """
     for field, value in fields:
         metrics = BY_FIELD.get(field)

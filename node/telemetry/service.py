@@ -1,7 +1,7 @@
 """The HTTP server for metrics and health checks: connections, their limits, and the endpoints.
 
-Requests must not delay the server's clients. The work is done in the same thread, in portions of
-half a millisecond, and clients are served between portions. Only one scrape is made at a time. The
+Requests must not delay the server's clients. The work is done in the same thread, in time slices of
+half a millisecond, and clients are served between slices. Only one scrape is made at a time. The
 number of connections is limited, and so is the time for each request.
 """
 
@@ -49,13 +49,13 @@ Pause = Callable[[], Awaitable[None]]
 
 
 class TimeSlicer:
-    """Divides work into portions, between which other tasks run."""
+    """Divides work into time slices, between which other tasks run."""
 
     def __init__(self) -> None:
         self._began = time.perf_counter()
 
     async def pause(self) -> None:
-        """Let other tasks run if the current portion has taken long enough. Call this often."""
+        """Let other tasks run if the current slice is used up. Call this often."""
         if time.perf_counter() - self._began >= TIME_SLICE_SECONDS:
             await trio.lowlevel.checkpoint()
             self._began = time.perf_counter()

@@ -47,9 +47,7 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
     from sentrio.sentinel.machine.machine import Machine
 
-MIN_POLL_ALL_INTERVAL_MS: Final = (
-    200  # milliseconds in which all nodes are asked again at most once
-)
+MIN_POLL_ALL_INTERVAL_MS: Final = 200  # between two polls of all nodes that suspect() triggers
 
 
 class ClusterMonitor:
@@ -212,7 +210,7 @@ class ClusterMonitor:
                 del cluster.polls[key]
 
     def advance_takeovers(self, cluster: MonitoredCluster) -> None:
-        """Go on with takeovers in progress, since a node has sent its view."""
+        """Advance the takeovers in progress, after a node has sent its view."""
         machine = self._machine
         if machine.tilt:
             return
@@ -322,7 +320,7 @@ class ClusterMonitor:
         master.node_id = node.id
         master.config_epoch = shard.epoch
         master.options.assign(cluster.options)
-        # Tell the other sentinels of this shard now, not with the next round of hellos.
+        # Announce this shard to the other sentinels now, not with the next round of hellos.
         cluster.hellos_sent = 0
         return master
 

@@ -33,10 +33,9 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
-# Milliseconds.
 MAX_DESYNC_MS: Final = 1_000  # the random part of the delay after a vote for another sentinel
 JITTER_MS: Final = 20  # the random part of the time of a turn
-RETRY_BACKOFF_MS: Final = 200  # the longest pause after a lost election; doubles with each one
+RETRY_BACKOFF_MS: Final = 200  # bounds the pause after a lost election; doubles with each
 MAX_BACKOFF_DOUBLINGS: Final = 8
 
 # Why the last attempt ended. Each allows another one before twice the failover-timeout, under the
@@ -166,7 +165,7 @@ class Election:
     def _delay(self, master: Master) -> int:
         """Return the milliseconds until this sentinel's turn.
 
-        They depend on the number of sentinels before it, and on its lost elections.
+        The delay grows with the number of sentinels ahead of this one, and with lost elections.
         """
         random = self._machine.random
         ids = [self._state.my_id]

@@ -48,13 +48,17 @@ from sentrio.sentinel.machine.takeover import ClusterPromotion
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
-# Milliseconds.
 FRESH_INFO_TIMEOUT_MS: Final = 500  # to wait for the replicas' offsets after the master's failure
 RETRY_INTERVAL_MS: Final = 1_000  # before a promotion without effect is begun again
 
 
 class FailoverLeader:
-    """Leads failovers."""
+    """Takes the failovers that this sentinel leads through their states.
+
+    The state of each failover is in its :class:`.state.Master`. A failover can be aborted until the
+    replica has confirmed its promotion. From then on clients are given the new address, and the
+    failover ends by timeout at the latest.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -192,7 +196,7 @@ class FailoverLeader:
             self.promotion_of(master).begin(replica)
 
     def promoted(self, master: Master, replica: Replica) -> None:
-        """Go on after a successful promotion: save and announce the new configuration."""
+        """Continue after a successful promotion: save and announce the new configuration."""
         machine = self._machine
         master.config_epoch = self.promotion_of(master).epoch(replica)
         self._enter(master, RECONF_SLAVES)

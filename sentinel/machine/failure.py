@@ -4,8 +4,8 @@ An instance is subjectively down (SDOWN) when a valid reply to PING has been mis
 ``down-after-milliseconds``. So is a master that has restarted without the data of a replica. A
 master is objectively down (ODOWN) when as many sentinels as the quorum report that it is down.
 
-Where Redis judges ten times a second, a master is judged here exactly when its time ends. This
-sentinel then asks the other ones at once, and again after short, growing pauses until the quorum is
+Redis checks ten times a second. Here a master is checked exactly when its timeout expires. This
+sentinel then asks its peers at once, and again after short, growing pauses until the quorum is
 reached. Redis asks them once a second.
 """
 
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 REPORT_VALIDITY_PERIODS: Final = 5  # ask periods after which a peer's last report no longer counts
-MIN_ASK_INTERVAL_MS: Final = 25  # milliseconds
+MIN_ASK_INTERVAL_MS: Final = 25
 REPLY_FIELDS: Final = 3
 
 
 class FailureDetector:
-    """Judges SDOWN and ODOWN, and asks the other sentinels for their reports and votes."""
+    """Detects SDOWN and ODOWN, and asks the other sentinels for their reports and votes."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine

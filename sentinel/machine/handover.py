@@ -25,7 +25,6 @@ from sentrio.sentinel.machine.state import COORDINATED_FAILOVER, HANDOVER, S_DOW
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
-# Milliseconds.
 CATCH_UP_TIMEOUT_MS: Final = 5_000  # for the replica to receive all writes, as in a cluster
 SWAP_TIMEOUT_MS: Final = 2_000  # after that, for the servers to swap their roles
 
@@ -118,7 +117,7 @@ class Handovers:
         master.flags &= ~HANDOVER
 
     def complete(self, replica: Replica) -> None:
-        """Make a replica that has taken over keep its role, if it did so by a handover."""
+        """After a handover, send the usual promotion too, which persists the replica's new role."""
         master = replica.master
         if master.has(HANDOVER):
             master.awaits_replies = True

@@ -86,7 +86,12 @@ class Hello:
 
 
 def parse_hello(payload: bytes) -> Hello | None:
-    """Parse the payload of a hello; return None if it is malformed."""
+    """Parse the payload of a hello. Return None if it is malformed.
+
+    >>> hello = parse_hello(b"10.0.0.9,26379,abc,7,cache,10.0.0.2,6379,5")
+    >>> hello.master_name, hello.master_port, hello.config_epoch
+    ('cache', 6379, 5)
+    """
     fields = payload.decode("utf-8", "replace").split(",")
     if len(fields) != FIELDS:
         return None
@@ -156,7 +161,7 @@ class Hellos:
         """Publish a hello to an instance, unless the last one has no reply yet.
 
         A master in a handover gets none: it would postpone PUBLISH, and all requests behind it.
-        Nor does a foreign server, whose own sentinels would hear it.
+        Nor does a foreign server, whose own sentinels would receive it.
         """
         link = instance.link
         is_busy = instance.hello_pending or instance.has(HANDOVER)

@@ -9,9 +9,9 @@ so unknown IDs prove nothing. A server is foreign if it has unknown IDs *and* be
 - it receives the stream of a master outside the group; or
 - it has replicas, and all of them are outside the group.
 
-The sentinels of another deployment can be heard at a reused address, too, and their master may have
-the same name. So the hello of an unknown sentinel counts only if it names a master of the group, or
-was published at a server with known IDs.
+Hellos of another deployment's sentinels can arrive from a reused address, too, and their master may
+have the same name. So the hello of an unknown sentinel counts only if it names a master of the
+group, or was published at a server with known IDs.
 
 Redis's sentinels trust the address, and every hello.
 """
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
     from sentrio.sentinel.machine.machine import Machine
 
-MAX_IDS: Final = 256  # that are remembered of one group
+MAX_IDS: Final = 256  # run IDs and replication IDs remembered per group
 
 
 class Identities:
@@ -89,7 +89,7 @@ class Identities:
         if any(self._is_member(master, host, port) for host, port in partners):
             _learn(master, ids)
             return False
-        # A master without known replicas cannot be told from one that has got its first.
+        # If no replicas are known, unknown ones prove nothing: they may be the first.
         return bool(partners) and bool(master.replicas)
 
     def _is_member(self, master: Master, host: str, port: int) -> bool:

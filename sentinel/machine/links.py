@@ -18,9 +18,9 @@ from sentrio.sentinel.machine.state import S_DOWN, Instance, InstanceLink, Maste
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import ConnectionType, Machine
 
-ATTEMPTS_BEFORE_SDOWN: Final = 4  # to connect, before a failing instance is down
-MIN_RECONNECT_INTERVAL_MS: Final = 100  # milliseconds between these attempts
-MIN_CONNECT_TIMEOUT_MS: Final = 2_000  # milliseconds that a connection may take to open
+ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
+MIN_RECONNECT_INTERVAL_MS: Final = 100  # between these attempts
+MIN_CONNECT_TIMEOUT_MS: Final = 2_000
 HELLO_CHANNEL: Final = b"__sentinel__:hello"
 
 
@@ -80,7 +80,7 @@ class Links:
                 address.ip = ip
 
     def mark_ping_pending(self, link: InstanceLink) -> None:
-        """Take note that a valid reply to PING is missing from now on, unless one already is."""
+        """Start the down-after-milliseconds countdown, unless it is already running."""
         if not link.ping_sent:
             link.ping_sent = self._machine.now
 
@@ -135,7 +135,7 @@ class Links:
         return (self._machine.command(instance, "CLIENT"), b"SETNAME", name.encode())
 
     def lost(self, link: InstanceLink, connection_type: ConnectionType, reason: str) -> None:
-        """Take note that a connection was lost, or could not be opened."""
+        """Record that a connection was lost, or could not be opened."""
         if connection_type == "commands":
             was_open = link.commands_open
             self._forget_commands(link)

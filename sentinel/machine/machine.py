@@ -10,7 +10,7 @@ sentinels in one process and in virtual time.
 Two rules hold throughout:
 
 1. State that must survive a crash is on disk before another process learns of it. A change to such
-   state sets :attr:`Machine.unsaved`. Requests passed to the outside after that, and replies to
+   state sets :attr:`Machine.unsaved`. Requests passed to the driver after that, and replies to
    clients, must not be sent before the config file has been written and flushed. So a sentinel
    never votes twice in an epoch, and never forgets an epoch that it has announced.
 2. A sentinel starts nothing while its measurement of time may be wrong. After the process was
@@ -73,8 +73,7 @@ from sentrio.sentinel.machine.state import (
     State,
 )
 
-# Milliseconds.
-TICK_MS: Final = 100  # the longest time between two ticks, unless all instances are well
+TICK_MS: Final = 100  # the longest time between two ticks, unless all instances are healthy
 STALL_THRESHOLD_MS: Final = 100  # a tick that is later than this marks no instance as down
 TICK_AFTER_STALL_MS: Final = 20  # from such a tick to the next
 
@@ -106,17 +105,17 @@ class InstanceRequest:
 
 
 class Driver:
-    """The interface by which the machine acts on the world.
+    """The machine's interface to its environment.
 
     The sentinel process implements it, and so do simulations. No method waits, and none may call
-    back into the machine before it returns. A link has two connections, its halves: "commands" and
+    back into the machine before it returns. A link has two types of connection: "commands" and
     "messages". Each is open at most once at a time.
     """
 
     def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Begin to connect to ``link.address``.
 
-        The outside reports the result by `Machine.opened` or `Machine.lost`. The machine itself
+        The driver reports the result by `Machine.opened` or `Machine.lost`. The machine itself
         then sends AUTH, CLIENT SETNAME and, on the connection for messages, SUBSCRIBE.
         """
         raise NotImplementedError
@@ -128,7 +127,7 @@ class Driver:
     def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         """Send a request, but not before all state that is unsaved now has been saved.
 
-        The outside passes each reply to `Machine.process_reply`, in order. A request gets no reply
+        The driver passes each reply to `Machine.process_reply`, in order. A request gets no reply
         if its connection is lost or closed.
         """
         raise NotImplementedError
@@ -136,7 +135,7 @@ class Driver:
     def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         """Send AUTH, CLIENT or SUBSCRIBE on the connection for messages.
 
-        The outside drops the replies. It passes published messages to `Machine.process_message`.
+        The driver drops the replies. It passes published messages to `Machine.process_message`.
         """
         raise NotImplementedError
 
@@ -147,7 +146,7 @@ class Driver:
     def resolve(self, host: str) -> str:
         """Return the IP last found for a host name, or "" if there is none. Never waits.
 
-        The outside repeats its look-ups in the background.
+        The driver repeats its look-ups in the background.
         """
         raise NotImplementedError
 
@@ -183,7 +182,7 @@ class Settings:
     """The periods and timeouts that SENTINEL DEBUG can change, in milliseconds.
 
     DEBUG writes their names with hyphens. It does not show ``election_turn``. The ``script_``
-    settings are used by the outside.
+    settings are used by the driver.
     """
 
     def __init__(self) -> None:
@@ -211,8 +210,17 @@ class Machine:
     Every call may move the deadline.
 
     A tick is due after ``TICK``, as in Redis, but an idle sentinel would spend most of its
-    processor time on waking up. So while the machine is *calm*, because all instances are well, the
-    next tick is due with the next PING. Requests that are due a little later are sent with it.
+    processor time on waking up. So while the machine is *steady*, because all instances are
+    healthy, the next tick is due with the next PING. Requests that are due a little later are sent
+    with it.
+
+    Example::
+
+        machine = Machine(State(my_id), Settings(), driver, Random())
+        machine.monitor("cache", InstanceAddress("10.0.0.2", 6379), quorum=2, now=now)
+        machine.tick(now)                      # calls driver.open() for both connections
+        machine.opened(link, "commands", now)  # calls driver.send() with PING and INFO
+        machine.process_reply(link, request, b"PONG", now)
     """
 
     def __init__(self, state: State, settings: Settings, driver: Driver, random: Random) -> None:
@@ -223,7 +231,7 @@ class Machine:
         self.now = 0  # of the last event
         self.deadline = 0  # when the next tick is due
         self._planned = 0  # when it would be due if all outstanding PINGs were answered
-        # Set by every change that must survive a crash (rule 1). The outside clears it before it
+        # Set by every change that must survive a crash (rule 1). The driver clears it before it
         # formats the state for the config file.
         self.unsaved = False
         self.tilt = False
@@ -232,7 +240,7 @@ class Machine:
         # tick. Replies may have arrived that the caller has not passed on yet, so a missing reply
         # does not mean that an instance is down.
         self.stalled = False
-        self.steady = False  # all instances were well at the last tick
+        self.steady = False  # all instances were healthy at the last tick
         # SENTINEL SIMULATE-FAILURE: crash at these points of a failover that this sentinel leads.
         self.crash_after_election = False
         self.crash_after_promotion = False
@@ -256,7 +264,7 @@ class Machine:
         self.stalled = False
         self._enter(now)
         period = self.settings.ping_period
-        # At whole periods, so that the sentinels and servers of one machine wake together.
+        # Align to whole periods, so that the processes on one host wake up together.
         self._planned = now + (TICK_AFTER_STALL_MS if self.stalled else period - now % period)
         self.deadline = self._planned
         self._ticked = now
@@ -275,7 +283,7 @@ class Machine:
 
     @property
     def early_send_ms(self) -> int:
-        """How many milliseconds before they are due requests are sent, to save another tick."""
+        """How many milliseconds early a periodic request may be sent, to save a later tick."""
         period = self.settings.ping_period
         return period * 3 // 4 if self.steady and self.now % period < TICK_MS else 0
 
@@ -342,7 +350,7 @@ class Machine:
         self.driver.emit_event("warning", "+tilt", None, "#tilt mode entered")
 
     def opened(self, link: InstanceLink, connection_type: ConnectionType, now: int) -> None:
-        """Take note that a connection begun by :meth:`Driver.open` is open."""
+        """Record that a connection begun by :meth:`Driver.open` is open."""
         self._enter(now)
         self.links.opened(link, connection_type)
         self.advance_masters(link)
@@ -350,7 +358,7 @@ class Machine:
     def lost(
         self, link: InstanceLink, connection_type: ConnectionType, reason: str, now: int
     ) -> None:
-        """Take note that a connection was lost or could not be opened.
+        """Record that a connection was lost or could not be opened.
 
         Its outstanding requests get no reply.
         """
@@ -361,7 +369,7 @@ class Machine:
         self.links.maintain(link.users[0])
         self.wake_at(now + TICK_MS)
         for instance in link.users:
-            # The loss may have begun the time after which the instance is down.
+            # The loss may have started the down-after-milliseconds countdown.
             self.wake_at(link.ping_sent + instance.options.down_after + 1)
 
     def process_reply(

@@ -40,12 +40,10 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 MAX_PENDING_COMMANDS: Final = 100  # requests without a reply, for each user of a link
-# Periods of INFO in milliseconds: of instances whose role or master is in question, of the replica
-# that is being promoted, and of replicas that are being pointed to the new master.
-BUSY_PING_PERIOD_MS: Final = 100  # of PING, while a script keeps an instance busy
-FAST_INFO_PERIOD_MS: Final = 1_000
-PROMOTION_INFO_PERIOD_MS: Final = 100
-RECONF_INFO_PERIOD_MS: Final = 200
+BUSY_PING_PERIOD_MS: Final = 100  # while a script keeps an instance busy
+FAST_INFO_PERIOD_MS: Final = 1_000  # while an instance's role or master may change
+PROMOTION_INFO_PERIOD_MS: Final = 100  # for the replica that is being promoted
+RECONF_INFO_PERIOD_MS: Final = 200  # for replicas that are being pointed to the new master
 
 
 class Monitoring:

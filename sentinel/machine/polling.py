@@ -4,16 +4,17 @@ Theory of operation.  The sentinel sends CLUSTER NODES
 
 - to every node that can be reached, every ten seconds;
 - to one of them in turn, every second, since every node soon learns of a change;
-- to all of them every second while the topology is in doubt: while a master is down, slots have no
-  owner or views differ, and for a while after an INFO or a hello has contradicted the topology;
+- to all of them every second while the topology may be changing: while a master is down, slots have
+  no owner or views differ, and for a while after an INFO or a hello has contradicted the topology;
 - to all of them five times a second while this sentinel leads a failover.
 
 CLUSTER MYSHARDID is sent once to each node, and again after the node has changed its role or
 master.
 
 A node's view counts while the node can be reached. Nodes that are not monitored as a master or
-replica are asked through a connection of their own, a probe. These are the entry, while no
-monitored node can be reached, and the nodes of shards that have no name yet.
+replica are asked through a connection of their own, a probe. These are the entry node (the one
+named in SENTINEL MONITOR-CLUSTER), while no monitored node can be reached, and the nodes of shards
+that have no name yet.
 """
 
 from __future__ import annotations
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.clusters import ClusterMonitor
     from sentrio.sentinel.machine.machine import Machine
 
-# Milliseconds.
 SLOW_PERIOD_MS: Final = 10_000
 PERIOD_MS: Final = 1_000
 FAILOVER_PERIOD_MS: Final = 200

@@ -40,8 +40,9 @@ class Promotion:
         """
         promoted = master.promoted
         assert promoted is not None
-        # The end closes the links, where the old master's demotion and the new one's CONFIG REWRITE
-        # may still wait for this sentinel's state to be saved. A later hello waits with them.
+        # Ending the failover closes the links. That would drop the old master's demotion and the
+        # new master's CONFIG REWRITE if they are still waiting for the state to be saved. The hello
+        # sent after them stays pending for as long, so `pending` reveals this.
         is_unconfirmed = master.awaits_replies and promoted.link.pending > 0
         return not left and not is_unconfirmed
 

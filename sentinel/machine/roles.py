@@ -2,7 +2,7 @@
 
 - A replica that reports the role of a master is either the one that this sentinel promotes, or it
   became a master in another way: another sentinel promoted it, or it is the old master and has just
-  restarted. This sentinel may not have received the news yet, so it waits before it makes the
+  restarted. This sentinel may not know of that failover yet, so it waits before it makes the
   instance a replica again.
 - A replica that follows another master is pointed to its own after ``failover-timeout``.
 - A master that reports the role of a replica is considered down after a while (:mod:`.failure`).
@@ -34,11 +34,8 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
 CONVERT_DELAY_PERIODS: Final = 4  # publish periods before an unexpected master is made a replica
-# Milliseconds.
 MIN_REPAIR_INTERVAL_MS: Final = 900  # between two corrections; less than the period of INFO
-PROMOTION_DETECTION_MS: Final = (
-    1_000  # in which a leader finds out that its promotion has succeeded
-)
+PROMOTION_DETECTION_MS: Final = 1_000  # for a leader to notice that its promotion succeeded
 
 
 class Roles:

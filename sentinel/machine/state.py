@@ -63,6 +63,11 @@ class InstanceAddress:
 
     ``host`` is the host as it was given, by name or by IP. ``ip`` is its IP, or "" if the name has
     not been resolved.
+
+    >>> InstanceAddress("::1", 6379).name(by_host=False)
+    '[::1]:6379'
+    >>> InstanceAddress("db", 6379, "10.0.0.2").is_same(InstanceAddress("10.0.0.2", 6379))
+    True
     """
 
     __slots__ = ("host", "ip", "port")
@@ -98,7 +103,7 @@ class InstanceLink:
     """The connections to a process: one for commands, and one for messages of its hello channel.
 
     Each :class:`Master` and :class:`Replica` has a link of its own. All :class:`Peer` records of
-    one sentinel share a link, however many masters both sentinels monitor. The outside finds its
+    one sentinel share a link, however many masters both sentinels monitor. The driver finds its
     sockets by the link's identity, so a link is never copied.
     """
 
@@ -146,8 +151,8 @@ class MonitorOptions:
 
     def __init__(self, quorum: int) -> None:
         self.quorum = quorum  # the number of sentinels that must consider a master down
-        self.down_after = DEFAULT_DOWN_AFTER_MS  # milliseconds
-        self.failover_timeout = DEFAULT_FAILOVER_TIMEOUT_MS  # milliseconds
+        self.down_after = DEFAULT_DOWN_AFTER_MS
+        self.failover_timeout = DEFAULT_FAILOVER_TIMEOUT_MS
         self.parallel_syncs = DEFAULT_PARALLEL_SYNCS  # replicas at a time
         self.reboot_down_after = 0  # milliseconds; master-reboot-down-after-period
         self.auth_user = ""
@@ -265,9 +270,10 @@ class Peer(Instance):
 
 
 def count_sentinels(peers: Iterable[Peer]) -> int:
-    """Return how many processes answer for these peers.
+    """Return the number of distinct addresses among these peers.
 
-    A sentinel that has moved to the address of another one answers for both.
+    A sentinel that has moved to another one's address replies for both records, and must be counted
+    only once.
     """
     return len(
         {(peer.address.host_for_display(by_host=False), peer.address.port) for peer in peers}
@@ -309,8 +315,8 @@ class Master(Instance):
         self.promoted: Replica | None = None  # the replica with the flag PROMOTED
         self.handover_state = ""  # master_failover_state of its INFO; "" if it has no FAILOVER
         self.handover_accepted = False  # it has answered FAILOVER with OK; valid with HANDOVER
-        self.awaits_replies = False  # to requests that were sent after the promotion
-        self.handover_ended_at = 0  # when it was a master again after that; 0: it has not been
+        self.awaits_replies = False  # requests were sent after the promotion
+        self.handover_ended_at = 0  # when INFO showed that the handover had failed; 0: it has not
         self.cluster: MonitoredCluster | None = None  # the cluster whose shard the master leads
         # For the next attempt: when it is this sentinel's turn (0: not decided yet), the number of
         # lost elections in a row, and why the last attempt ended (a constant of the election).

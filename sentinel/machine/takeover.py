@@ -5,7 +5,7 @@ view assigns to its master. The replica takes a config epoch greater than any th
 needs no votes. This needs care before and after:
 
 - Before the takeover: the replica must not take slots that its master has given away. If a reshard
-  has moved a slot and the replica has not received the news, its greater epoch would win, and the
+  has moved a slot and the replica has not learned of that yet, its greater epoch would win, and the
   slot's keys would be lost. So the sentinel asks the replica for its current view and compares it
   with the topology. While the view assigns too many slots to the master, it does not send TAKEOVER.
   If it is unclear which node is out of date, the nodes get some seconds to settle it.
@@ -46,7 +46,6 @@ from sentrio.sentinel.machine.topology import ReceivedView, count_agreeing, form
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Machine
 
-# Milliseconds.
 RETRY_INTERVAL_MS: Final = 1_000  # before a request without effect is sent again
 HANDOVER_TIMEOUT_MS: Final = 6_000  # for a manual failover; Redis aborts it after five seconds
 DISPUTE_TIMEOUT_MS: Final = 5_000  # for the nodes to settle which of them owns a slot
@@ -93,7 +92,7 @@ class ClusterPromotion(Promotion):
     # Before the takeover.
 
     def begin(self, replica: Replica) -> None:
-        """Ask the replica for its view. :meth:`advance` goes on when that has arrived."""
+        """Ask the replica for its view. :meth:`advance` continues when that has arrived."""
         master = replica.master
         cluster = master.cluster
         assert cluster is not None
@@ -110,13 +109,13 @@ class ClusterPromotion(Promotion):
     def disconnect_clients(self, replica: Replica) -> None:
         """Disconnect the clients of a former master, so that they ask the sentinels again.
 
-        They do not understand MOVED. By now, clients that do send their requests to the new master.
+        Such clients do not follow MOVED. Cluster clients have switched to the new master by now.
         """
         argv = [self._machine.command(replica, "CLIENT"), b"KILL", b"TYPE", b"normal"]
         self._machine.request(replica, argv)
 
     def advance(self, master: Master) -> None:
-        """Go on with a master's takeover. Called whenever a node has sent its view."""
+        """Advance a master's takeover. Called whenever a node has sent its view."""
         takeover = self._takeovers.get(master)
         replica = master.promoted
         cluster = master.cluster
@@ -185,7 +184,7 @@ class ClusterPromotion(Promotion):
     def _find_blocking_slots(
         self, cluster: MonitoredCluster, view: ReceivedView, age: float
     ) -> int:
-        """Return the slots for which a takeover that began ``age`` seconds ago has to wait."""
+        """Return the slots for which a takeover that began ``age`` ms ago has to wait."""
         stale = self._find_stale(cluster, view)
         return stale or (self._find_disputed(cluster, view) if age < DISPUTE_TIMEOUT_MS else 0)
 
@@ -279,8 +278,8 @@ class ClusterPromotion(Promotion):
     def _leftover_slots(self, cluster: MonitoredCluster, takeover: Takeover) -> int:
         """Return the slots that the unreachable old master still owns in the topology.
 
-        It had got them so shortly before its failure that the replica's view did not have them. The
-        replica has their keys.
+        The master gained them so shortly before its failure that the replica's view lacked them.
+        The replica has their keys.
         """
         old = cluster.topology.nodes.get(takeover.old)
         new = cluster.topology.nodes.get(takeover.new)

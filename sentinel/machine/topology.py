@@ -27,8 +27,8 @@ from typing import Final
 from sentrio.node.client.topology import NodeLine, View, parse_view
 from sentrio.node.protocol.slots import ALL_SLOTS, find_ranges
 
-# The number of views of which all lines are read. Of the others only the nodes' own lines are: in a
-# large cluster the rest would be the same again, and take much time.
+# How many views are merged in full. From the others, only each node's line about itself is used: in
+# a large cluster the remaining lines are redundant, and slow to process.
 MAX_GOSSIP_VIEWS: Final = 16
 
 
@@ -52,7 +52,11 @@ class ReceivedView(View):
 
 
 def format_slots(slots: int) -> str:
-    """Format a set of slots as CLUSTER NODES does: "0-99 200", or "" for none."""
+    """Format a set of slots as CLUSTER NODES does. Bit n stands for slot n.
+
+    >>> format_slots(0b100111)
+    '0-2 5'
+    """
     return " ".join(str(a) if a == b else f"{a}-{b}" for a, b in find_ranges(slots))
 
 

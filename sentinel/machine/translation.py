@@ -1,8 +1,8 @@
 """Addresses for clients of other networks: ``sentinel announce-for``.
 
 A sentinel knows servers by the addresses at which it reaches them. Behind address translation, some
-clients reach them at others. Each translation says so for the clients of one network, and for one
-server or for all.
+clients reach them at others. A translation maps the address for the clients of one network, and for
+one server or for all.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from sentrio.node.protocol.client_addresses import (
 class Translation:
     """The address at which the clients of a network reach a server.
 
-    Empty hosts and the port 0 are ``*`` in the statement: any server, or an address that stays.
+    Empty hosts and the port 0 are ``*`` in the statement: any server, or no change.
     """
 
     __slots__ = ("network", "server", "server_port", "host", "port")

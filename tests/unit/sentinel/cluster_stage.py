@@ -40,7 +40,7 @@ class ClusterStage(Stage):
         self.shard_ids = shard_ids or {}
         self.views: dict[str, list[Told]] = {}
         self.ports: dict[int, str] = {}
-        self.obedient = True  # whether replicas obey CLUSTER FAILOVER TAKEOVER
+        self.executes_takeover = True  # whether replicas execute CLUSTER FAILOVER TAKEOVER
         self.up = set()
         self.infos = {}
         self.pongs = {}
@@ -195,7 +195,7 @@ class ClusterStage(Stage):
         elif words[1] == "MYSHARDID":
             found = self.shard_ids.get(letter, "")
             reply = found.encode() if found else NO_SUBCOMMAND
-        elif words[1] == "FAILOVER" and self.obedient and words[2:] == ["TAKEOVER"]:
+        elif words[1] == "FAILOVER" and self.executes_takeover and words[2:] == ["TAKEOVER"]:
             self.take_over(letter)
         if port not in self.silent:
             self._answers.append((link, request, reply))

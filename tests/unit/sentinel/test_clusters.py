@@ -163,7 +163,7 @@ def test_slots_that_only_the_dead_master_had_go_to_the_new_one() -> None:
 
 def test_only_one_replica_is_told_in_an_epoch() -> None:
     stage = ClusterStage([*FIRST, told("e", 1, master="a")])
-    stage.obedient = False
+    stage.executes_takeover = False
     stage.lead("a")
     stage.run(10_000)
     counts = [stage.count_sent(letter, TAKEOVER) for letter in "ce"]
@@ -173,7 +173,7 @@ def test_only_one_replica_is_told_in_an_epoch() -> None:
 
 def test_somebody_else_has_replaced_the_master() -> None:
     stage = ClusterStage([*FIRST, told("e", 1, master="a")])
-    stage.obedient = False
+    stage.executes_takeover = False
     stage.lead("a")
     told_to = "c" if stage.count_sent("c", TAKEOVER) else "e"
     other = "e" if told_to == "c" else "c"
@@ -434,7 +434,7 @@ def test_what_is_forgotten_is_found_again() -> None:
 
 def test_nobody_takes_over_in_tilt() -> None:
     stage = ClusterStage(FIRST)
-    stage.obedient = False
+    stage.executes_takeover = False
     stage.lead("a")
     assert stage.count_sent("c", TAKEOVER) == 1
     stage.machine.report_clock_jump(stage.now)
