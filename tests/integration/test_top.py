@@ -95,7 +95,6 @@ def observe(entry: Server, act: Any, is_done: Any) -> tuple[Survey, list[Event]]
     async def run() -> Survey:
         network = SystemNetwork()
         observer = Observer(network, [Address(*entry.address)], Credentials(), 5.0)
-        observer.on_event = events.append
         with trio.fail_after(scale_timeout(LIMIT)), trio.CancelScope() as scope:
 
             def examine(survey: Survey) -> None:
@@ -105,8 +104,7 @@ def observe(entry: Server, act: Any, is_done: Any) -> tuple[Survey, list[Event]]
                 elif not pending and is_done(survey):
                     scope.cancel()
 
-            observer.on_survey = examine
-            await observer.run()
+            await observer.run(examine, events.append)
         return observer.survey
 
     return trio.run(run), events

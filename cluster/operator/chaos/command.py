@@ -15,7 +15,7 @@ import click
 
 from sentrio.cluster.operator.chaos.history import ROLES
 from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, draw_schedule
-from sentrio.cluster.operator.cli.options import encrypted, take_network
+from sentrio.cluster.operator.cli.options import authenticated, encrypted, take_network
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, Refused, run_to_end
 from sentrio.help import Command
 
@@ -161,14 +161,7 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
     help="How long the cluster may take to recover, before each fault and at the end.",
 )
 @click.option("--keep", is_flag=True, help="Do not delete the test's keys (chaos:...).")
-@click.option("--user", default="", help="The user to authenticate as.")
-@click.option(
-    "-a",
-    "--password",
-    default="",
-    envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
-    help="The nodes' password. It is safer to set SENTRIO_AUTH or REDISCLI_AUTH.",
-)
+@authenticated
 @click.option("--json", "is_json", is_flag=True, help="Print one JSON document to standard output.")
 @click.option(
     "--svg",

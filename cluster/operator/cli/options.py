@@ -45,8 +45,8 @@ def add_options(function: F, options: Sequence[Callable[[F], F]]) -> F:
     return function
 
 
-def common(function: F) -> F:
-    """Add the options that all commands have."""
+def authenticated(function: F) -> F:
+    """Add the options for a user and its password."""
     options = [
         click.option("--user", default="", help="The user to authenticate as."),
         click.option(
@@ -56,6 +56,13 @@ def common(function: F) -> F:
             envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
             help="The nodes' password. It is safer to set SENTRIO_AUTH or REDISCLI_AUTH.",
         ),
+    ]
+    return add_options(function, options)
+
+
+def common(function: F) -> F:
+    """Add the options that all commands have."""
+    options = [
         click.option("--askpass", is_flag=True, help="Ask for the password."),
         click.option(
             "--timeout",
@@ -69,7 +76,7 @@ def common(function: F) -> F:
             "--json", "as_json", is_flag=True, help="Print one JSON document to standard output."
         ),
     ]
-    return add_options(encrypted(function), options)
+    return authenticated(add_options(encrypted(function), options))
 
 
 def encrypted(function: F) -> F:

@@ -21,7 +21,7 @@ from sentrio.cluster.operator.deployment.sentinels import (
 )
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.fixing import show_findings
-from sentrio.cluster.operator.tool.membership import describe_members
+from sentrio.cluster.operator.tool.membership import describe_line, describe_members
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -129,12 +129,7 @@ async def list_nodes(fleet: Fleet, display: Display) -> Any:
 
 def _describe_absent(line: NodeLine, topology: Topology) -> dict[str, Any]:
     return {
-        "id": line.id,
-        "address": str(line.address),
-        "role": "master" if line.is_master else "replica",
-        "master": line.master or None,
-        "slots": format_ranges(line.slot_set) if line.slots else "",
-        "slots_count": line.slots.bit_count(),
+        **describe_line(line),
         "flags": sorted(line.flags - {"noflags"}),
         "reason": topology.reasons.get(line.id, ""),
     }

@@ -105,18 +105,25 @@ def describe_members(members: Any) -> list[dict[str, Any]]:
     return [describe_member(member) for member in members]
 
 
+def describe_line(line: NodeLine) -> dict[str, Any]:
+    """Return a node's line of CLUSTER NODES for `--json`."""
+    return {
+        "id": line.id,
+        "address": str(line.address),
+        "role": "master" if line.is_master else "replica",
+        "master": line.master or None,
+        "slots": format_ranges(line.slot_set) if line.slots else "",
+        "slots_count": line.slots.bit_count(),
+    }
+
+
 def describe_member(member: Member) -> dict[str, Any]:
     """Return one member for `--json`."""
-    me = member.me
     return {
-        "id": member.id,
+        **describe_line(member.me),
         "address": str(member.address),
-        "role": "master" if me.is_master else "replica",
-        "master": me.master or None,
-        "slots": format_ranges(me.slot_set) if me.slots else "",
-        "slots_count": me.slots.bit_count(),
         "keys": member.keys,
-        "epoch": me.epoch,
+        "epoch": member.me.epoch,
         "state": member.state,
     }
 

@@ -72,13 +72,18 @@ class Top(App[int]):
         Binding("r", "restart", "restart"),
     ]
 
-    def __init__(self, work: Callable[[Top], Awaitable[int]], owner: Owner | None = None) -> None:
+    def __init__(
+        self,
+        work: Callable[[Top], Awaitable[int]],
+        owner: Owner | None = None,
+        on_leave: Callable[[], None] | None = None,
+    ) -> None:
         super().__init__(driver_class=Driver, ansi_color=True)
         self.theme = "ansi-dark"
         # An owner ends its servers together with the view.
         self.bind("q", "leave", description="stop" if owner else "quit")
         self.animation_level = "none"
-        self.on_leave: Callable[[], None] = self._cancel
+        self._on_leave = on_leave or self._cancel
         self.survey = Survey(())
         self.failure: BaseException | None = None
         self._work = work
@@ -121,11 +126,10 @@ class Top(App[int]):
 
     # What the work calls
 
-    def attach(self, observer: Observer) -> None:
-        """Show what an observer sees, and enable the keys that need it."""
+    async def observe(self, observer: Observer) -> None:
+        """Run an observer until cancelled: show what it sees, and enable the keys that need it."""
         self._observer = observer
-        observer.on_survey = self.show
-        observer.on_event = self.tell
+        await observer.run(self.show, self.tell)
 
     def show(self, survey: Survey) -> None:
         """Show a survey."""
@@ -195,7 +199,7 @@ class Top(App[int]):
 
     def action_leave(self) -> None:
         """End the work, and with it the view."""
-        self.on_leave()
+        self._on_leave()
 
     async def action_quit(self) -> None:
         """Do the same at Ctrl-Q."""

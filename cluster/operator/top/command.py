@@ -95,8 +95,7 @@ def find_local_entry() -> Address:
 
 async def observe(observer: Observer, app: Top) -> int:
     """Show what the observer sees until the view is closed."""
-    app.attach(observer)
-    await observer.run()
+    await app.observe(observer)
     return EXIT_DONE
 
 
@@ -112,8 +111,7 @@ async def observe_once(observer: Observer) -> Survey:
             elif scope.deadline == math.inf:
                 scope.deadline = trio.current_time() + SENTINEL_LIMIT
 
-        observer.on_survey = examine
-        await observer.run()
+        await observer.run(examine)
     return observer.survey
 
 

@@ -43,7 +43,6 @@ class Observer:
     ``entries`` are the addresses of some of the nodes, or of a sentinel. The other servers are
     discovered, also sentinels that are not given. ``sentinels`` is how many of these there must be
     at least, and ``has_recalled`` tells whether they were asked for earlier failovers.
-    ``on_survey`` receives each survey, and ``on_event`` each event, which the surveys list, too.
     """
 
     def __init__(
@@ -58,8 +57,6 @@ class Observer:
         self.survey = Survey(())
         self.sentinels = len(sentinels)
         self.has_recalled = False
-        self.on_survey: Callable[[Survey], None] = _ignore
-        self.on_event: Callable[[Event], None] = _ignore
         self._entries = list(entries)
         self._owner = owner
         self._known_sentinels = sentinels
@@ -71,6 +68,7 @@ class Observer:
         self._recognizer = Recognizer()
         self._failovers: deque[Failover] = deque(maxlen=FAILOVERS_KEPT)
         self._events: deque[Event] = deque(maxlen=EVENTS_KEPT)
+        self._listeners: list[Callable[[Event], None]] = []
         self._news = trio.Event()
         self.has_surveyed = trio.Event()  # set with the first survey
 
@@ -119,8 +117,17 @@ class Observer:
         self.sentinels = 1
         self._entries = [master.address for master in masters]
 
-    async def run(self) -> None:
-        """Observe until the caller cancels."""
+    async def run(
+        self,
+        on_survey: Callable[[Survey], None] | None = None,
+        on_event: Callable[[Event], None] | None = None,
+    ) -> None:
+        """Observe until the caller cancels.
+
+        ``on_survey`` receives each survey, and ``on_event`` each event, which the surveys list too.
+        """
+        if on_event is not None:
+            self._listeners.append(on_event)
         try:
             async with trio.open_nursery() as nursery:
                 for address in self._entries:
@@ -137,7 +144,7 @@ class Observer:
                         # Several servers often change at the same time.
                         await trio.sleep(SETTLING)
                     self._news = trio.Event()
-                    self._update(nursery)
+                    self._update(nursery, on_survey)
         finally:
             self._fleet.close()
             self._open_fleet.close()
@@ -157,9 +164,10 @@ class Observer:
 
     def _tell(self, event: Event) -> None:
         self._events.appendleft(event)
-        self.on_event(event)
+        for listener in self._listeners:
+            listener(event)
 
-    def _update(self, nursery: trio.Nursery) -> None:
+    def _update(self, nursery: trio.Nursery, on_survey: Callable[[Survey], None] | None) -> None:
         """Discover servers, recognize failovers, and publish a survey if all nodes were asked."""
         now = trio.current_time()
         self._nodes.discover(nursery, now)
@@ -175,7 +183,8 @@ class Observer:
                 self._tell(Event(_now(), text, level))
         self.survey = replace(after, events=tuple(self._events))
         self.has_surveyed.set()
-        self.on_survey(self.survey)
+        if on_survey is not None:
+            on_survey(self.survey)
 
     def _report(self, succession: Succession) -> None:
         now = _now()
@@ -218,7 +227,3 @@ class Observer:
 
 def _now() -> dt.datetime:
     return dt.datetime.now().astimezone()
-
-
-def _ignore(_: object) -> None:
-    return None

@@ -88,8 +88,8 @@ class Foreground:
 
     def print_events(self) -> None:
         """Print a line for each event. Raises ToolError."""
-        self._observer.on_event = lambda event: self._tell(event.text)
-        trio.run(self._attend, self._tell, partial(await_answer, self._pid))
+        observe = partial(self._observer.run, on_event=lambda event: self._tell(event.text))
+        trio.run(self._attend, self._tell, partial(await_answer, self._pid), observe)
 
     def show_table(self) -> None:
         """Show the live view, whose keys also kill and start processes. Raises ToolError."""
@@ -104,18 +104,18 @@ class Foreground:
                 last = text
                 app.tell(Event(dt.datetime.now().astimezone(), text))
 
-            app.attach(self._observer)
-            await self._attend(tell, hear_answer)
+            await self._attend(tell, hear_answer, partial(app.observe, self._observer))
             return EXIT_DONE
 
-        app = Top(work, self._processes)
-        # The view also calls this when it receives a signal.
-        app.on_leave = partial(os.kill, self._pid, signal.SIGINT)
-        run_app(app)
+        # The view also leaves when it receives a signal.
+        run_app(Top(work, self._processes, on_leave=partial(os.kill, self._pid, signal.SIGINT)))
         self._tell(last)
 
     async def _attend(
-        self, tell: Tell, await_end: Callable[[socket.socket, Tell], Awaitable[Any]]
+        self,
+        tell: Tell,
+        await_end: Callable[[socket.socket, Tell], Awaitable[Any]],
+        observe: Callable[[], Awaitable[None]],
     ) -> None:
         """Observe the cluster until it stops."""
 
@@ -124,12 +124,12 @@ class Foreground:
             self._processes.look()
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._observe)
+            nursery.start_soon(self._observe, observe)
             nursery.start_soon(self._await_ready)
             await await_end(self._connected, pass_on)
             nursery.cancel_scope.cancel()
 
-    async def _observe(self) -> None:
+    async def _observe(self, observe: Callable[[], Awaitable[None]]) -> None:
         """Observe the nodes from the moment when the cluster is formed until it is stopped."""
         async with trio.open_nursery() as nursery:
 
@@ -141,7 +141,7 @@ class Foreground:
 
             nursery.start_soon(follow)
             await self._processes.formed.wait()
-            await self._observer.run()
+            await observe()
 
     async def _await_ready(self) -> None:
         with contextlib.suppress(*EXPECTED_ERRORS):

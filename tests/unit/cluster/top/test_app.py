@@ -40,8 +40,13 @@ class Scripted(Observer):
         self.requests.append((address, words))
         return SLOW_LOG if words[0] == "SLOWLOG" else b"OK"
 
-    async def run(self) -> None:
-        self.on_survey(self.survey)
+    async def run(
+        self,
+        on_survey: Callable[[Survey], None] | None = None,
+        on_event: Callable[[Event], None] | None = None,
+    ) -> None:
+        assert on_survey is not None
+        on_survey(self.survey)
         await trio.sleep_forever()
 
 
@@ -75,8 +80,7 @@ def run(
         observer = Scripted()
 
         async def observe(app: Top) -> int:
-            app.attach(observer)
-            await observer.run()
+            await app.observe(observer)
             return 0
 
         app = Top(observe, owner)
