@@ -34,7 +34,6 @@ def _bool(
     alias: str = "",
     mutable: bool = True,
     hidden: bool = False,
-    deny_loading: bool = False,
 ) -> Directive:
     return Bool(
         name,
@@ -43,7 +42,6 @@ def _bool(
         aliases=(alias,) if alias else (),
         mutable=mutable,
         hidden=hidden,
-        deny_loading=deny_loading,
         has_effect=False,
     )
 
@@ -111,11 +109,8 @@ def _enum(
     help: str,
     *,
     mutable: bool = True,
-    deny_loading: bool = False,
 ) -> Directive:
-    return Enum(
-        name, default, choices, help, mutable=mutable, deny_loading=deny_loading, has_effect=False
-    )
+    return Enum(name, default, choices, help, mutable=mutable, has_effect=False)
 
 
 SNAPSHOTS: Final[list[Directive]] = [

@@ -94,10 +94,6 @@ class SavePoints(Directive):
         assert isinstance(current, tuple)
         return value if first or not value else current + value
 
-    def ignores(self, value: Value) -> bool:
-        """Like the base method, but having no save points is never ignored."""
-        return not self.has_effect and value not in (self.default, ())
-
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
         """Return one line for each pair."""
         assert isinstance(value, tuple)

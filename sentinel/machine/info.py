@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys, list_replicas, parse_info, parse_integer
-
-RUN_ID_LENGTH: Final = 40
+from sentrio.sentinel.machine.state import RUN_ID_LENGTH
 
 
 class InstanceInfo:

@@ -720,16 +720,3 @@ def is_ip(host: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-__all__ = [
-    "HELLO_CHANNEL",
-    "TICK_MS",
-    "CommandRefused",
-    "ConnectionType",
-    "Driver",
-    "InstanceRequest",
-    "Machine",
-    "Reply",
-    "Settings",
-]

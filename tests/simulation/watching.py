@@ -13,8 +13,8 @@ from sentrio.node.protocol.words import split_words
 from sentrio.node.system.network import CONNECT_SECONDS
 from sentrio.sentinel.config_file import ConfigReader, format_state
 from sentrio.sentinel.connections import STATELESS_COMMANDS
+from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.machine import (
-    HELLO_CHANNEL,
     ConnectionType,
     Driver,
     InstanceRequest,

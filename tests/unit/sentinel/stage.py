@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from random import Random
 
 from sentrio.node.protocol.resp import Reply
+from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.machine import (
-    HELLO_CHANNEL,
     ConnectionType,
     Driver,
     InstanceRequest,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.sentinel.machine.machine import HELLO_CHANNEL
+from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.selection import select_replica
 from sentrio.sentinel.machine.state import O_DOWN, S_DOWN
 from tests.unit.sentinel.stage import IP, MASTER, Stage, master_info, replica_info, run_id

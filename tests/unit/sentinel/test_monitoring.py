@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.protocol.resp import Error
-from sentrio.sentinel.machine.machine import HELLO_CHANNEL
+from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.state import S_DOWN, SCRIPT_KILL_SENT, InstanceAddress
 from tests.unit.sentinel.stage import IP, MASTER, ME, Stage, master_info, replica_info, run_id
 
@@ -147,7 +147,7 @@ def test_who_comes_back_in_time_is_not_down() -> None:
     assert stage.events == []
 
 
-def test_a_connection_that_looks_dead_is_made_anew() -> None:
+def test_a_connection_that_looks_dead_is_reopened() -> None:
     stage = Stage(peers=0, quorum=1)
     stage.run(20_000)
     stage.silent.add(MASTER)
