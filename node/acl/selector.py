@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.acl.categories import list_categories
 from sentrio.node.protocol import pattern as glob
 
 if TYPE_CHECKING:
@@ -245,7 +245,7 @@ class Selector:
 
     def _set_category(self, word: bytes, commands: Mapping[bytes, Command]) -> None:
         category = word[2:].decode("latin-1")
-        if category not in CATEGORIES:
+        if category not in list_categories(commands):
             raise RuleError(UNKNOWN_COMMAND)
         allowed = word[:1] == b"+"
         for command in commands.values():

@@ -428,12 +428,23 @@ class Command:
 
 
 class Group:
-    """The commands of one family, in the order of their declaration."""
+    """The commands of one family, in the order of their declaration.
 
-    __slots__ = ("name", "specs")
+    ``name`` is the group in COMMAND DOCS. Redis's groups imply their ACL category. Another group
+    can put its commands into a ``category``, in lower case, which may be new: a server that
+    installs the group then has that category, too.
+    """
 
-    def __init__(self, name: str) -> None:
+    __slots__ = ("name", "category", "specs")
+
+    def __init__(self, name: str, category: str = "") -> None:
+        if category == "all" or any(each.isupper() or each.isspace() for each in category):
+            raise ValueError(
+                f"The group {name} has the invalid ACL category {category!r}: "
+                "use one word in lower case, other than 'all'"
+            )
         self.name = name
+        self.category = category
         self.specs: list[Spec] = []
 
     def command(
@@ -461,7 +472,7 @@ class Group:
         A subcommand is named ``container|subcommand``, and its arity counts both words, as in
         Redis. ``syntax`` is the list of arguments in the notation of redis.io (see :mod:`.syntax`),
         without the command's name. ``categories`` adds ACL categories to those that follow from the
-        flags and the group, or removes one ("-keyspace").
+        flags and the group, or removes one ("-keyspace"). Raises ValueError for an unknown one.
         """
 
         def declare(function: F) -> F:
@@ -529,6 +540,9 @@ class Group:
             bits |= _FLAGS[flag]
         if plain_range(keys)[3]:
             bits |= MOVABLEKEYS
+        implied = _implied_categories(bits, group, bool(function))
+        if self.category and function is not None:
+            implied.add(self.category)
         self.specs.append(
             Spec(
                 name,
@@ -542,10 +556,7 @@ class Group:
                 complexity=complexity,
                 summary=summary,
                 syntax=syntax,
-                categories=_implied_categories(bits, group, bool(function))
-                .union(categories.split())
-                .difference(word[1:] for word in categories.split() if word[0] == "-")
-                .intersection(CATEGORIES),
+                categories=self._adjust_categories(name, implied, categories),
                 tips=tips,
                 history=history,
                 deprecated_since=deprecated_since,
@@ -554,8 +565,22 @@ class Group:
             )
         )
 
+    def _adjust_categories(self, command: str, names: set[str], changes: str) -> frozenset[str]:
+        for word in changes.split():
+            category = word.removeprefix("-")
+            if category not in CATEGORIES and category != self.category:
+                raise ValueError(
+                    f"The command {command} has the unknown ACL category {category!r}: "
+                    f"correct it, or declare it with Group({self.name!r}, category={category!r})"
+                )
+            if word == category:
+                names.add(category)
+            else:
+                names.discard(category)
+        return frozenset(names)
 
-def _implied_categories(flags: int, group: str, executable: bool) -> frozenset[str]:
+
+def _implied_categories(flags: int, group: str, executable: bool) -> set[str]:
     """Return the categories that Redis derives from the flags and the group.
 
     See ``setImplicitACLCategories``.
@@ -576,7 +601,7 @@ def _implied_categories(flags: int, group: str, executable: bool) -> frozenset[s
     if flags & BLOCKING:
         found.add("blocking")
     found.add("fast" if flags & FAST else "slow")
-    return frozenset(found)
+    return found
 
 
 def wrong_arity(command: Command) -> Error:

@@ -12,7 +12,7 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.acl.categories import list_categories
 from sentrio.node.acl.user import CHANNEL, COMMAND, DATABASE, KEY, Denial, User
 from sentrio.node.acl.users import (
     BAD_NAME,
@@ -288,10 +288,11 @@ class AccessControl(Component):
         """Return names."""
         if len(argv) > 3:
             raise subcommand_error(argv)
+        categories = list_categories(self.users.commands)
         if len(argv) == 2:
-            return [name.encode() for name in CATEGORIES]
+            return [name.encode() for name in categories]
         category = argv[2].lower().decode("latin-1")
-        if category not in CATEGORIES:
+        if category not in categories:
             raise ReplyError(b"ERR Unknown category '%b'" % cut_word(argv[2]))
         return [
             each.name

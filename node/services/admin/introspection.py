@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.acl.categories import sort_categories
 from sentrio.node.engine.arguments import SYNTAX_ERROR, help_reply
 from sentrio.node.engine.command import (
     FLAG_NAMES,
@@ -362,7 +362,7 @@ def describe(command: Command) -> Reply:
         first,
         last,
         step,
-        _names([f"@{name}" for name in CATEGORIES if name in spec.categories]),
+        _names([f"@{name}" for name in sort_categories(spec.categories)]),
         SetReply([tip.encode() for tip in spec.tips]),
         SetReply([_describe_keys(keys) for keys in spec.keys]),
         subcommands,
