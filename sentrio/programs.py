@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.composition import install_cluster
-from sentrio.node.composition import compose
+from sentrio.node.composition import DATA_TYPES, compose
 from sentrio.node.config import (
     Config,
     ConfigError,
@@ -26,6 +26,7 @@ from sentrio.node.config import (
 )
 from sentrio.node.config.syntax import SENTINEL_FLAG
 from sentrio.node.engine.component import find_component
+from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.persistence.child import KIND_REWRITE, KIND_SLOTS, KIND_SNAPSHOT, Child
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server import process
@@ -90,10 +91,25 @@ class Program:
         self.mode = mode
 
 
-def run_node(arguments: Sequence[str]) -> int:
+def run_node(arguments: Sequence[str], types: Sequence[DataType] = DATA_TYPES) -> int:
     """Run `sentrio node` and return its exit code. With `--sentinel` it is a sentinel."""
     is_sentinel = SENTINEL_FLAG in map(os.fsencode, arguments)
-    return run_program(describe_sentinel() if is_sentinel else NODE, arguments)
+    return run_program(describe_sentinel() if is_sentinel else describe_node(types), arguments)
+
+
+def describe_node(types: Sequence[DataType]) -> Program:
+    """Return the program of a data node that has these types."""
+    return Program(
+        "node",
+        "server",
+        ROLE_MASTER,
+        lambda config: None,
+        refuse_statement,
+        lambda config, log, clock, network, files: compose(
+            config, log, clock, network, install_cluster, files, types=types
+        ),
+        lambda config: "cluster" if config.boolean("cluster-enabled") else "standalone",
+    )
 
 
 def run_sentinel(arguments: Sequence[str]) -> int:
@@ -386,16 +402,3 @@ def enter_directory(config: Config) -> None:
 
 def _do_nothing() -> None:
     return None
-
-
-NODE = Program(
-    "node",
-    "server",
-    ROLE_MASTER,
-    lambda config: None,
-    refuse_statement,
-    lambda config, log, clock, network, files: compose(
-        config, log, clock, network, install_cluster, files
-    ),
-    lambda config: "cluster" if config.boolean("cluster-enabled") else "standalone",
-)

@@ -13,6 +13,7 @@ from sentrio.node.types.set.value import Set
 from sentrio.node.types.stream.consumer_group import ConsumerGroup
 from sentrio.node.types.stream.value import Stream
 from sentrio.node.types.zset.value import SortedSet
+from tests.keyspaces import TYPES
 
 
 def describe_data(keyspace: Keyspace) -> dict[str, object]:
@@ -36,7 +37,8 @@ def _describe_value(value: Value) -> object:
         return list(value.items())
     if isinstance(value, Hash):
         return dict(value.items()), sorted(value.timed())
-    assert isinstance(value, Stream), f"{type(value).__name__} needs a description here"
+    if not isinstance(value, Stream):
+        return TYPES.value_digest(value)
     entries = [
         (entry.time, entry.sequence, list(entry.words))
         for block in value.blocks
