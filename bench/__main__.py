@@ -17,7 +17,13 @@ from bench.fixtures import examine_fixtures
 from bench.idle import examine_idle
 from bench.inquiries import examine_inquiries
 from bench.light_load import KEYS_EACH
-from bench.load import NEWER_TARGETS, SETTINGS, WORKLOADS, Contender, compare
+from bench.load import (
+    NEWER_TARGETS,
+    SETTINGS,
+    WORKLOADS,
+    compare,
+    start_contenders,
+)
 from bench.machine import describe
 from bench.memory import SHAPES, weigh, weigh_empty
 from bench.replication import examine_replicas, examine_replicated_writes
@@ -30,8 +36,8 @@ from bench.stalls import DEFAULT_KEYS, examine
 from bench.tls import examine_tls
 from bench.tracking import examine_tracking
 from bench.types import examine_types
+from sentrio.testing import ServerProcess
 from tests.servers import (
-    Server,
     newest_command,
     node_command,
     oracle_command,
@@ -313,6 +319,7 @@ def main(
     markdown_file: Path | None,
 ) -> None:
     """Compare our node with redis-server."""
+    ServerProcess.forks = False  # forks would share memory, and skip most of their start
     ours = shlex.split(server) if server else node_command()
     peers = _find_peers(oracle, rivals)
     if rivals:
@@ -483,11 +490,7 @@ def _measure_speed(
     beside_newer: bool,
 ) -> None:
     wanted = {name.upper() for name in commands}
-    with (
-        Server(ours, name="bench-ours") as our_server,
-        Server(theirs, name="bench") as their_server,
-    ):
-        contenders = Contender(our_server), Contender(their_server)
+    with start_contenders(ours, theirs) as contenders:
         for setting in SETTINGS:
             if settings and not any(text in setting.name for text in settings):
                 continue

@@ -17,8 +17,8 @@ import sys
 import time
 from typing import Final
 
+from sentrio.testing import ServerProcess
 from tests.installation import ROOT
-from tests.servers import Server
 from tests.wire import Client, encode
 
 RATE: Final = 20_000  # writes per second
@@ -30,7 +30,7 @@ SECONDS: Final = 3.0
 CLOCK: Final = "clock"
 
 
-def measure_age(master: Server, replica: Server) -> float:
+def measure_age(master: ServerProcess, replica: ServerProcess) -> float:
     """Return the median age of what a client reads from the replica, in milliseconds."""
     command = [sys.executable, "-m", "bench.age", str(replica.port)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as reader:

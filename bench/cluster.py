@@ -14,23 +14,23 @@ from contextlib import ExitStack
 from typing import Final
 
 from bench.duel import Duel
-from bench.fleet import PATIENCE, Member, running
 from bench.healing import examine_healing
 from bench.load import (
     KEYSPACE,
+    NAMES,
     SETTINGS,
     WORKLOADS,
+    Commands,
     Comparison,
     Contender,
     Workload,
     compare,
     processor_seconds,
 )
-from sentrio.cluster.machine.slots import key_slot
+from bench.shards import Pair, await_write
 from sentrio.node.protocol.slots import SLOTS
-from tests.replicas import wait_until
-from tests.servers import Server
-from tests.wire import Client, Error, encode
+from sentrio.testing import Cluster, ServerProcess, wait_until
+from tests.wire import Client, encode
 
 PARTS: Final = ("requests", "failover", "idle")
 HEALING: Final = "healing"  # needs root, so it runs only on request
@@ -39,12 +39,9 @@ CHECKED: Final = 0.90  # of a Redis node's requests/s
 LATER: Final = 0.5  # s more than Redis
 
 NODE_TIMEOUT: Final = 2000  # ms, where masters are killed
-POLL_SECONDS: Final = 0.005
 SIZES: Final = (3, 12, 30)
 # A new cluster gossips more than one that has existed for a while.
 SETTLING_SECONDS: Final = 5.0
-
-Commands = tuple[list[str], list[str]]
 
 
 def examine_cluster(
@@ -100,7 +97,7 @@ class _Node(Contender):
 
     def renew(self) -> None:
         super().renew()
-        with self.server.connect() as client:
+        with Client(self.server) as client:
             wait_until(lambda: "cluster_state:ok" in str(client("CLUSTER", "INFO")), "a cluster")
 
 
@@ -115,10 +112,10 @@ def _requests(
     with ExitStack() as stack:
         nodes: list[Contender] = []
         singles: list[Contender] = []
-        for name, command in zip(("bench-ours", "bench"), commands, strict=True):
-            (node,) = stack.enter_context(running(command, [SLOTS], name=name))
+        for name, command in zip(NAMES, commands, strict=True):
+            (node,) = stack.enter_context(Cluster.of([command], name=name)).form(1).nodes
             nodes.append(_Node(node))
-            singles.append(Contender(stack.enter_context(Server(command, name=name))))
+            singles.append(Contender(stack.enter_context(ServerProcess(command, name=name))))
         for workload in REQUESTS:
             checked = compare(nodes[0], nodes[1], workload, clustered, rounds, seconds)
             found.append(checked)
@@ -138,61 +135,26 @@ def _requests(
 # --- a master that is killed ----------------------------------------------------------------------
 
 
-class Shard:
-    """The shard of a cluster whose master is killed. Master and replica swap roles each time."""
-
-    def __init__(self, members: list[Member]) -> None:
-        self.master, self.replica = members[0], members[3]
-        self.replica.follow(self.master)
-        self._others = members[1:3]
-        self.taken: list[float] = []
-        self._key = next(b"%d" % n for n in range(SLOTS) if key_slot(b"%d" % n) < SLOTS // 3)
-
-    def kill(self) -> None:
-        """Kill the master, and wait until its replica accepts a write."""
-        with self.replica.connect() as client:
-            self.master.kill()
-            started = time.perf_counter()
-            while isinstance(client("SET", self._key, "written"), Error):
-                if time.perf_counter() - started > PATIENCE:
-                    raise RuntimeError("the replica has not taken over")
-                time.sleep(POLL_SECONDS)
-            self.taken.append(time.perf_counter() - started)
-
-    def revive(self) -> None:
-        """Start the killed node again, without waiting for it."""
-        self.master, self.replica = self.replica, self.master
-        self.replica.launch()
-
-    def recover(self) -> None:
-        """Wait until the killed node is a replica that all other nodes consider healthy."""
-        self.replica.await_ready()
-        wait_until(lambda: self.replica.is_synchronized, "a replica", PATIENCE)
-        name = self.replica.id
-        others = (self.master, *self._others)
-        wait_until(
-            lambda: all(one.has_replica(name) for one in others), "a whole cluster", PATIENCE
-        )
-
-
 def _fail_over(commands: Commands, times: int) -> list[Duel]:
     """Measure both clusters in turns. One recovers while the other one's master is killed."""
-    third = SLOTS // 3
-    shares = (third, third, SLOTS - 2 * third, 0)
     timeout = ("--cluster-node-timeout", str(NODE_TIMEOUT))
+    taken: tuple[list[float], list[float]] = [], []
     with ExitStack() as stack:
-        shards = [
-            Shard(stack.enter_context(running(command, shares, *timeout, name=name)))
-            for name, command in zip(("bench-ours", "bench"), commands, strict=True)
+        clusters = [
+            stack.enter_context(Cluster.of([command] * 4, *timeout, name=name))
+            for name, command in zip(NAMES, commands, strict=True)
         ]
+        pairs = [Pair(cluster.form(3, {3: 0}), 0) for cluster in clusters]
         for _ in range(times):
-            for shard in shards:
-                shard.kill()
-                shard.revive()
-            for shard in shards:
-                shard.recover()
-    middle = [statistics.median(shard.taken) for shard in shards]
-    slowest = [max(shard.taken) for shard in shards]
+            for pair, seconds in zip(pairs, taken, strict=True):
+                pair.master.kill()
+                killed_at = time.perf_counter()
+                seconds.append(await_write(pair.replica, pair.key) - killed_at)
+                pair.swap()
+            for pair in pairs:
+                pair.await_recovery()
+    middle = [statistics.median(seconds) for seconds in taken]
+    slowest = [max(seconds) for seconds in taken]
     what = f"kill -9 of a master to the first write, time-out {NODE_TIMEOUT / 1000:g} s"
     return [
         Duel(f"{what}, median of {times}", "s", middle[0], middle[1], LATER, added=True),
@@ -209,8 +171,9 @@ def _idle(commands: Commands, seconds: float) -> list[Duel]:
     for size in SIZES:
         shares = [SLOTS // size + (at < SLOTS % size) for at in range(size)]
         pair: list[float] = []
-        for name, command in zip(("bench-ours", "bench"), commands, strict=True):
-            with running(command, shares, name=name) as members:
+        for name, command in zip(NAMES, commands, strict=True):
+            with Cluster.of([command] * size, name=name) as cluster:
+                members = cluster.form(shares).nodes
                 time.sleep(SETTLING_SECONDS)
                 before = processor_seconds(members)
                 started = time.perf_counter()

@@ -11,8 +11,8 @@ import socket
 import subprocess
 import sys
 
+from sentrio.testing import ServerProcess
 from tests.installation import ROOT
-from tests.servers import Server
 
 SPARE_FILES = 100  # open files that a process needs besides the clients' sockets
 
@@ -20,7 +20,7 @@ SPARE_FILES = 100  # open files that a process needs besides the clients' socket
 class Crowd:
     """Keeps ``count`` idle clients connected to a server while the context lasts."""
 
-    def __init__(self, server: Server, count: int) -> None:
+    def __init__(self, server: ServerProcess, count: int) -> None:
         self._words = [str(server.port), str(count)]
         self._process: subprocess.Popen[str] | None = None
 

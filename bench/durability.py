@@ -19,13 +19,20 @@ from typing import Final
 import psutil
 
 from bench.duel import Duel
-from bench.load import SETTINGS, WORKLOADS, Comparison, Contender, compare, start_load
+from bench.load import (
+    SETTINGS,
+    WORKLOADS,
+    Comparison,
+    compare,
+    start_contenders,
+    start_load,
+)
 from bench.pinger import Pinger
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import Client, Error
 
 AT_ONCE: Final = 500
-PATIENCE: Final = 600.0
+TIMEOUT: Final = 600.0
 STALL_LIMIT: Final = 100.0  # ms
 # Limits of our figures beside Redis's.
 SLOWER: Final = 1.0  # seconds
@@ -104,7 +111,7 @@ def _timed(client: Client, command: str, *busy: bytes) -> float:
     while True:
         info = client("INFO", "persistence")
         taken = time.perf_counter() - started
-        if not isinstance(info, bytes) or taken > PATIENCE:
+        if not isinstance(info, bytes) or taken > TIMEOUT:
             raise RuntimeError(f"{command} did not finish in time")
         if not any(field + b":1\r\n" in info for field in busy):
             break
@@ -115,8 +122,8 @@ def _timed(client: Client, command: str, *busy: bytes) -> float:
 
 
 def _snapshot(command: list[str], requests: Requests, rounds: int) -> dict[str, float]:
-    with Server(command, "--save", "", name="bench") as server:
-        with server.connect(timeout=PATIENCE) as client:
+    with ServerProcess(command, "--save", "", name="bench") as server:
+        with Client(server, timeout=TIMEOUT) as client:
             client.send_all(requests, AT_ONCE)
             save = [_timed(client, "BGSAVE", b"rdb_bgsave_in_progress") for _ in range(rounds)]
         return {"save": statistics.median(save), "load": _load(server, rounds)}
@@ -124,21 +131,21 @@ def _snapshot(command: list[str], requests: Requests, rounds: int) -> dict[str, 
 
 def _log(command: list[str], requests: Requests, rounds: int) -> dict[str, float]:
     directives = ("--appendonly", "yes", "--save", "", "--auto-aof-rewrite-percentage", "0")
-    with Server(command, *directives, name="bench") as server:
-        with server.connect(timeout=PATIENCE) as client:
+    with ServerProcess(command, *directives, name="bench") as server:
+        with Client(server, timeout=TIMEOUT) as client:
             client.send_all(requests, AT_ONCE)
         load = _load(server, rounds)
         busy = (b"aof_rewrite_in_progress", b"aof_rewrite_scheduled")
-        with server.connect(timeout=PATIENCE) as client:
+        with Client(server, timeout=TIMEOUT) as client:
             rewrite = [_timed(client, "BGREWRITEAOF", *busy) for _ in range(rounds)]
         return {"load": load, "rewrite": statistics.median(rewrite)}
 
 
-def _load(server: Server, rounds: int) -> float:
+def _load(server: ServerProcess, rounds: int) -> float:
     """Return the duration of loading at a start, in seconds, from the server's log."""
     found = []
     for _ in range(rounds):
-        server.restart(limit=PATIENCE)
+        server.restart(TIMEOUT)
         found.append(float(_LOADED.findall(server.log)[-1]))
     return statistics.median(found)
 
@@ -152,8 +159,8 @@ def _under_writes(command: list[str], keys: int, rounds: int) -> dict[str, float
 def _save_under_writes(command: list[str], keys: int) -> tuple[float, float]:
     """Return the growth of a new server during a BGSAVE in MiB, and the longest wait in ms."""
     with (
-        Server(command, "--save", "", name="bench") as server,
-        server.connect(timeout=PATIENCE) as client,
+        ServerProcess(command, "--save", "", name="bench") as server,
+        Client(server, timeout=TIMEOUT) as client,
     ):
         client.send_all(small_strings(keys), AT_ONCE)
         process = psutil.Process(server.pid)
@@ -177,7 +184,7 @@ def _begin(client: Client) -> None:
 
 
 @contextmanager
-def _writes(server: Server, keys: int) -> Iterator[None]:
+def _writes(server: ServerProcess, keys: int) -> Iterator[None]:
     """Send SETs of random keys from several clients while the context lasts."""
     load = start_load(server.port, ["-t", "set"], clients=8, keys=keys)
     try:
@@ -211,10 +218,6 @@ def examine_logged_writes(
     for policy in ("everysec", "always"):
         directives = ("--appendonly", "yes", "--save", "", "--appendfsync", policy)
         setting = SETTINGS[0].with_name(f"50 clients, appendfsync {policy}", 0.90)
-        with (
-            Server(ours, *directives, name="bench-ours") as our_server,
-            Server(theirs, *directives, name="bench") as their_server,
-        ):
-            contenders = Contender(our_server), Contender(their_server)
+        with start_contenders(ours, theirs, *directives) as contenders:
             found.append(compare(*contenders, workload, setting, rounds, seconds))
     return found

@@ -8,7 +8,6 @@ import subprocess
 import sys
 
 from bench.stalls import Finding
-from tests.servers import environment
 
 SERVER_LIMIT = 500.0
 CLUSTER_LIMIT = 4000.0
@@ -66,7 +65,6 @@ def _measure(kind: str, rounds: int, engine: str = "sentrio") -> tuple[float, fl
             [sys.executable, "-c", _PROGRAM, kind, str(TESTS), engine],
             check=True,
             stdout=subprocess.PIPE,
-            env=environment(),
         )
         found.append(json.loads(done.stdout))
     first, clean = zip(*found, strict=True)

@@ -8,7 +8,6 @@ its own machine. The figure is the last moment at which anything was still wrong
 from __future__ import annotations
 
 import random
-import signal
 import statistics
 import threading
 import time
@@ -19,18 +18,15 @@ from functools import partial
 from typing import Final
 
 from bench.duel import Duel
-from bench.fleet import PATIENCE, Member, form
-from sentrio.cluster.machine.slots import key_slot
+from bench.load import NAMES
+from bench.shards import TIMEOUT, find_key
 from sentrio.node.client.topology import NodeLine, parse_view
-from sentrio.node.protocol.slots import SLOTS
-from tests.hosts import DROP, Guest, Host, Network, find_obstacle
-from tests.replicas import wait_until
+from sentrio.testing import Cluster, ClusterNode, wait_until
+from tests.hosts import DROP, Network, find_obstacle
 from tests.wire import Client, Closed, Error
 
 STOP: Final = "stop"
 """Stop the processes instead of cutting the network."""
-PORT: Final = 7000
-BUS_PORT: Final = 17000
 SHARDS: Final = 3
 NODE_TIMEOUT: Final = 2000  # ms
 CUT: Final = (9.0, 15.0)  # s, shortest and longest: enough for a failover
@@ -63,23 +59,13 @@ SCENARIOS: Final = (
 )
 
 
-class Node(Guest, Member):
-    """A node on a machine of its own."""
-
-    def __init__(self, command: list[str], host: Host, timeout: int, name: str) -> None:
-        directives = ("--cluster-node-timeout", str(timeout))
-        super().__init__(command, PORT, BUS_PORT, directives, name)
-        self.ip = host.ip
-        self.settle(host)
-
-
-class Lookout:
+class Prober:
     """Queries one node continuously.
 
     ``wrong_at`` is the last time at which each aspect was wrong (monotonic seconds).
     """
 
-    def __init__(self, member: Node, keys: dict[bytes, bytes]) -> None:
+    def __init__(self, member: ClusterNode, keys: dict[bytes, bytes]) -> None:
         self._member = member
         self._keys = keys
         self._stopped = False
@@ -98,7 +84,7 @@ class Lookout:
         while not self._stopped:
             try:
                 if client is None:
-                    client = self._member.connect(timeout=LIMIT)
+                    client = Client(self._member, timeout=LIMIT)
                 wrong = self._find_wrong(client)
             except (OSError, Closed):
                 client, wrong = None, list(ASPECTS)
@@ -167,45 +153,37 @@ def find_problem(lines: list[NodeLine]) -> str:
     return ""
 
 
-class Cluster:
+class HostedCluster:
     """Three masters with a replica each, every node on its own machine."""
 
     def __init__(self, stack: ExitStack, command: list[str], timeout: int, name: str) -> None:
         self.name = name
         self.network = stack.enter_context(Network(2 * SHARDS))
-        self.members = [
-            Node(command, host, timeout, f"{name}-{at}")
-            for at, host in enumerate(self.network.hosts)
-        ]
-        for member in self.members:
-            stack.callback(member.stop)
-            member.launch()
-        for member in self.members:
-            member.await_ready(PATIENCE)
-        share = SLOTS // SHARDS
-        form(self.members, [share, share, SLOTS - 2 * share, 0, 0, 0])
-        for master, replica in self.shards:
-            replica.follow(master)
-        self._stopped: list[Node] = []
+        commands = [command] * (2 * SHARDS)
+        cluster = Cluster.of(commands, "--cluster-node-timeout", str(timeout), name=name)
+        self.members = cluster.nodes
+        self._hosts = dict(zip(self.members, self.network.hosts, strict=True))
+        for member, host in self._hosts.items():
+            host.admit(member)
+        stack.enter_context(cluster).form(SHARDS, {SHARDS + at: at for at in range(SHARDS)})
+        self._stopped: list[ClusterNode] = []
         self.keys: dict[bytes, bytes] = {}
         for at in range(SHARDS):
-            key = next(
-                b"%d" % n for n in range(SLOTS) if min(key_slot(b"%d" % n) // share, 2) == at
-            )
+            key = find_key(at)
             self.keys[key] = b"value of " + key
-            with self.members[at].connect() as client:
+            with Client(self.members[at]) as client:
                 client("SET", key, self.keys[key])
-                if client("WAIT", 1, int(PATIENCE * 1000)) != 1:
+                if client("WAIT", 1, int(TIMEOUT * 1000)) != 1:
                     raise RuntimeError("a replica does not acknowledge writes")
-        self.lookouts: list[Lookout] = []
+        self.probers: list[Prober] = []
 
     @property
-    def shards(self) -> list[tuple[Node, Node]]:
+    def shards(self) -> list[tuple[ClusterNode, ClusterNode]]:
         """The master and the replica of each shard."""
         found = []
         for at in range(SHARDS):
             pair = self.members[at], self.members[at + SHARDS]
-            is_master = pair[0].fields("INFO", "replication")["role"] == "master"
+            is_master = pair[0].info("replication")["role"] == "master"
             found.append(pair if is_master else pair[::-1])
         return found
 
@@ -217,26 +195,24 @@ class Cluster:
         if way == STOP:
             self._stopped = side
             for member in side:
-                assert member.process is not None
-                member.process.send_signal(signal.SIGSTOP)
+                member.pause()
         else:
-            self.network.cut([member.host for member in side], way)
+            self.network.cut([self._hosts[member] for member in side], way)
 
     def heal(self) -> float:
         """End the partition, start to query all nodes, and return the time."""
         if self._stopped:
             for member in self._stopped:
-                assert member.process is not None
-                member.process.send_signal(signal.SIGCONT)
+                member.resume()
             self._stopped = []
         else:
             self.network.heal()
         healed_at = time.monotonic()
-        self.lookouts = [Lookout(member, self.keys) for member in self.members]
+        self.probers = [Prober(member, self.keys) for member in self.members]
         return healed_at
 
     def wrong_at(self, aspect: str) -> float:
-        return max(lookout.wrong_at[aspect] for lookout in self.lookouts)
+        return max(prober.wrong_at[aspect] for prober in self.probers)
 
     def is_calm(self) -> bool:
         """Return whether nothing has been wrong for a while."""
@@ -244,7 +220,7 @@ class Cluster:
 
 
 def measure(
-    clusters: Sequence[Cluster], scenario: Scenario, way: str, seconds: float
+    clusters: Sequence[HostedCluster], scenario: Scenario, way: str, seconds: float
 ) -> list[dict[str, float]]:
     """Partition all clusters for ``seconds``.
 
@@ -260,8 +236,8 @@ def measure(
         wait_until(cluster.is_calm, f"a healed {cluster.name}", LIMIT, 0.1)
         found.append({each: max(0.0, cluster.wrong_at(each) - healed_at) for each in ASPECTS})
     for cluster in clusters:
-        for lookout in cluster.lookouts:
-            lookout.stop()
+        for prober in cluster.probers:
+            prober.stop()
     return found
 
 
@@ -274,8 +250,8 @@ def examine_healing(commands: Sequence[list[str]], times: int) -> list[Duel]:
     duels: list[Duel] = []
     with ExitStack() as stack:
         clusters = [
-            Cluster(stack, command, NODE_TIMEOUT, name)
-            for name, command in zip(("bench-ours", "bench"), commands, strict=True)
+            HostedCluster(stack, command, NODE_TIMEOUT, name)
+            for name, command in zip(NAMES, commands, strict=True)
         ]
         for scenario in SCENARIOS:
             runs = [measure(clusters, scenario, DROP, draw.uniform(*CUT)) for _ in range(times)]

@@ -22,8 +22,8 @@ from typing import Any, Final
 import psutil
 
 from bench.duel import Duel
-from tests.sentinels import Sentinel
-from tests.servers import SENTRIO, Server, environment
+from bench.load import Commands
+from sentrio.testing import SENTRIO, SentinelProcess, ServerProcess
 
 SENTINELS: Final = 3
 QUORUM: Final = 2
@@ -33,8 +33,6 @@ STARTS: Final = 9
 MEGABYTE: Final = 1 << 20
 HIGHEST_MEMORY: Final = 28.0
 """Megabytes that an idle node may use."""
-
-Commands = tuple[list[str], list[str]]
 
 
 def examine_idle(servers: Commands, sentinel: list[str], seconds: float) -> list[Duel]:
@@ -78,15 +76,11 @@ def _up(node: list[str], sentinels: int) -> Iterator[dict[str, Any]]:
         options = ["--node-command", shlex.join(node), "--sentinels", str(sentinels)]
         command = [*program, "up", "--wait", "--json", "--port", "auto", *where, *options]
         try:
-            done = subprocess.run(
-                command, check=True, stdout=subprocess.PIPE, cwd=folder, env=environment()
-            )
+            done = subprocess.run(command, check=True, stdout=subprocess.PIPE, cwd=folder)
             yield json.loads(done.stdout)
         finally:
             down = [*program, "down", *where]
-            subprocess.run(
-                down, check=False, stdout=subprocess.DEVNULL, cwd=folder, env=environment()
-            )
+            subprocess.run(down, check=False, stdout=subprocess.DEVNULL, cwd=folder)
 
 
 def _find_processes(document: dict[str, Any]) -> list[psutil.Process]:
@@ -95,7 +89,9 @@ def _find_processes(document: dict[str, Any]) -> list[psutil.Process]:
     return [psutil.Process(each["process_id"]) for each in (document, *servers)]
 
 
-def _monitor(stack: ExitStack, command: list[str], document: dict[str, Any]) -> list[Sentinel]:
+def _monitor(
+    stack: ExitStack, command: list[str], document: dict[str, Any]
+) -> list[SentinelProcess]:
     """Start sentinels of Redis, which monitor the cluster's masters one by one."""
     masters = [node for node in document["nodes"] if node["role"] == "master"]
     statements = [
@@ -103,7 +99,7 @@ def _monitor(stack: ExitStack, command: list[str], document: dict[str, Any]) -> 
         for at, master in enumerate(masters)
     ]
     return [
-        stack.enter_context(Sentinel(command, statements, name=f"bench-sentinel-{at}"))
+        stack.enter_context(SentinelProcess(command, statements, name=f"bench-sentinel-{at}"))
         for at in range(SENTINELS)
     ]
 
@@ -114,7 +110,7 @@ def _view(document: dict[str, Any]) -> Iterator[psutil.Process]:
     address = f"{document['connect']['host']}:{document['connect']['port']}"
     program = [*SENTRIO, "top", address]
     master, terminal = pty.openpty()
-    variables = {**environment(), "TERM": "xterm-256color", "COLUMNS": "100", "LINES": "30"}
+    variables = {**os.environ, "TERM": "xterm-256color", "COLUMNS": "100", "LINES": "30"}
     viewer = subprocess.Popen(
         program,
         stdin=terminal,
@@ -164,11 +160,11 @@ def _measure_start(command: list[str]) -> tuple[float, float]:
     """Return the processor time and the time until a server answers, in milliseconds (medians)."""
     spent, waited = [], []
     for _ in range(STARTS):
-        server = Server(command, name="bench-start")
+        server = ServerProcess(command, name="bench-start")
         began = time.perf_counter()
         server.launch()
         try:
-            server.await_ready()
+            server.wait_until_ready()
             waited.append((time.perf_counter() - began) * 1000)
             spent.append(_add_up([psutil.Process(server.pid)]) * 1000)
         finally:

@@ -20,10 +20,9 @@ import hiredis
 
 from bench.crowd import SPARE_FILES, Crowd, allow_files
 from bench.duel import Duel
-from bench.fleet import running
-from sentrio.node.protocol.slots import SLOTS
-from tests.servers import Server
-from tests.wire import encode
+from bench.load import NAMES, Commands
+from sentrio.testing import Cluster, ServerProcess
+from tests.wire import Client, encode
 
 LIMIT: Final = 1.5  # of Redis's processor time
 CROWDS: Final = (10, 10_000)
@@ -31,8 +30,6 @@ RANGES: Final = (2, 4096)
 SHARE: Final = 10  # a figure is measured for a round's length divided by this
 TURNS: Final = 8
 FEWEST_CALLS: Final = 5
-
-Commands = tuple[list[str], list[str]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,8 +100,8 @@ class ProcessorClock:
 class Asker:
     """A client that repeats a request to one server."""
 
-    def __init__(self, server: Server) -> None:
-        self._client = server.connect(timeout=60.0)
+    def __init__(self, server: ServerProcess) -> None:
+        self._client = Client(server, timeout=60.0)
         self._clock = ProcessorClock(server.pid)
         self._replies = 1  # expected for each request
 
@@ -183,9 +180,9 @@ def _ask_crowded(commands: Commands, count: int, seconds: float) -> Round:
     """Measure both servers with ``count`` clients, including the one that sends the requests."""
     room = ("--maxclients", str(count + SPARE_FILES))
     with ExitStack() as stack:
-        servers: list[Server] = []
-        for name, command in zip(("bench-ours", "bench"), commands, strict=True):
-            server = stack.enter_context(Server(command, *room, name=name))
+        servers: list[ServerProcess] = []
+        for name, command in zip(NAMES, commands, strict=True):
+            server = stack.enter_context(ServerProcess(command, *room, name=name))
             stack.enter_context(Crowd(server, count - 1))
             servers.append(server)
         return [
@@ -198,16 +195,16 @@ def _ask_cluster(commands: Commands, ranges: int, seconds: float) -> Round:
     """Measure a node of two clusters, each with two masters and ``ranges`` ranges of slots."""
     with ExitStack() as stack:
         nodes = [
-            stack.enter_context(
-                running(command, [SLOTS // 2, SLOTS // 2], name=name, stripes=ranges // 2)
-            )[0]
-            for name, command in zip(("bench-ours", "bench"), commands, strict=True)
+            stack.enter_context(Cluster.of([command] * 2, name=name)).form(2, stripes=ranges // 2)[
+                0
+            ]
+            for name, command in zip(NAMES, commands, strict=True)
         ]
         return [pair for _, pair in _take_turns(nodes, CLUSTER_INQUIRIES, seconds)]
 
 
 def _take_turns(
-    servers: Iterable[Server], inquiries: Iterable[Inquiry], seconds: float
+    servers: Iterable[ServerProcess], inquiries: Iterable[Inquiry], seconds: float
 ) -> Iterator[tuple[Inquiry, tuple[float, float]]]:
     ours, theirs = (Asker(server) for server in servers)
     for inquiry in inquiries:

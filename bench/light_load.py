@@ -14,19 +14,19 @@ from typing import Final
 
 from bench.pinger import Waiter, measure
 from sentrio.cluster.machine.slots import key_slot
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import Client, Error
 
 PAUSE: Final = 0.002  # s between two requests
 KEYS_EACH: Final = 100  # keys in a slot
 REDIRECTIONS: Final = 16
-PATIENCE: Final = 60.0
+TIMEOUT: Final = 60.0
 
 
 class LightLoad(Waiter):
     """Reads and writes the keys of a cluster's first ``slots``."""
 
-    def __init__(self, members: Sequence[Server], slots: int) -> None:
+    def __init__(self, members: Sequence[ServerProcess], slots: int) -> None:
         super().__init__("bench.light_load", slots, *[member.port for member in members])
 
 
@@ -52,7 +52,7 @@ class _Reader:
     """Follows MOVED and ASK, as cluster clients do."""
 
     def __init__(self, slots: int, ports: Sequence[int]) -> None:
-        self._clients = {port: Client(("127.0.0.1", port), timeout=PATIENCE) for port in ports}
+        self._clients = {port: Client(("127.0.0.1", port), timeout=TIMEOUT) for port in ports}
         self._first = ports[0]
         self._tags = find_tags(slots)
         self._where: dict[bytes, int] = {}

@@ -13,15 +13,20 @@ import shutil
 import statistics
 import subprocess
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 import psutil
 
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import Client, Error
 
+Commands = tuple[list[str], list[str]]
+"""The commands that start our server and theirs."""
+
+NAMES: Final = ("bench-ours", "bench")
 KEYSPACE: Final = 100_000
 MOST_PRELOADED: Final = 1_000_000
 CALIBRATION: Final = 5_000
@@ -208,9 +213,8 @@ class Comparison:
 class Contender:
     """A server that is being measured."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: ServerProcess) -> None:
         self.server = server
-        self.process = psutil.Process(server.pid)
         # Words that make redis-benchmark connect in another way than to the server's port.
         self.options: list[str] = []
 
@@ -231,7 +235,6 @@ class Contender:
         lives.
         """
         self.server.restart()
-        self.process = psutil.Process(self.server.pid)
 
     def run(self, workload: Workload, setting: Setting, count: int) -> Figures:
         """Run one round on an empty server."""
@@ -239,7 +242,7 @@ class Contender:
 
     def prepare(self, workload: Workload, count: int) -> int:
         """Replace the data by the workload's. Return for how many of the requests they suffice."""
-        with self.server.connect(timeout=120.0) as client:
+        with Client(self.server, timeout=120.0) as client:
             must(client("FLUSHALL"))
             settle(client)
             if workload.preload is not None:
@@ -248,9 +251,9 @@ class Contender:
 
     def send(self, workload: Workload, setting: Setting, count: int) -> Figures:
         """Send ``count`` requests, and return their figures."""
-        before = self._cpu()
+        before = processor_seconds([self.server])
         row = _benchmark(self.server.port, workload, setting, count, self.options)
-        spent = self._cpu() - before
+        spent = processor_seconds([self.server]) - before
         return Figures(
             rate=float(row["rps"]),
             p50=float(row["p50_latency_ms"]),
@@ -258,12 +261,20 @@ class Contender:
             cpu=spent / count * 1e6,
         )
 
-    def _cpu(self) -> float:
-        times = self.process.cpu_times()
-        return float(times.user + times.system)
+
+@contextmanager
+def start_contenders(
+    ours: list[str], theirs: list[str], *directives: str
+) -> Iterator[tuple[Contender, Contender]]:
+    """Run our server and theirs with the same directives."""
+    with (
+        ServerProcess(ours, *directives, name=NAMES[0]) as our_server,
+        ServerProcess(theirs, *directives, name=NAMES[1]) as their_server,
+    ):
+        yield Contender(our_server), Contender(their_server)
 
 
-def processor_seconds(servers: Sequence[Server]) -> float:
+def processor_seconds(servers: Sequence[ServerProcess]) -> float:
     """Return the processor time that all the servers together have used so far."""
     times = [psutil.Process(server.pid).cpu_times() for server in servers]
     return float(sum(each.user + each.system for each in times))

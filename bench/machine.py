@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 from tests.installation import ROOT
-from tests.servers import environment
 
 
 def describe(ours: list[str], *theirs: list[str]) -> dict[str, Any]:
@@ -48,7 +47,6 @@ def _output(command: list[str]) -> str:
             check=False,
             # Not in the checkout, whose modules would be imported instead of the installed ones.
             cwd=tempfile.gettempdir(),
-            env=environment(),
         )
     except OSError:
         return ""

@@ -14,7 +14,7 @@ import psutil
 from bench.duel import Duel
 from bench.load import must
 from sentrio.node.protocol.resp import encode_request
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import Client
 
 PER_COMMAND: Final = 100
@@ -173,7 +173,7 @@ def _encode_batches(shape: Shape, count: int) -> list[list[bytes]]:
 
 def _grow(command: list[str], batches: list[list[bytes]], count: int) -> Growth:
     """Start a server, add ``count`` elements, and return its growth."""
-    with Server(command, name="bench") as server, server.connect(timeout=300.0) as client:
+    with ServerProcess(command, name="bench") as server, Client(server, timeout=300.0) as client:
         process = psutil.Process(server.pid)
         rss, used = process.memory_info().rss, used_memory(client)
         for batch in batches:
@@ -200,7 +200,7 @@ def weigh_empty(ours: list[str], theirs: list[str], rounds: int) -> Duel:
     """Return the resident memory of both servers without data: medians of as many processes."""
     with ExitStack() as stack:
         kinds = [
-            [stack.enter_context(Server(command, name="bench")) for _ in range(rounds)]
+            [stack.enter_context(ServerProcess(command, name="bench")) for _ in range(rounds)]
             for command in (ours, theirs)
         ]
         time.sleep(SETTLING_SECONDS)

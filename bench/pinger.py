@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.testing import ServerProcess
 from tests.installation import ROOT
-from tests.servers import Server
 from tests.wire import Client
 
 # The pause between two requests in seconds. Without one, the client would take a processor from the
@@ -53,7 +53,7 @@ class Waiter:
 class Pinger(Waiter):
     """Pings a server."""
 
-    def __init__(self, server: Server, pause: float = PAUSE) -> None:
+    def __init__(self, server: ServerProcess, pause: float = PAUSE) -> None:
         super().__init__("bench.pinger", server.port, pause)
 
 

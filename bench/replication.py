@@ -11,7 +11,7 @@ import random
 import socket
 import statistics
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import BinaryIO, Final
 
@@ -24,6 +24,7 @@ from bench.load import (
     KEYSPACE,
     SETTINGS,
     WORKLOADS,
+    Commands,
     Comparison,
     Contender,
     Figures,
@@ -32,10 +33,12 @@ from bench.load import (
     compare,
     processor_seconds,
 )
-from tests.servers import Server
-from tests.wire import Client, Error, encode
+from sentrio.node.client.info import parse_info
+from sentrio.testing import ServerProcess, wait_until
+from sentrio.testing.waiting import poll
+from tests.wire import Client, encode
 
-PATIENCE: Final = 600.0
+TIMEOUT: Final = 600.0
 POLL_SECONDS: Final = 0.005
 REPLICAS: Final = 2
 LAST: Final = 19  # the niceness of replicas that yield
@@ -47,8 +50,6 @@ APPLIED: Final = 0.35  # of a Redis replica's requests/s
 MASTER: Final = ("--repl-diskless-sync-delay", "0", "--save", "")
 # A snapshot without keys: magic and version, the end mark, no checksum.
 NOTHING: Final = b"REDIS0009\xff" + bytes(8)
-
-Commands = tuple[list[str], list[str]]
 
 
 def examine_replicated_writes(
@@ -80,11 +81,11 @@ def _synchronize(commands: Commands, keys: int, rounds: int) -> list[Duel]:
     """Measure full resyncs between servers of the same kind and of different kinds."""
     ours, theirs = commands
     with (
-        Server(ours, *MASTER, name="bench-ours") as our_master,
-        Server(theirs, *MASTER, name="bench") as their_master,
+        ServerProcess(ours, *MASTER, name="bench-ours") as our_master,
+        ServerProcess(theirs, *MASTER, name="bench") as their_master,
     ):
         for master in (our_master, their_master):
-            with master.connect(timeout=PATIENCE) as client:
+            with Client(master, timeout=TIMEOUT) as client:
                 client.send_all(small_strings(keys))
         pairs = ((our_master, ours), (our_master, theirs), (their_master, ours))
         found: list[list[float]] = [[] for _ in range(len(pairs) + 1)]
@@ -99,42 +100,21 @@ def _synchronize(commands: Commands, keys: int, rounds: int) -> list[Duel]:
     return [Duel(name, "s", taken, redis, SLOWER) for name, taken in zip(names, each, strict=True)]
 
 
-def _follow(command: list[str], master: Server, keys: int) -> float:
+def _follow(command: list[str], master: ServerProcess, keys: int) -> float:
     """Return the seconds from REPLICAOF until a new replica has all data."""
     with (
-        Server(command, name="bench-replica") as replica,
-        replica.connect(timeout=PATIENCE) as client,
+        ServerProcess(command, name="bench-replica") as replica,
+        Client(replica, timeout=TIMEOUT) as client,
     ):
         started = time.perf_counter()
         client("REPLICAOF", "127.0.0.1", master.port)
-        _await(lambda: _replication(client).get("master_link_status") == "up", POLL_SECONDS)
+        for _ in poll(TIMEOUT, POLL_SECONDS):
+            if parse_info(client("INFO", "replication")).get("master_link_status") == "up":
+                break
         taken = time.perf_counter() - started
         if client("DBSIZE") != keys:
             raise RuntimeError("the replica lacks data")
         return taken
-
-
-def _point(replica: Server, port: int) -> None:
-    """Make a server the replica of the master at ``port``."""
-    with replica.connect() as client:
-        client("REPLICAOF", "127.0.0.1", port)
-
-
-def _replication(client: Client) -> dict[str, str]:
-    """Return the fields of INFO replication, or none while the server is loading."""
-    text = client("INFO", "replication")
-    if isinstance(text, Error):
-        return {}
-    assert isinstance(text, bytes)
-    return dict(line.split(":", 1) for line in text.decode().splitlines() if ":" in line)
-
-
-def _await(true: Callable[[], bool], pause: float) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not true():
-        if time.monotonic() > deadline:
-            raise RuntimeError("the replica did not finish in time")
-        time.sleep(pause)
 
 
 # --- a replica that applies a stream --------------------------------------------------------------
@@ -145,7 +125,7 @@ class ScriptedMaster:
 
     def __init__(self) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
-        self._listener.settimeout(PATIENCE)
+        self._listener.settimeout(TIMEOUT)
         self._sock: socket.socket | None = None
         self._requests: Iterator[list[bytes]] = iter(())
 
@@ -166,7 +146,7 @@ class ScriptedMaster:
     def admit(self) -> None:
         """Wait until a replica has loaded the snapshot and is ready for the stream."""
         self._sock, _ = self._listener.accept()
-        self._sock.settimeout(PATIENCE)
+        self._sock.settimeout(TIMEOUT)
         self._requests = _read_requests(self._sock.makefile("rb"))
         for words in self._requests:
             name = words[0].upper()
@@ -213,8 +193,11 @@ def _apply(commands: Commands, count: int, rounds: int) -> list[Duel]:
     costs: tuple[list[float], list[float]] = ([], [])
     for _ in range(rounds):
         for at, command in enumerate(commands):
-            with ScriptedMaster() as master, Server(command, name="bench-replica") as replica:
-                _point(replica, master.port)
+            with (
+                ScriptedMaster() as master,
+                ServerProcess(command, name="bench-replica") as replica,
+            ):
+                replica.call("REPLICAOF", "127.0.0.1", master.port)
                 master.admit()
                 before = processor_seconds([replica])
                 taken = master.stream(data)
@@ -242,7 +225,9 @@ class Leader(Contender):
     run counts; the one before it is to warm up.
     """
 
-    def __init__(self, server: Server, replicas: list[Server], yielding: bool) -> None:
+    def __init__(
+        self, server: ServerProcess, replicas: list[ServerProcess], yielding: bool
+    ) -> None:
         super().__init__(server)
         self.replicas = replicas
         self.yielding = yielding
@@ -252,13 +237,12 @@ class Leader(Contender):
         super().renew()
         for replica in self.replicas:
             replica.restart()
-            _point(replica, self.server.port)
+            replica.call("REPLICAOF", "127.0.0.1", self.server.port)
         self.await_replicas()
 
     def await_replicas(self) -> None:
         """Wait until all replicas receive the stream."""
-        with self.server.connect() as client:
-            _await(lambda: _online(client) == len(self.replicas), POLL_SECONDS)
+        wait_until(lambda: _online(self.server) == len(self.replicas), "the replicas", TIMEOUT)
         if self.yielding:
             for replica in self.replicas:
                 psutil.Process(replica.pid).nice(LAST)
@@ -266,7 +250,7 @@ class Leader(Contender):
     def send(self, workload: Workload, setting: Setting, count: int) -> Figures:
         before = processor_seconds(self.replicas)
         figures = super().send(workload, setting, count)
-        with self.server.connect(timeout=PATIENCE) as client:
+        with Client(self.server, timeout=TIMEOUT) as client:
             if self.replicas and client("WAIT", len(self.replicas), 0) != len(self.replicas):
                 raise RuntimeError("a replica has disconnected")
         if self.replicas:
@@ -280,19 +264,19 @@ def _leader(command: list[str], replica: list[str], count: int, yielding: bool) 
     """Start a master with ``count`` synchronized replicas."""
     with ExitStack() as stack:
         name = "bench-ours" if command is not replica else "bench"
-        master = stack.enter_context(Server(command, *MASTER, name=name))
+        master = stack.enter_context(ServerProcess(command, *MASTER, name=name))
         replicas = []
         for _ in range(count):
-            replicas.append(stack.enter_context(Server(replica, name="bench-replica")))
-            _point(replicas[-1], master.port)
+            replicas.append(stack.enter_context(ServerProcess(replica, name="bench-replica")))
+            replicas[-1].call("REPLICAOF", "127.0.0.1", master.port)
         leader = Leader(master, replicas, yielding)
         leader.await_replicas()
         yield leader
 
 
-def _online(client: Client) -> int:
+def _online(master: ServerProcess) -> int:
     """Return the number of replicas that receive the stream."""
-    return sum("state=online" in value for value in _replication(client).values())
+    return sum("state=online" in value for value in master.info("replication").values())
 
 
 def _throughput(

@@ -17,14 +17,13 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from bench.duel import Duel
-from bench.fleet import PATIENCE, Member, running
 from bench.light_load import KEYS_EACH, PAUSE, LightLoad, find_tags, make_key
 from bench.pinger import Pinger
+from bench.shards import TIMEOUT
 from sentrio.cluster.operator.deployment.slot_jobs import VALKEY
 from sentrio.node.protocol.slots import SLOTS
-from tests.replicas import wait_until
-from tests.servers import Server, environment
-from tests.wire import Error
+from sentrio.testing import Cluster, ClusterNode, ServerProcess, wait_until
+from tests.wire import Client, Error
 
 LONGEST_WAIT: Final = 10.0  # ms
 
@@ -49,7 +48,7 @@ KEY_BY_KEY: Final = 10  # slots that move key by key are fewer by this factor
 RESHARD_SECONDS: Final = 300.0
 POLL_SECONDS: Final = 0.005
 
-Way = Callable[[Member, Member, int], None]
+Way = Callable[[ClusterNode, ClusterNode, int], None]
 """Moves the first slots, as many as the number says, from one master to another."""
 
 
@@ -73,13 +72,13 @@ def _small_keys(tags: Sequence[bytes]) -> Iterator[list[bytes]]:
 class _Shards:
     """Three masters of one kind. The first slots belong to one of the first two, with all keys."""
 
-    def __init__(self, members: Sequence[Member], slots: int, idle: Server) -> None:
+    def __init__(self, members: Sequence[ClusterNode], slots: int, idle: ServerProcess) -> None:
         self.members = members
         self._idle = idle
         self.slots = slots
         self.keys = slots * KEYS_EACH
         self._source, self._target, _ = members
-        with self._source.connect(timeout=PATIENCE) as client:
+        with Client(self._source, timeout=TIMEOUT) as client:
             client.send_all(_small_keys(find_tags(slots)))
 
     def move(self, way: Way) -> Figures:
@@ -90,8 +89,8 @@ class _Shards:
             way(source, target, self.slots)
             seconds = time.perf_counter() - started
             # After whole slots have moved, their old owner deletes the keys bit by bit.
-            wait_until(partial(_is_empty, source), "an empty node", PATIENCE)
-        if target.do("DBSIZE") != self.keys:
+            wait_until(partial(_is_empty, source), "an empty node", TIMEOUT)
+        if target.call("DBSIZE") != self.keys:
             raise RuntimeError("not all keys have been moved")
         self._source, self._target = target, source
         return Figures(self.keys / seconds, load.longest, noise.longest)
@@ -113,12 +112,13 @@ def examine_resharding(
     by_tool = _by_tool(ours)
     found: dict[str, list[Figures]] = {}
     with ExitStack() as stack:
-        idle = stack.enter_context(Server(theirs, name="bench-idle"))
+        idle = stack.enter_context(ServerProcess(theirs, name="bench-idle"))
 
         def start(command: list[str], slots: int, name: str) -> _Shards:
             # Each master keeps a slot: without any, it would become a replica.
             shares = (slots + 1, 1, SLOTS - slots - 2)
-            return _Shards(stack.enter_context(running(command, shares, name=name)), slots, idle)
+            cluster = stack.enter_context(Cluster.of([command] * 3, name=name))
+            return _Shards(cluster.form(shares).nodes, slots, idle)
 
         node = start(ours, many, "bench-ours")
         redis = start(theirs, few, "bench")
@@ -157,11 +157,11 @@ def examine_resharding(
     return duels
 
 
-def _is_empty(member: Member) -> bool:
-    return member.do("DBSIZE") == 0
+def _is_empty(member: ClusterNode) -> bool:
+    return not member.call("DBSIZE")
 
 
-def _by_redis_cli(source: Member, target: Member, slots: int) -> None:
+def _by_redis_cli(source: ClusterNode, target: ClusterNode, slots: int) -> None:
     """Run ``redis-cli --cluster reshard``."""
     program = shutil.which("redis-cli")
     if program is None:
@@ -171,9 +171,9 @@ def _by_redis_cli(source: Member, target: Member, slots: int) -> None:
     _run([program, *words, "--cluster-slots", str(slots)])
 
 
-def _by_nodes(source: Member, target: Member, slots: int) -> None:
+def _by_nodes(source: ClusterNode, target: ClusterNode, slots: int) -> None:
     """Send CLUSTER MIGRATESLOTS, and wait for its end."""
-    with source.connect(timeout=PATIENCE) as client:
+    with Client(source, timeout=TIMEOUT) as client:
         reply = client(*VALKEY.start_words(range(slots), target.id))
         if isinstance(reply, Error):
             raise RuntimeError(f"CLUSTER MIGRATESLOTS failed: {reply.text!r}")
@@ -186,7 +186,7 @@ def _by_nodes(source: Member, target: Member, slots: int) -> None:
 def _by_tool(node: list[str]) -> Way:
     """Return the way of `sentrio cluster reshard`, which is installed with our node."""
 
-    def reshard(source: Member, target: Member, slots: int) -> None:
+    def reshard(source: ClusterNode, target: ClusterNode, slots: int) -> None:
         words = ["reshard", f"127.0.0.1:{source.port}", "--yes", "--slots", f"0-{slots - 1}"]
         _run([*node[:-1], "cluster", *words, "--from", source.id, "--to", target.id])
 
@@ -203,7 +203,6 @@ def _run(command: list[str]) -> None:
         check=False,
         # Not in the checkout, whose modules would be imported instead of the installed ones.
         cwd=tempfile.gettempdir(),
-        env=environment(),
     )
     if done.returncode != 0:
         raise RuntimeError(f"the reshard failed: {done.stdout[-2000:]}{done.stderr[-2000:]}")

@@ -6,11 +6,9 @@ from collections.abc import Callable
 from typing import Final
 
 from bench.duel import Duel
-from bench.fleet import running
 from bench.load import Comparison, Contender, Setting, Workload, compare, fill_strings
-from sentrio.node.protocol.slots import SLOTS
-from tests.routers import Router
-from tests.servers import Server
+from sentrio.testing import Cluster, RouterProcess, ServerProcess
+from tests.wire import Client
 
 ALL_CLIENTS: Final = Setting("50 clients, through a router", 50, 1, 0.60)
 PIPELINE: Final = Setting("50 clients, pipeline 16, through a router", 50, 16, 0.50)
@@ -35,10 +33,12 @@ def examine_router(
     found: list[Comparison] = []
     duels: list[Duel] = []
     with (
-        running(ours, [SLOTS], name="bench-ours") as (node,),
-        Router([node], command=ours, name="bench-router") as router,
+        Cluster.of([ours], name="bench-ours") as cluster,
+        RouterProcess(
+            cluster.form(1).nodes, command=[*ours[:-1], "router"], name="bench-router"
+        ) as router,
     ):
-        contenders = Contender(router), _Owner(node)
+        contenders = Contender(router), _Owner(cluster[0])
         get = Workload("GET", ["-t", "get"], lambda client, count: _fill(router, count))
         for setting in (ALL_CLIENTS, PIPELINE, ONE_CLIENT):
             for workload in (SET, get):
@@ -52,7 +52,7 @@ def examine_router(
     return found, duels
 
 
-def _fill(router: Server, count: int) -> int:
+def _fill(router: ServerProcess, count: int) -> int:
     """Store all keys that redis-benchmark may request. Only a router takes many at once."""
-    with router.connect(timeout=120.0) as client:
+    with Client(router, timeout=120.0) as client:
         return fill_strings(client, count)

@@ -6,8 +6,15 @@ import hashlib
 from collections.abc import Callable
 from typing import Final
 
-from bench.load import Comparison, Contender, Setting, Workload, compare, fill_strings, must
-from tests.servers import Server
+from bench.load import (
+    Comparison,
+    Setting,
+    Workload,
+    compare,
+    fill_strings,
+    must,
+    start_contenders,
+)
 from tests.wire import Client
 
 GET: Final = "return redis.call('GET', KEYS[1])"
@@ -64,11 +71,7 @@ def examine_scripts(
 ) -> list[Comparison]:
     """Measure both servers in turns."""
     found: list[Comparison] = []
-    with (
-        Server(ours, name="bench-ours") as our_server,
-        Server(theirs, name="bench") as their_server,
-    ):
-        contenders = Contender(our_server), Contender(their_server)
+    with start_contenders(ours, theirs) as contenders:
         for workload, setting in RACES:
             found.append(compare(*contenders, workload, setting, rounds, seconds))
             tell(f"{workload.name}, {setting.name}: {found[-1].ratio:.2f}")

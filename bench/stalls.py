@@ -13,7 +13,7 @@ import psutil
 from bench.load import settle
 from bench.memory import COLLECTIONS, SHAPES, Shape, fill
 from bench.pinger import Pinger
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import Argument, Client, Error
 
 STRINGS: Final = SHAPES[0]
@@ -80,9 +80,9 @@ class Finding:
 def examine(command: list[str], idle_command: list[str], keys: int) -> list[Finding]:
     """Fill a server with ``keys`` small strings, then look for slow commands and pauses."""
     with (
-        Server(command, name="bench") as server,
-        Server(idle_command, name="bench-idle") as idle,
-        server.connect(timeout=600.0) as client,
+        ServerProcess(command, name="bench") as server,
+        ServerProcess(idle_command, name="bench-idle") as idle,
+        Client(server, timeout=600.0) as client,
     ):
         bench = _Bench(server, idle, client)
         findings = _examine_keys(bench, keys)
@@ -98,7 +98,7 @@ def examine(command: list[str], idle_command: list[str], keys: int) -> list[Find
 class _Bench:
     """The measured server and an idle one."""
 
-    def __init__(self, server: Server, idle: Server, client: Client) -> None:
+    def __init__(self, server: ServerProcess, idle: ServerProcess, client: Client) -> None:
         self.server = server
         self.idle = idle
         self.client = client

@@ -20,8 +20,8 @@ from bench.load import (
     fill_strings,
     processor_seconds,
 )
+from sentrio.testing import ServerProcess, free_port
 from tests.certificates import Certificates
-from tests.servers import Server, free_port
 
 ALL_CLIENTS: Final = Setting("50 clients, TLS", 50, 1, 0.90)
 PIPELINE: Final = Setting("50 clients, pipeline 16, TLS", 50, 16, 0.70)
@@ -52,8 +52,10 @@ def examine_tls(
         certificates = Certificates(Path(folder))
         ports = free_port(), free_port()
         with (
-            Server(ours, *certificates.directives(ports[0]), name="bench-ours") as our_server,
-            Server(theirs, *certificates.directives(ports[1]), name="bench") as their_server,
+            ServerProcess(
+                ours, *certificates.directives(ports[0]), name="bench-ours"
+            ) as our_server,
+            ServerProcess(theirs, *certificates.directives(ports[1]), name="bench") as their_server,
         ):
             contenders = Contender(our_server), Contender(their_server)
             for contender, port in zip(contenders, ports, strict=True):

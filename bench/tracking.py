@@ -5,8 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from bench.load import Comparison, Contender, Figures, Setting, Workload, fill_strings
-from tests.servers import Server
+from bench.load import (
+    Comparison,
+    Figures,
+    Setting,
+    Workload,
+    fill_strings,
+    start_contenders,
+)
 
 READS: Final = 10_000  # of each client
 CLIENTS: Final = 50
@@ -24,11 +30,7 @@ def examine_tracking(
 ) -> list[Comparison]:
     """Measure both servers in turns. In each round, each client reads 10,000 keys."""
     found: list[Comparison] = []
-    with (
-        Server(ours, name="bench-ours") as our_server,
-        Server(theirs, name="bench") as their_server,
-    ):
-        contenders = Contender(our_server), Contender(their_server)
+    with start_contenders(ours, theirs) as contenders:
         for setting in SETTINGS:
             figures: tuple[list[Figures], list[Figures]] = ([], [])
             for _ in range(rounds):

@@ -11,7 +11,7 @@ from typing import Final
 
 from bench.load import Comparison, Contender, Figures, Setting, Workload, measure, must
 from bench.memory import Shape, Weight, weigh
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import Client
 
 ENTRIES: Final = 300_000
@@ -136,7 +136,7 @@ SHAPES: Final = (
 
 
 def _knows(contender: Contender, workload: Workload) -> bool:
-    with contender.server.connect() as client:
+    with Client(contender.server) as client:
         reply = client("COMMAND", "INFO", workload.arguments[0])
         return isinstance(reply, list) and isinstance(reply[0], list)
 
@@ -154,9 +154,9 @@ def examine_types(
     found: list[Comparison] = []
     reads: list[Figures] = []
     with (
-        Server(ours, name="bench-ours") as our_server,
-        Server(newest, name="bench-newest") as newest_server,
-        Server(older, name="bench") as older_server,
+        ServerProcess(ours, name="bench-ours") as our_server,
+        ServerProcess(newest, name="bench-newest") as newest_server,
+        ServerProcess(older, name="bench") as older_server,
     ):
         contenders = [Contender(each) for each in (our_server, newest_server, older_server)]
         for workload, setting in _races():

@@ -1,4 +1,4 @@
-"""Clusters for tests: node processes, the operator's tool, and traffic with checked replies."""
+"""How our tests configure clusters, run the operator's tool, and send checked traffic."""
 
 from __future__ import annotations
 
@@ -7,91 +7,102 @@ import os
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
+import redis.cluster
 from click.testing import CliRunner
 from redis.backoff import ConstantBackoff
-from redis.cluster import ClusterNode, RedisCluster
+from redis.cluster import RedisCluster
 from redis.exceptions import ClusterError
 from redis.retry import Retry
 
 from sentrio.cluster.operator.tool.commands import cluster as tool_command
-from sentrio.node.client.topology import View, parse_view
-from sentrio.testing import scale_timeout
-from tests.replicas import wait_until
-from tests.servers import Server, free_port
-from tests.wire import Client, Error, Reply
+from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
+from tests.servers import node_command
+from tests.wire import Argument, Client, Error, Reply, ask
 
-NODE_TIMEOUT = round(scale_timeout(3000))
+OURS: Final = "ours"
+REAL: Final = "real"
+# Long enough for a busy machine.
+NODE_TIMEOUT: Final = round(scale_timeout(1500))
+NODE_DIRECTIVES: Final = (
+    "--cluster-node-timeout",
+    str(NODE_TIMEOUT),
+    "--enable-debug-command",
+    "yes",
+)
+TOOL_DIRECTIVES: Final = (
+    *("--cluster-node-timeout", str(2 * NODE_TIMEOUT)),
+    # A master without slots must not become a replica.
+    *("--cluster-allow-replica-migration", "no"),
+)
+"""For nodes that the operator's tool works on."""
 
 
-class Node(Server):
-    """A cluster node with its own bus port."""
+def make_cluster(
+    kinds: Iterable[str], real: Sequence[str] | None = None, directives: Sequence[str] = ()
+) -> Cluster:
+    """Return a cluster that has not started, with our node or ``real`` for each kind."""
+    commands = {OURS: node_command(), REAL: real or ()}
+    return Cluster.of([commands[kind] for kind in kinds], *NODE_DIRECTIVES, *directives)
 
-    def __init__(self, command: list[str], *directives: str, name: str = "cluster") -> None:
-        super().__init__(
-            command,
-            *("--cluster-enabled", "yes"),
-            *("--cluster-node-timeout", str(NODE_TIMEOUT)),
-            *("--cluster-port", str(free_port())),
-            # A master without slots must not become a replica.
-            *("--cluster-allow-replica-migration", "no"),
-            *("--repl-diskless-sync-delay", "0"),
-            *directives,
-            name=name,
-        )
-        self._client: Client | None = None
 
-    @property
-    def at(self) -> str:
-        """The node's address, as `host:port`."""
-        return f"127.0.0.1:{self.port}"
+@contextmanager
+def nodes_running(command: list[str], count: int, *directives: str) -> Iterator[list[ClusterNode]]:
+    """Run ``count`` empty nodes for the operator's tool, which do not know each other."""
+    with Cluster.of([command] * count, *TOOL_DIRECTIVES, *directives, graceful=True) as cluster:
+        yield cluster.nodes
 
-    @property
-    def client(self) -> Client:
-        """A connection that is opened once and reused."""
-        if self._client is None:
-            self._client = self.connect()
-        return self._client
 
-    def __call__(self, *words: bytes | str | int | float) -> Reply:
-        """Send a request, assert that it succeeds, and return the reply."""
-        reply = self.client(*words)
-        assert not isinstance(reply, Error), (words, reply)
-        return reply
+def wait_until_up(nodes: Sequence[ClusterNode]) -> None:
+    """Wait until all these nodes report the cluster as up."""
+    wait_until(lambda: all(node.is_up for node in nodes), "a cluster that is up")
 
-    def forget_client(self) -> None:
-        """Close the reused connection. Call this when the process has ended."""
-        if self._client is not None:
-            self._client.close()
-            self._client = None
 
-    def view(self) -> View:
-        """Return the node's view of the cluster, from CLUSTER NODES."""
-        text = self("CLUSTER", "NODES")
-        assert isinstance(text, bytes)
-        return parse_view(text.decode())
+def ask_owner(cluster: Cluster, key: str | bytes, *arguments: Argument) -> Reply:
+    """Send a request to the master that claims the key's slot, and return the reply."""
+    first = next(node for node in cluster.nodes if node.is_running)
+    return ask(cluster.owner_of(first.call("CLUSTER", "KEYSLOT", key)), *arguments)
 
-    @property
-    def id(self) -> str:
-        """The node's ID."""
-        return self.view().own.id
 
-    def state(self) -> str:
-        """Return `cluster_state`: `ok` or `fail`."""
-        text = self("CLUSTER", "INFO")
-        assert isinstance(text, bytes)
-        fields = dict(row.split(":", 1) for row in text.decode().splitlines() if ":" in row)
-        return fields["cluster_state"]
+def count_blocked(node: ClusterNode) -> int:
+    """Return how many clients wait in a blocking command, or for the end of a pause."""
+    return int(node.info("clients")["blocked_clients"])
 
-    def list_keys(self) -> set[bytes]:
-        """Return all keys of the node."""
-        reply = self("KEYS", "*")
-        assert isinstance(reply, list)
-        return {key for key in reply if isinstance(key, bytes)}
+
+def read_keys(node: ClusterNode) -> set[bytes]:
+    """Return all keys of a node's first database."""
+    with Client(node) as client:
+        return set(list_keys(client))
+
+
+@contextmanager
+def connected(*nodes: ClusterNode) -> Iterator[list[Client]]:
+    """Open a connection to each node."""
+    with ExitStack() as stack:
+        yield [stack.enter_context(Client(node)) for node in nodes]
+
+
+def list_keys(client: Client) -> list[bytes]:
+    """Return the keys of the client's database, as soon as the node is not loading.
+
+    Asserts that DBSIZE counts the same keys, in a transaction, since a replica's data may change.
+    """
+    replies: list[Reply] = []
+
+    def is_answered() -> bool:
+        replies[:] = client.pipeline([[b"MULTI"], [b"KEYS", b"*"], [b"DBSIZE"], [b"EXEC"]])
+        return not any(isinstance(each, Error) and b"LOADING" in each.text for each in replies)
+
+    wait_until(is_answered, "the end of loading")
+    assert isinstance(replies[-1], list), replies
+    keys, count = replies[-1]
+    assert isinstance(keys, list)
+    assert count == len(keys)
+    return [key for key in keys if isinstance(key, bytes)]
 
 
 class Outcome:
@@ -124,25 +135,6 @@ def run_tool(*words: str, state: Path | None = None, input: str = "") -> Outcome
     return Outcome(result.exit_code, result.stdout, result.stderr)
 
 
-@contextmanager
-def nodes_running(command: list[str], count: int, *directives: str) -> Iterator[list[Node]]:
-    """Run ``count`` empty nodes that do not know each other."""
-    nodes = [Node(command, *directives, name=f"cluster-{n}") for n in range(count)]
-    try:
-        for node in nodes:
-            node.start()
-        yield nodes
-    finally:
-        for node in nodes:
-            node.forget_client()
-            node.stop()
-
-
-def wait_for_state(nodes: Sequence[Node], state: str = "ok", limit: float = 30.0) -> None:
-    """Wait until all nodes report this state of the cluster."""
-    wait_until(lambda: all(node.state() == state for node in nodes), f"state {state}", limit)
-
-
 class Books:
     """Traffic of all data types by several clients, each of which tracks what its keys hold.
 
@@ -150,7 +142,7 @@ class Books:
     read. :meth:`audit` compares everything at the end.
     """
 
-    def __init__(self, nodes: Sequence[Node], clients: int = 2, keys: int = 120) -> None:
+    def __init__(self, nodes: Sequence[ClusterNode], clients: int = 2, keys: int = 120) -> None:
         self._nodes = nodes
         self._count = keys
         self._stop = threading.Event()
@@ -160,7 +152,7 @@ class Books:
 
     def _connect(self) -> RedisCluster:
         start = [
-            ClusterNode("127.0.0.1", node.port)  # type: ignore[no-untyped-call]
+            redis.cluster.ClusterNode("127.0.0.1", node.port)  # type: ignore[no-untyped-call]
             for node in self._nodes
         ]
         return RedisCluster(startup_nodes=start, retry=Retry(ConstantBackoff(0.05), 100))
@@ -183,13 +175,13 @@ class Books:
         for thread in self._threads:
             thread.join(scale_timeout(60))
 
-    def audit(self, masters: Sequence[Node]) -> None:
+    def audit(self, masters: Sequence[ClusterNode]) -> None:
         """Assert that no key is lost, duplicated or stale. The traffic must have ended."""
         assert not self._failures, self._failures[:3]
         held: dict[bytes, list[str]] = {}
         for master in masters:
-            for key in master.list_keys():
-                held.setdefault(key, []).append(master.at)
+            for key in read_keys(master):
+                held.setdefault(key, []).append(master.endpoint)
         doubled = {key: where for key, where in held.items() if len(where) > 1}
         assert not doubled
         for worker in self._workers:

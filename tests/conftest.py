@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from itertools import count
 from pathlib import Path
 from typing import NoReturn
 
@@ -14,12 +16,10 @@ from hypothesis import HealthCheck, Phase, settings
 
 import sentrio
 from sentrio.node.system.compilation import BUILD
+from sentrio.testing import ServerProcess
 from tests.installation import stale_modules
 from tests.oracles import read_version
 from tests.servers import (
-    Server,
-    final_logs,
-    launched,
     newest_command,
     node_command,
     oracle_command,
@@ -28,13 +28,15 @@ from tests.servers import (
 )
 from tests.wire import Client
 
-StartServer = Callable[..., Server]
+StartServer = Callable[..., ServerProcess]
 
 # Programs that a shell starts in the background ignore SIGINT, and so would all that tests start.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-Server.forks = True
+# Forks share the seed of Python's hashes. A master and the replica that is started next must not,
+# or a result that depends on the order of a table would be the same on both by accident.
+ServerProcess.fork_servers = 2
 
 # The same examples each time, so that a run fails only if the code has changed.
 settings.register_profile(
@@ -65,15 +67,6 @@ def pytest_report_header() -> str:
             returncode=4,
         )
     return f"sentrio: {sentrio.__path__[0]}, {BUILD}"
-
-
-LOG_TAIL = 3000
-
-
-def _start(command: list[str], *directives: str, name: str) -> Server:
-    server = Server(command, *directives, name=name)
-    server.start()
-    return server
 
 
 def require_oracle() -> list[str]:
@@ -121,65 +114,55 @@ def _lack(program: str) -> NoReturn:
     pytest.skip(reason)
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the end of each launched server's log to the report of a failed test."""
-    report = yield
-    if report.failed:
-        # Servers that have ended may be the cause and come first; shared servers come last.
-        latest = list(reversed(launched))
-        servers = sorted(latest, key=lambda each: each.ending == "runs")
-        for title, log in (*final_logs, *((each.log_title, each.log) for each in servers)):
-            report.sections.append((title, log[-LOG_TAIL:]))
-    final_logs.clear()
-    return report
-
-
 @pytest.fixture(scope="session")
-def shared_node() -> Iterator[Server]:
+def shared_node() -> Iterator[ServerProcess]:
     """Our node with default settings, shared by the whole run. Tests use `node`."""
-    server = _start(node_command(), "--enable-debug-command", "yes", name="node")
-    yield server
-    server.stop()
+    with ServerProcess(node_command(), "--enable-debug-command", "yes", name="node") as server:
+        yield server
 
 
-def lend(shared: Server) -> Iterator[Server]:
-    """Lend a shared server to one test: without data, clients or a pause.
+def share(shared: ServerProcess) -> Iterator[ServerProcess]:
+    """Provide a shared server to one test: without data, clients or a pause.
 
     If the server ends during a test, only that test fails: it is restarted for the next one.
     """
-    if shared.ending != "runs":
-        shared.restart()
-    with shared.connect() as client:
+    shared.recover()
+    with Client(shared) as client:
         client("CLIENT", "UNPAUSE")
         client("CLIENT", "KILL", "SKIPME", "YES")
         client("FLUSHALL")
         client("QUIT")
         client.read_rest()
     yield shared
-    assert shared.ending == "runs", f"{shared.name} {shared.ending}"
+    assert shared.is_running, f"{shared.name} {shared.status}"
 
 
 @pytest.fixture
-def node(shared_node: Server) -> Iterator[Server]:
+def node(shared_node: ServerProcess) -> Iterator[ServerProcess]:
     """Our node, empty, with default settings. Tests must restore any configuration they change."""
-    yield from lend(shared_node)
+    yield from share(shared_node)
 
 
 @pytest.fixture(scope="session")
-def shared_oracle() -> Iterator[Server]:
+def shared_oracle() -> Iterator[ServerProcess]:
     """The real redis-server with default settings, shared by the whole run. Tests use `oracle`."""
-    server = _start(require_oracle(), "--enable-debug-command", "yes", name="oracle")
-    yield server
-    server.stop()
+    with ServerProcess(require_oracle(), "--enable-debug-command", "yes", name="oracle") as server:
+        yield server
 
 
 @pytest.fixture
-def oracle(shared_oracle: Server) -> Iterator[Server]:
+def oracle(shared_oracle: ServerProcess) -> Iterator[ServerProcess]:
     """The real redis-server, empty, with default settings."""
-    yield from lend(shared_oracle)
+    yield from share(shared_oracle)
+
+
+def _make_starter(
+    stack: ExitStack, find_command: Callable[[], list[str]], name: str
+) -> StartServer:
+    numbers = count()
+    return lambda *directives: stack.enter_context(
+        ServerProcess(find_command(), *directives, name=f"{name}-{next(numbers)}")
+    )
 
 
 @pytest.fixture
@@ -188,35 +171,21 @@ def start_node() -> Iterator[StartServer]:
 
     The nodes are stopped at the end of the test.
     """
-    servers: list[Server] = []
-
-    def start(*directives: str) -> Server:
-        servers.append(_start(node_command(), *directives, name=f"node-{len(servers)}"))
-        return servers[-1]
-
-    yield start
-    for server in servers:
-        server.stop()
+    with ExitStack() as stack:
+        yield _make_starter(stack, node_command, "node")
 
 
 @pytest.fixture
 def without_forks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Start servers as users do, for tests of how the process begins and ends."""
-    monkeypatch.setattr(Server, "forks", False)
+    monkeypatch.setattr(ServerProcess, "forks", False)
 
 
 @pytest.fixture
 def start_oracle() -> Iterator[StartServer]:
     """Return a function that starts a real redis-server, as `start_node` does for our node."""
-    servers: list[Server] = []
-
-    def start(*directives: str) -> Server:
-        servers.append(_start(require_oracle(), *directives, name=f"oracle-{len(servers)}"))
-        return servers[-1]
-
-    yield start
-    for server in servers:
-        server.stop()
+    with ExitStack() as stack:
+        yield _make_starter(stack, require_oracle, "oracle")
 
 
 @pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
@@ -227,7 +196,7 @@ def protocol(request: pytest.FixtureRequest) -> int:
 
 
 @pytest.fixture
-def client(node: Server, protocol: int) -> Iterator[Client]:
+def client(node: ServerProcess, protocol: int) -> Iterator[Client]:
     """A connection to the emptied shared node, once for each protocol version."""
-    with node.connect(protocol) as connection:
+    with Client(node, protocol) as connection:
         yield connection

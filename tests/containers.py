@@ -15,10 +15,10 @@ from typing import Any, Final
 
 import yaml
 
-from sentrio.testing import scale_timeout
-from tests.formations import ClusterNode
+from sentrio.testing import ClusterNode, free_port, scale_timeout
+from sentrio.testing.group import SYNC_AT_ONCE
+from tests.clusters import NODE_DIRECTIVES
 from tests.installation import ROOT
-from tests.servers import environment, free_port
 
 CONTAINER: Final = ROOT / "deploy" / "container"
 VARIABLE: Final = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")
@@ -90,7 +90,7 @@ class Programs:
 
     def environment(self, **variables: str) -> dict[str, str]:
         """Return the environment variables of a container."""
-        base = {**environment(), "PATH": self.path, "SENTRIO_SHARE": str(CONTAINER)}
+        base = {**os.environ, "PATH": self.path, "SENTRIO_SHARE": str(CONTAINER)}
         base["PYTHONPATH"] = os.pathsep.join([str(ROOT), base.get("PYTHONPATH", "")])
         return {**base, **variables}
 
@@ -127,32 +127,23 @@ class ContainerNode(ClusterNode):
     """A cluster node that the container's script starts. ``host`` may change between two starts."""
 
     def __init__(self, programs: Programs, index: int) -> None:
-        super().__init__("ours", [], name=f"container-{index}")
+        super().__init__([], *NODE_DIRECTIVES, *SYNC_AT_ONCE, name=f"container-{index}")
         self.programs = programs
-        self.host = "127.0.0.1"
         self.metrics_port = free_port()
         self.nodes = ""
 
-    @property
-    def address(self) -> tuple[str, int]:
-        return (self.host, self.port)
-
-    @property
-    def text(self) -> str:
-        """The address, as in the variable NODES."""
-        return f"{self.host}:{self.port}"
-
-    def _launch(self) -> None:
-        words = ["--port", str(self.port), "--bind", self.host, "--bind-source-addr", self.host]
-        self._spawn(
-            [str(CONTAINER / "sentrio-container"), "node", *words],
-            self.programs.environment(
-                DATA=str(self.folder),
-                METRICS_PORT=str(self.metrics_port),
-                METRICS_BIND="127.0.0.1",
-                OPTIONS=f"--appendonly yes {' '.join(self.directives)}",
-                NODES=self.nodes,
-                NODE_NAME=self.host,
-                FORM_LIMIT="100",
-            ),
+    def launch(self) -> None:
+        self.variables = self.programs.environment(
+            DATA=str(self.folder),
+            METRICS_PORT=str(self.metrics_port),
+            METRICS_BIND="127.0.0.1",
+            OPTIONS=f"--appendonly yes {' '.join(self.directives)}",
+            NODES=self.nodes,
+            NODE_NAME=self.host,
+            FORM_LIMIT="100",
         )
+        super().launch()
+
+    def build_command(self) -> list[str]:
+        words = ["--port", str(self.port), "--bind", self.host, "--bind-source-addr", self.host]
+        return [str(CONTAINER / "sentrio-container"), "node", *words]

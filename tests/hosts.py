@@ -17,9 +17,8 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from tests.formations import OURS, Cluster, ClusterNode
-from tests.servers import Server
-from tests.wire import Client
+from sentrio.testing import Cluster, ServerProcess
+from tests.clusters import OURS, make_cluster
 
 DROP: Final = "drop"
 """Packets are dropped silently, as by a broken network between two hosts."""
@@ -71,6 +70,13 @@ class Host:
         """Return a command that runs this one on the host, with the same process ID."""
         return ["ip", "netns", "exec", self.name, *command]
 
+    def admit(self, server: ServerProcess) -> None:
+        """Let a server run on this host from its next start on, reachable from the other hosts."""
+        server.command = self.wrap(server.command)
+        server.directives += ["--bind", "0.0.0.0", "--protected-mode", "no"]
+        server.ip = self.ip
+        server.enter_network = self.inside
+
     def publish(self, port: int, other: Host) -> None:
         """Let clients on this host reach a port of another one as the same port of 127.0.0.1.
 
@@ -116,40 +122,12 @@ class Outsider(Host):
         self.gateway.translate(*rule, "--to-destination", f"{host.ip}:{port}")
 
 
-class Guest(Server):
-    """Mixin for servers that run on a :class:`Host`, which :meth:`settle` assigns."""
-
-    host: Host
-
-    def settle(self, host: Host) -> None:
-        """Run on this host from the next start on, reachable from the other hosts."""
-        self.host = host
-        self.command = host.wrap(self.command)
-        self.directives += ["--bind", "0.0.0.0", "--protected-mode", "no"]
-
-    def connect(self, protocol: int = 2, timeout: float = 20.0) -> Client:
-        with self.host.inside():
-            return super().connect(protocol, timeout)
-
-
-class HostedNode(Guest, ClusterNode):
-    """A node on a host of its own."""
-
-    def __init__(self, host: Host, command: list[str], *directives: str) -> None:
-        super().__init__(OURS, command, *directives, name=host.name)
-        self.ip = host.ip
-        self.settle(host)
-
-
-class HostedCluster(Cluster):
-    """A cluster in which each node has a host of its own."""
-
-    def __init__(self, hosts: Sequence[Host]) -> None:
-        self._hosts = hosts
-        super().__init__([OURS] * len(hosts))
-
-    def _make(self, kind: str, command: list[str], *directives: str) -> ClusterNode:
-        return HostedNode(self._hosts[len(self.nodes)], command, *directives)
+def make_hosted_cluster(hosts: Sequence[Host]) -> Cluster:
+    """Return a cluster of our nodes that has not started, each on a host of its own."""
+    cluster = make_cluster([OURS] * len(hosts))
+    for host, node in zip(hosts, cluster.nodes, strict=True):
+        host.admit(node)
+    return cluster
 
 
 class Network:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import signal
 import subprocess
@@ -10,23 +11,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from sentrio.testing import scale_timeout
-from tests.replicas import wait_until
-from tests.servers import LOWEST_PORT, SENTRIO, environment, is_free
+from sentrio.testing import SENTRIO, scale_timeout, wait_until
 
 LIMIT: Final = 90.0
-FAR: Final = 10_000  # from a node's port to its bus port, and from there to a sentinel's port
-
-
-def free_ports(count: int) -> int:
-    """Return the first of ``count`` free ports whose bus and sentinel ports are free, too."""
-    for _ in range(100):
-        # Outside the range of other tests, which may run at the same time.
-        first = random.randrange(10500, LOWEST_PORT - FAR - count)
-        all_ports = [first + n + far for n in range(count) for far in (0, FAR, 2 * FAR)]
-        if all(is_free(port) for port in all_ports):
-            return first
-    raise RuntimeError("no free ports")
 
 
 class Up:
@@ -72,7 +59,7 @@ def up(
             [*before, *up_words(command, port, folder), *words],
             stdout=output,
             stderr=subprocess.STDOUT,
-            env={**environment(), "PYTHONUNBUFFERED": "1"},
+            env={**os.environ, "PYTHONUNBUFFERED": "1"},
         )
     try:
         yield Up(process, path)

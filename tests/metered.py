@@ -24,7 +24,7 @@ from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply
 from sentrio.node.server.server import Server
-from tests import servers
+from sentrio.testing import ServerProcess
 from tests.installation import ROOT
 from tests.wire import Client
 
@@ -80,9 +80,9 @@ class Meter(Component, trio.abc.Instrument):
         return found
 
 
-def start(*directives: str) -> servers.Server:
+def start(*directives: str) -> ServerProcess:
     """Return a metered node, to be used as a context manager."""
-    return servers.Server(COMMAND, *directives, name="metered")
+    return ServerProcess(COMMAND, *directives, name="metered")
 
 
 def longest_run(client: Client) -> tuple[float, str]:

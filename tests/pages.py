@@ -24,7 +24,6 @@ from sentrio import command_line
 from sentrio.help import Command
 from sentrio.testing import scale_timeout
 from tests.installation import ROOT
-from tests.servers import environment
 
 PAGES: Final = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
 PRELUDE: Final = Path(__file__).with_name("sandbox.sh")
@@ -191,7 +190,7 @@ def run_in_sandbox(
         subprocess.run(
             [*APART, "bash", "-c", "\n".join(script)],
             cwd=work,
-            env={**environment(), "PATH": write_program(folder), "HOME": str(folder)},
+            env={**os.environ, "PATH": write_program(folder), "HOME": str(folder)},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

@@ -12,8 +12,7 @@ from typing import Any, Final
 
 from redis import Redis
 
-from sentrio.testing import scale_timeout
-from tests.replicas import wait_until
+from sentrio.testing import scale_timeout, wait_until
 
 CLIENTS: Final = 4
 KEYS: Final = 60

@@ -3,47 +3,20 @@
 from __future__ import annotations
 
 import random
-import time
-from collections.abc import Callable
 
-from sentrio.testing import scale_timeout
-from tests.servers import Server
-from tests.wire import Argument, Client, Closed, Error, Simple
+from sentrio.node.client.info import parse_info
+from sentrio.testing import ServerProcess, wait_until
+from tests.wire import Argument, Client, Error, Simple
 
 LIMIT = 60.0
-MAX_INTERVAL = 0.1
 FIRST_KEYS = 12
-
-
-def wait_until(
-    condition: Callable[[], object], what: str = "it", limit: float = LIMIT, interval: float = 0.01
-) -> None:
-    """Poll until the condition holds; raise TimeoutError after ``limit`` seconds.
-
-    A condition does not hold while a server refuses or ends its connection, as a promotion does,
-    or if its result is an error reply.
-    """
-    began = time.monotonic()
-    deadline = began + scale_timeout(limit)
-    while True:
-        lost: Exception | None = None
-        try:
-            if (result := condition()) and not isinstance(result, Error):
-                return
-        except (Closed, ConnectionError) as error:
-            lost = error
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{what} did not come about in {limit:.0f} s") from lost
-        # Polling takes processor time from the servers, so a long wait polls less often.
-        time.sleep(max(interval, min((time.monotonic() - began) / 8, MAX_INTERVAL)))
 
 
 def info(client: Client, *sections: str) -> dict[str, str]:
     """Return INFO's fields."""
     text = client("INFO", *sections)
     assert isinstance(text, bytes), text
-    lines = text.decode().splitlines()
-    return dict(line.split(":", 1) for line in lines if ":" in line)
+    return parse_info(text)
 
 
 def digest(client: Client) -> bytes:
@@ -76,7 +49,7 @@ def wait_for_equality(*clients: Client, limit: float = LIMIT) -> None:
     wait_until(equal, "equality", limit)
 
 
-def connections_lost(server: Server) -> int:
+def connections_lost(server: ServerProcess) -> int:
     """Count how often the server's log reports the loss of its master's connection."""
     return server.log.count("Connection with master lost.")
 

@@ -11,9 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from sentrio.testing import scale_timeout
-from tests.replicas import wait_until
-from tests.servers import free_port
+from sentrio.testing import free_port, scale_timeout, wait_until
 
 Series = tuple[str, tuple[tuple[str, str], ...]]
 LINE = re.compile(r"([a-z_]+)(?:\{(.*)\})? (\S+)")
@@ -21,7 +19,7 @@ LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 EXPORTER = "prometheus-redis-exporter"
 
 
-def ask(port: int, path: str) -> tuple[int, str]:
+def http_get(port: int, path: str) -> tuple[int, str]:
     """Send a GET request, and return the status and the body."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=scale_timeout(20))
     try:
@@ -34,7 +32,7 @@ def ask(port: int, path: str) -> tuple[int, str]:
 
 def scrape(port: int) -> dict[Series, float]:
     """Return all series of /metrics."""
-    status, text = ask(port, "/metrics")
+    status, text = http_get(port, "/metrics")
     assert status == 200, text
     return parse(text)
 
@@ -87,7 +85,7 @@ def run_exporter(port: int, *options: str) -> Iterator[int]:
     def is_up() -> bool:
         assert process.poll() is None, process.communicate()[1].decode()
         try:
-            return ask(own, "/health")[0] == 200
+            return http_get(own, "/health")[0] == 200
         except OSError:
             return False
 

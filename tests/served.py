@@ -16,7 +16,7 @@ from sentrio.node.server.server import Server
 from sentrio.node.system.clock import SystemClock
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
-from tests.servers import free_port
+from sentrio.testing import free_port
 
 
 class Faulty(Component):

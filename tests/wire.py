@@ -9,11 +9,12 @@ from __future__ import annotations
 import select
 import socket
 from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, TypeAlias
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 
 Argument: TypeAlias = bytes | str | int | float
 
@@ -26,8 +27,8 @@ class Simple:
 
 
 @dataclass(frozen=True, slots=True)
-class Error:
-    """`-text`."""
+class Error(Exception):
+    """`-text`. It is returned, not raised. As an exception, it never ends a `wait_until`."""
 
     text: bytes
 
@@ -127,7 +128,7 @@ class ProtocolViolation(Exception):
     """The server sent something that is not RESP."""
 
 
-class Closed(Exception):
+class Closed(ConnectionError):
     """The server closed the connection before a whole reply arrived."""
 
 
@@ -150,13 +151,25 @@ def to_bytes(argument: Argument) -> bytes:
 
 
 class Client:
-    """One connection. Operations raise `TimeoutError` after `timeout` seconds without progress."""
+    """One connection: to a server, a loopback port, a host and port, or the path of a Unix socket.
+
+    Operations raise `TimeoutError` after `timeout` seconds without progress.
+    """
 
     def __init__(
-        self, address: tuple[str, int] | str, *, protocol: int = 2, timeout: float = 20.0
+        self,
+        address: ServerProcess | int | tuple[str, int] | str,
+        protocol: int = 2,
+        timeout: float = 20.0,
     ) -> None:
+        network: AbstractContextManager[object] = nullcontext()
+        if isinstance(address, ServerProcess):
+            network, address = address.enter_network(), address.address
+        elif isinstance(address, int):
+            address = ("127.0.0.1", address)
         family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
-        self.socket = socket.socket(family, socket.SOCK_STREAM)
+        with network:
+            self.socket = socket.socket(family, socket.SOCK_STREAM)
         self.socket.settimeout(scale_timeout(timeout))
         self.socket.connect(address)
         if family == socket.AF_INET:
@@ -300,6 +313,34 @@ class Client:
                 return self._read_value()
             case _:
                 raise ProtocolViolation(f"not the start of a reply: {line[:80]!r}")
+
+
+def log_in(server: ServerProcess) -> Client:
+    """Return a new connection, authenticated if the server's group has a password."""
+    client = Client(server)
+    if server.access.password:
+        client("AUTH", server.access.password)
+    return client
+
+
+def ask(server: ServerProcess, *arguments: Argument) -> Reply:
+    """Send one request on such a connection, and return the reply."""
+    with log_in(server) as client:
+        return client(*arguments)
+
+
+def call(server: ServerProcess, *arguments: Argument) -> Reply:
+    """Do the same as soon as the server has started and is not loading, and assert success."""
+    reply: Reply = NULL
+
+    def is_answered() -> bool:
+        nonlocal reply
+        reply = ask(server, *arguments)
+        return not (isinstance(reply, Error) and reply.text.startswith(b"LOADING"))
+
+    wait_until(is_answered, f"an answer to {arguments}")
+    assert not isinstance(reply, Error), (arguments, reply)
+    return reply
 
 
 def _length(text: bytes) -> int:

@@ -12,8 +12,8 @@ with Cluster() as cluster:
         client.set("order:1", "paid")
 ```
 
-All names are imported when they are first used, because pytest imports this package in each
-project.
+`Server`, `Sentinels` and `Cluster` are groups of `ServerProcess`, which also works alone and with
+any program. A fork server starts all processes, and a `Proxy` injects the network's faults.
 """
 
 from __future__ import annotations
@@ -23,41 +23,62 @@ from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from sentrio.testing.cluster import Cluster, Shard
+    from sentrio.testing.cluster_node import ClusterNode
     from sentrio.testing.errors import NotWhole, StartFailed, Unsupported
     from sentrio.testing.outages import Outage
-    from sentrio.testing.process import Node
+    from sentrio.testing.ports import free_port, free_port_range
+    from sentrio.testing.process import RouterProcess, ServerProcess
+    from sentrio.testing.programs import NODE, ROUTER, SENTINEL, SENTRIO
+    from sentrio.testing.proxy import ProxiedPort, Proxy
+    from sentrio.testing.sentinel_process import SentinelProcess
     from sentrio.testing.sentinels import Sentinels
     from sentrio.testing.server import Server
-    from sentrio.testing.waiting import scale_timeout
+    from sentrio.testing.waiting import scale_timeout, wait_until
+else:
+    # pytest imports this package in every project, so each name is imported on first use.
+    def __getattr__(name: str) -> Any:
+        for module, names in _EXPORTS.items():
+            if name in names:
+                return getattr(import_module(f"{__name__}.{module}"), name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+_EXPORTS: Final = {
+    "cluster": ("Cluster", "Shard"),
+    "cluster_node": ("ClusterNode",),
+    "errors": ("NotWhole", "StartFailed", "Unsupported"),
+    "outages": ("Outage",),
+    "ports": ("free_port", "free_port_range"),
+    "process": ("RouterProcess", "ServerProcess"),
+    "programs": ("NODE", "ROUTER", "SENTINEL", "SENTRIO"),
+    "proxy": ("ProxiedPort", "Proxy"),
+    "sentinel_process": ("SentinelProcess",),
+    "sentinels": ("Sentinels",),
+    "server": ("Server",),
+    "waiting": ("scale_timeout", "wait_until"),
+}
 
 __all__ = [
+    "NODE",
+    "ROUTER",
+    "SENTINEL",
+    "SENTRIO",
     "Cluster",
-    "Node",
+    "ClusterNode",
     "NotWhole",
     "Outage",
+    "ProxiedPort",
+    "Proxy",
+    "RouterProcess",
+    "SentinelProcess",
     "Sentinels",
     "Server",
+    "ServerProcess",
     "Shard",
     "StartFailed",
     "Unsupported",
+    "free_port",
+    "free_port_range",
     "scale_timeout",
+    "wait_until",
 ]
-
-_MODULES: Final = {
-    "Cluster": "cluster",
-    "Node": "process",
-    "NotWhole": "errors",
-    "Outage": "outages",
-    "Sentinels": "sentinels",
-    "Server": "server",
-    "Shard": "cluster",
-    "StartFailed": "errors",
-    "Unsupported": "errors",
-    "scale_timeout": "waiting",
-}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)

@@ -11,11 +11,12 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.login import Credentials
 from sentrio.testing.ports import HOST
+from sentrio.testing.waiting import scale_timeout
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-REPLY_TIMEOUT: Final = 10.0
+REPLY_TIMEOUT: Final = 20.0
 """Seconds to wait for a connection and for each reply."""
 
 
@@ -53,9 +54,13 @@ class Access:
 
         return ssl.create_default_context(cafile=self.authority)
 
-    def connect(self, port: int) -> BlockingConnection:
+    def connect(self, host: str, port: int) -> BlockingConnection:
         """Return a connection for the fixtures' own requests. It opens on first use."""
         credentials = Credentials(password=self.password)
         return BlockingConnection(
-            Address(HOST, port), credentials, REPLY_TIMEOUT, tls=self._context, decode=True
+            Address(host, port),
+            credentials,
+            scale_timeout(REPLY_TIMEOUT),
+            tls=self._context,
+            decode=True,
         )

@@ -1,48 +1,56 @@
-"""A cluster, and the sentinels that guard it."""
+"""A cluster, and the sentinels that monitor it."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, Self
 
-from sentrio.node.client.codec import Reply, parse_pairs, raise_if_error
+from sentrio.node.client.codec import raise_if_error
+from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
-from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.node.client.topology import View, parse_view
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
-from sentrio.testing.group import WHOLE_LIMIT, Obstacle, ServerGroup, await_condition
-from sentrio.testing.ports import HOST
-from sentrio.testing.process import Node
-from sentrio.testing.programs import Directives
+from sentrio.testing.cluster_node import ClusterNode
+from sentrio.testing.errors import NotWhole
+from sentrio.testing.group import ServerGroup, list_available
+from sentrio.testing.programs import SENTINEL, Command, Directives, format_directives
+from sentrio.testing.sentinel_process import SentinelProcess, parse_shards
 from sentrio.testing.target import FaultTarget
+from sentrio.testing.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     import redis.asyncio
     import redis.cluster
 
-NAME: Final = "sentrio"
-"""The name under which sentinels know the cluster."""
-NODE_TIMEOUT: Final = 2000
+NODE_TIMEOUT_MS: Final = 2000
 
 
 class Shard(FaultTarget):
-    """A master and its replicas, as they were when the test asked for them."""
+    """A master, its replicas and its slots, as they were when the test asked for them.
 
-    def __init__(self, cluster: Cluster, master: Node, replicas: Sequence[Node]) -> None:
+    Bit n of ``slots`` is set if the shard has slot n.
+    """
+
+    def __init__(
+        self, cluster: Cluster, slots: int, master: ClusterNode, replicas: Sequence[ClusterNode]
+    ) -> None:
+        self.slots = slots
         self.master = master
         self.replicas = list(replicas)
         self._cluster = cluster
 
     @property
-    def members(self) -> Sequence[Node]:
+    def members(self) -> Sequence[ClusterNode]:
         return [self.master, *self.replicas]
 
-    def wait_until_whole(self, limit: float = WHOLE_LIMIT) -> None:
+    def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
         """Wait until the cluster is whole. Raises NotWhole."""
-        self._cluster.wait_until_whole(limit)
+        self._cluster.wait_until_whole(timeout)
 
 
-class Cluster(ServerGroup):
+class Cluster(ServerGroup[ClusterNode]):
     """Masters that share the keys, their replicas, and sentinels that replace failed masters.
 
     ```python
@@ -52,8 +60,13 @@ class Cluster(ServerGroup):
             client.set("order:1", "paid")  # as soon as the replica has taken over
     ```
 
-    Without sentinels (``sentinels=0``), the nodes elect new masters themselves.
+    ``replicas`` is the number for each shard. Without sentinels (``sentinels=0``), the nodes elect
+    new masters themselves. :class:`ServerGroup` describes the other arguments, and :meth:`of` how
+    to join nodes of any programs step by step.
     """
+
+    _node_type = ClusterNode
+    _monitor_statement = "monitor-cluster"
 
     def __init__(
         self,
@@ -64,168 +77,243 @@ class Cluster(ServerGroup):
         directives: Directives | None = None,
         password: str = "",
         tls: bool = False,
-        engine: str = "",
+        engine: str | Command = "",
     ) -> None:
         super().__init__(directives=directives, password=password, tls=tls, engine=engine)
-        self._shards = shards
-        self._replicas = replicas
+        self._shard_count = shards
+        self._replica_count = replicas
         self._sentinel_count = sentinels
-        self._ids: dict[str, Node] = {}  # all nodes by their IDs in the cluster
-        self._shares: set[int] = set()  # the slots of each shard at first
-        self._seen: list[NodeLine] = []  # what a node reported when the cluster was last examined
+        self._first_slots: set[int] = set()  # of each shard of a fixture
+        self._last_view: View | None = None  # of any node, when the cluster was last checked
 
-    def _prepare(self) -> None:
+    # Forming a cluster from files.
+
+    def _prepare_fixture(self, command: Command) -> None:
         """Write the nodes' files as if the cluster had existed before.
 
         So the nodes know each other from the start. What remains are two seconds in which a master
         refuses requests after its start, as in Redis.
         """
         directives = {
-            "cluster-enabled": True,
-            "cluster-node-timeout": NODE_TIMEOUT,
+            "cluster-node-timeout": NODE_TIMEOUT_MS,
             # The sentinels decide about failovers.
             "cluster-replica-no-failover": bool(self._sentinel_count),
             # Tests expect that a shard keeps its replicas.
             "cluster-allow-replica-migration": False,
         }
-        for _ in range(self._shards * (self._replicas + 1)):
-            self._add_node(directives)
-        self._ids = {os.urandom(20).hex(): node for node in self.nodes}
-        bounds = [SLOTS * n // self._shards for n in range(self._shards + 1)]
-        ranges = [(bounds[n], bounds[n + 1] - 1) for n in range(self._shards)]
-        self._shares = {(2 << last) - (1 << first) for first, last in ranges}
-        for node_id, node in self._ids.items():
-            text = self._describe(node_id, ranges)
-            (node.folder / "nodes.conf").write_text(text)
-        quorum = self._sentinel_count // 2 + 1
-        entry = f"{HOST} {self.nodes[0].port}"
-        for _ in range(self._sentinel_count):
-            sentinel = self._add_sentinel()
-            self._write_sentinel(sentinel, NAME, f"monitor-cluster {NAME} {entry} {quorum}")
+        for _ in range(self._shard_count * (self._replica_count + 1)):
+            self._create_node(command, *format_directives(directives)).configure()
+        bounds = [SLOTS * n // self._shard_count for n in range(self._shard_count + 1)]
+        ranges = [(bounds[n], bounds[n + 1] - 1) for n in range(self._shard_count)]
+        self._first_slots = {(2 << last) - (1 << first) for first, last in ranges}
+        ids = [os.urandom(20).hex() for _ in self.nodes]
+        for node in self.nodes:
+            (node.folder / "nodes.conf").write_text(self._format_nodes_file(node, ids, ranges))
+        self._create_sentinels([SENTINEL] * self._sentinel_count)
 
-    def _describe(self, myself: str, ranges: Sequence[tuple[int, int]]) -> str:
+    def _format_nodes_file(
+        self, myself: ClusterNode, ids: Sequence[str], ranges: Sequence[tuple[int, int]]
+    ) -> str:
         """Return the `nodes.conf` of a node. The masters come first."""
-        ids = list(self._ids)
         lines = []
-        for at, (node_id, node) in enumerate(self._ids.items()):
-            shard = at % self._shards
-            master, slots = ids[shard], ""
-            if node_id == master:
-                master, slots = "-", " {}-{}".format(*ranges[shard])
-            flags = "slave" if at >= self._shards else "master"
-            if node_id == myself:
+        for index, node in enumerate(self.nodes):
+            shard = index % len(ranges)
+            flags, master, slots = "slave", ids[shard], ""
+            if index == shard:
+                flags, master, slots = "master", "-", " {}-{}".format(*ranges[shard])
+            if node is myself:
                 flags = f"myself,{flags}"
-            address = f"{HOST}:{node.port}@{node.bus_port}"
+            address = f"{node.ip}:{node.port}@{node.bus_port}"
             if self.tls:
                 address += ",,tcp-port=0"  # so the port above is the one for TLS
             epoch = shard + 1
-            lines.append(f"{node_id} {address} {flags} {master} 0 0 {epoch} connected{slots}\n")
-        return "".join([*lines, f"vars currentEpoch {self._shards} lastVoteEpoch 0\n"])
+            lines.append(f"{ids[index]} {address} {flags} {master} 0 0 {epoch} connected{slots}\n")
+        return "".join([*lines, f"vars currentEpoch {len(ranges)} lastVoteEpoch 0\n"])
+
+    # Forming a cluster by commands.
+
+    def form(
+        self,
+        masters: int | Sequence[int],
+        replicas: Mapping[int, int] | None = None,
+        *,
+        stripes: int = 1,
+    ) -> Self:
+        """Join the nodes of :meth:`of` by CLUSTER MEET, and wait until all agree that it works.
+
+        masters    how many of the first nodes share the slots, or the number of slots of each
+        replicas   maps the index of each replica to that of its master
+        stripes    divides each share into so many ranges of equal width, which alternate with those
+                   of the other masters, as after rebalancing
+
+        Other nodes become masters without slots. Raises TimeoutError.
+        """
+        if isinstance(masters, int):
+            share = SLOTS // masters
+            masters = [share] * (masters - 1) + [SLOTS - share * (masters - 1)]
+        assigned = 0  # slots of each stripe
+        for node, share in zip(self.nodes, masters, strict=False):
+            width = share // stripes
+            firsts = range(assigned, SLOTS, SLOTS // stripes)
+            bounds = [slot for first in firsts for slot in (first, first + width - 1)]
+            node.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
+            assigned += width
+        for epoch, node in enumerate(self.nodes, start=1):
+            node.call("CLUSTER", "SET-CONFIG-EPOCH", epoch)
+        for node in self.nodes[1:]:
+            self.meet(node)
+        self.wait_for_members(len(self.nodes))
+        for replica, master in (replicas or {}).items():
+            self.nodes[replica].call("CLUSTER", "REPLICATE", self.nodes[master].id)
+        self.wait_for_agreement()
+        for replica in replicas or {}:
+            self.nodes[replica].wait_until_synchronized()
+        return self
+
+    def meet(self, node: ClusterNode) -> None:
+        """Introduce a node to the first one, without waiting for the handshake."""
+        self.nodes[0].call("CLUSTER", "MEET", node.ip, node.port, node.bus_port)
+
+    def wait_for_members(self, count: int) -> None:
+        """Wait until each running node knows ``count`` nodes, none of them in handshake."""
+
+        def knows_all(view: View) -> bool:
+            return len(view.lines) == len(view.members()) == count
+
+        self.wait_until(
+            lambda: all(knows_all(node.view()) for node in self._list_running()),
+            f"a cluster of {count}",
+        )
+
+    def wait_for_agreement(self, timeout: float = TIMEOUT) -> None:
+        """Wait until all running nodes report the same topology, and the cluster as up.
+
+        Unlike :meth:`wait_until_whole`, this includes epochs and which nodes have failed, and
+        ignores links and sentinels. Raises TimeoutError.
+        """
+
+        def agree() -> bool:
+            nodes = self._list_running()
+            topologies = {summarize_topology(node.view()) for node in nodes}
+            return len(topologies) <= 1 and all(node.is_up for node in nodes)
+
+        self.wait_until(agree, "the agreement of all nodes", timeout)
+
+    def _list_running(self) -> list[ClusterNode]:
+        return [node for node in self.nodes if node.is_running]
 
     # The state of the whole.
 
-    def _examine(self, present: Sequence[Node]) -> None:
-        nodes = [node for node in self.nodes if node in present]
+    def _check_whole(
+        self, nodes: Sequence[ClusterNode], sentinels: Sequence[SentinelProcess]
+    ) -> None:
         requests = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO", "replication"))
-        answers = self._ask(nodes, *requests)
-        self._seen = next((read_lines(found[0]) for found in answers.values()), [])
-        owners = self._find_owners({node: read_lines(found[0]) for node, found in answers.items()})
-        for node, (_, state, replication) in answers.items():
+        replies = self._ask(nodes, *requests)
+        views = {node: parse_view(raise_if_error(found[0])) for node, found in replies.items()}
+        self._last_view = next(iter(views.values()), None)
+        masters = _check_views(views)
+        for node, (_, state, replication) in replies.items():
             if parse_info(raise_if_error(state))["cluster_state"] != "ok":
-                raise Obstacle(f"{node.name} reports that the cluster is down")
+                raise NotWhole(f"{node.name} reports that the cluster is down")
             if parse_info(raise_if_error(replication)).get("master_link_status", "up") != "up":
-                raise Obstacle(f"{node.name} is not connected to its master")
-        sentinels = [node for node in self.sentinels if node in present]
-        for node, (reply,) in self._ask(sentinels, ("SENTINEL", "CLUSTER", NAME)).items():
-            self._examine_sentinel(node, reply, owners)
+                raise NotWhole(f"{node.name} is not connected to its master")
+        replicas = {view.own.id for view in views.values() if view.own.master in masters}
+        for sentinel, (reply,) in self._ask(
+            sentinels, ("SENTINEL", "CLUSTER", self.service)
+        ).items():
+            self._check_sentinel(sentinel, parse_shards(reply).values(), masters, replicas)
 
-    def _find_owners(self, views: Mapping[Node, Sequence[NodeLine]]) -> set[str]:
-        """Return the IDs of the masters, on which all nodes must agree. Raises Obstacle."""
-        owners: dict[str, int] = {}
-        for node, lines in views.items():
-            seen = {line.id: line.slots for line in lines if line.slots}
-            if seen != (owners or seen):
-                raise Obstacle(f"{node.name} does not agree on the slots")
-            owners = seen
-            for line in lines:
-                other = self._ids.get(line.id)
-                if other in views and (line.is_failing or not line.is_connected):
-                    raise Obstacle(f"{node.name} is not connected to {other}")
-        if sum(owners.values()) != ALL_SLOTS:
-            raise Obstacle("Not all slots have a master")
-        for node_id in owners:
-            if self._ids[node_id] not in views:
-                raise Obstacle(f"No replica has replaced {self._ids[node_id].name}")
-        return set(owners)
-
-    def _examine_sentinel(self, sentinel: Node, reply: Reply, owners: set[str]) -> None:
-        """Raise Obstacle if a sentinel could not replace each master."""
-        masters = set()
-        for shard in map(parse_pairs, parse_pairs(reply)["shards"]):
-            master = parse_pairs(shard["master"])
-            masters.add(master["id"])
+    def _check_sentinel(
+        self,
+        sentinel: SentinelProcess,
+        shards: Collection[dict[str, Any]],
+        masters: set[str],
+        replicas: set[str],
+    ) -> None:
+        """Raise NotWhole unless a sentinel could replace each master."""
+        known = set()
+        for shard in shards:
+            master = shard["master"]
+            known.add(master["id"])
             if master["flags"] != "master":
-                raise Obstacle(f"{sentinel.name} reports {master['port']} as {master['flags']}")
-            if int(shard["num-other-sentinels"]) < self._sentinel_count - 1:
-                raise Obstacle(f"{sentinel.name} does not know all other sentinels")
-        if masters != owners:
-            raise Obstacle(f"{sentinel.name} does not know all masters")
+                raise NotWhole(f"{sentinel.name} reports {master['port']} as {master['flags']}")
+            if int(shard["num-other-sentinels"]) < len(self.sentinels) - 1:
+                raise NotWhole(f"{sentinel.name} does not know all other sentinels")
+        if known != masters:
+            raise NotWhole(f"{sentinel.name} does not know all masters")
+        if replicas - {replica["id"] for shard in shards for replica in shard["replicas"]}:
+            raise NotWhole(f"{sentinel.name} does not know all replicas")
 
-    def _is_original(self) -> bool:
-        shards = self._describe_shards(self._seen)
-        return {slots for slots, _ in shards} == self._shares and all(
-            len(shard.replicas) == self._replicas for _, shard in shards
+    def _has_first_shape(self) -> bool:
+        assert self._last_view is not None
+        shards = self._list_shards(self._last_view)
+        return {shard.slots for shard in shards} == self._first_slots and all(
+            len(shard.replicas) == self._replica_count for shard in shards
         )
 
-    def _survey(self) -> list[tuple[int, Shard]]:
-        """Return all shards with their slots, as a running node sees them."""
-        return self._describe_shards(read_lines(self._call("CLUSTER", "NODES")))
+    def _describe_state(self) -> str:
+        texts = []
+        for node in list_available(self.nodes):
+            with suppress(OSError, ErrorReply):
+                texts.append(f"--- CLUSTER NODES of {node.name}\n{node.call('CLUSTER', 'NODES')}")
+        return "".join(texts)
 
-    def _describe_shards(self, lines: Sequence[NodeLine]) -> list[tuple[int, Shard]]:
-        found = []
-        for line in sorted(lines, key=lambda line: line.slots & -line.slots):
-            if line.slots:
-                replicas = [self._ids[other.id] for other in lines if other.master == line.id]
-                found.append((line.slots, Shard(self, self._ids[line.id], replicas)))
-        return found
-
-    def _call(self, *words: str) -> Reply:
-        """Ask a node that is at work."""
-        for node in self._find_present():
-            if node in self.nodes:
-                return node.call(*words)
-        raise Obstacle("All nodes are down")
+    # The topology.
 
     @property
     def shards(self) -> list[Shard]:
-        """All shards, in the order of their slots."""
-        return [shard for _, shard in self._survey()]
+        """All shards in the order of their slots, as the first available node sees them."""
+        return self._list_shards(self._find_node().view())
+
+    def _list_shards(self, view: View) -> list[Shard]:
+        # Which of a node's ports is in its line depends on TLS, but there is only one for the bus.
+        nodes = {node.bus_port: node for node in self.nodes}
+        lines = view.lines.values()
+        shards = []
+        for line in sorted(lines, key=lambda line: line.slots & -line.slots):
+            if line.slots:
+                replicas = [nodes[other.bus_port] for other in lines if other.master == line.id]
+                shards.append(Shard(self, line.slots, nodes[line.bus_port], replicas))
+        return shards
+
+    def _find_node(self) -> ClusterNode:
+        for node in list_available(self.nodes):
+            return node
+        raise NotWhole("No node is available")
 
     @property
-    def masters(self) -> list[Node]:
+    def masters(self) -> list[ClusterNode]:
         """The masters, in the order of their slots."""
         return [shard.master for shard in self.shards]
 
     @property
-    def replicas(self) -> list[Node]:
+    def replicas(self) -> list[ClusterNode]:
         """All replicas."""
         return [node for shard in self.shards for node in shard.replicas]
 
-    def shard_of(self, key: str) -> Shard:
+    def shard_of(self, key: str | bytes) -> Shard:
         """Return the shard that has a key, or would have it."""
-        slot = self._call("CLUSTER", "KEYSLOT", key)
-        return next(shard for slots, shard in self._survey() if slots >> slot & 1)
+        slot = self._find_node().call("CLUSTER", "KEYSLOT", key)
+        return next(shard for shard in self.shards if shard.slots >> slot & 1)
 
-    def master_of(self, key: str) -> Node:
+    def master_of(self, key: str | bytes) -> ClusterNode:
         """Return the master of a key's shard."""
         return self.shard_of(key).master
 
-    def replica_of(self, key: str) -> Node:
+    def replica_of(self, key: str | bytes) -> ClusterNode:
         """Return a replica of a key's shard. Raises LookupError if it has none."""
         replicas = self.shard_of(key).replicas
         if not replicas:
-            raise LookupError(f"The shard of '{key}' has no replica. Start a Cluster(replicas=1).")
+            raise LookupError(f"The shard of {key!r} has no replica. Start a Cluster(replicas=1).")
         return replicas[0]
+
+    def owner_of(self, slot: int) -> ClusterNode:
+        """Return the first running master that claims a slot itself. Raises LookupError."""
+        for node in self._list_running():
+            line = node.myself()
+            if line.is_master and line.slots >> slot & 1:
+                return node
+        raise LookupError(f"No running master claims slot {slot}.")
 
     # What operators do.
 
@@ -236,21 +324,18 @@ class Cluster(ServerGroup):
         """
         replica = self.replica_of(key)
         replica.call("CLUSTER", "FAILOVER")
-        await_condition(
-            lambda: "" if self.master_of(key) is replica else f"{replica.name} has not taken over"
-        )
+        self.wait_until(lambda: self.master_of(key) is replica, f"the promotion of {replica.name}")
         self.wait_until_whole()
 
-    def reshard(self, slots: int | Iterable[int], to: Node) -> None:
+    def reshard(self, slots: int | Iterable[int], to: ClusterNode) -> None:
         """Move slots with their keys to another master, while clients use them.
 
         ``slots`` is one slot, or several: ``range(0, 100)``. Return when everything is whole.
         """
         from sentrio.testing.resharding import move_slots
 
-        target = next(node_id for node_id, node in self._ids.items() if node is to)
         wanted = {slots} if isinstance(slots, int) else set(slots)
-        move_slots(to.address, self.access, wanted, target)
+        move_slots(to.address, self.access, wanted, to.id)
         self.wait_until_whole()
 
     # Clients.
@@ -276,6 +361,31 @@ class Cluster(ServerGroup):
         return [node.address for node in self.nodes]
 
 
-def read_lines(reply: Reply) -> list[NodeLine]:
-    """Return the lines of CLUSTER NODES."""
-    return list(parse_view(raise_if_error(reply)).lines.values())
+def summarize_topology(view: View) -> frozenset[tuple[object, ...]]:
+    """Return the parts of a node's view on which all nodes must agree in the end."""
+    return frozenset(
+        (
+            *(line.id, line.host, line.port, line.bus_port, line.hostname, *line.fields),
+            *(line.flags - {"myself", "fail?"}, line.master, line.epoch, line.slots),
+        )
+        for line in view.lines.values()
+    )
+
+
+def _check_views(views: Mapping[ClusterNode, View]) -> set[str]:
+    """Return the IDs of the masters, on which these nodes must agree. Raises NotWhole."""
+    nodes = {view.own.id: node for node, view in views.items()}
+    owners: dict[str, int] = {}
+    for node, view in views.items():
+        seen = dict(view.ownership())
+        if seen != (owners or seen):
+            raise NotWhole(f"{node.name} does not agree on the slots")
+        owners = seen
+        for line in view.lines.values():
+            if line.id in nodes and (line.is_failing or not line.is_connected):
+                raise NotWhole(f"{node.name} is not connected to {nodes[line.id].name}")
+    if sum(owners.values()) != ALL_SLOTS:
+        raise NotWhole("Not all slots have a master")
+    if missing := owners.keys() - nodes.keys():
+        raise NotWhole(f"No replica has replaced the master {min(missing)}")
+    return set(owners)

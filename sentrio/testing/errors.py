@@ -1,4 +1,4 @@
-"""The errors that fixtures raise."""
+"""The errors that servers for tests raise."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ class StartFailed(Exception):
 
 
 class NotWhole(Exception):
-    """Servers do not work together again in time. The message says what is missing."""
+    """The servers of a group do not work together. The message says what is missing."""
 
 
 class Unsupported(Exception):
-    """A fault that the engine does not allow. The message says which one does."""
+    """A fault is not possible with this server. The message says what it would take."""

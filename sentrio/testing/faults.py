@@ -17,7 +17,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +26,7 @@ from sentrio.cluster.operator.chaos.disk import NotPossible
 from sentrio.node.system.clock import LOOK_INTERVAL, SHIFT_VARIABLE
 from sentrio.node.system.files import FULL_VARIABLE
 
-__all__ = ["NotPossible", "fill_disk", "free_disk", "prepare_clock", "shift_clock"]
+__all__ = ["NotPossible", "fill_disk", "free_disk", "is_prepared", "prepare_clock", "shift_clock"]
 
 CLOCK_NAME: Final = "clock"
 """A file in the server's folder that holds the seconds by which its clock is shifted."""
@@ -83,6 +83,11 @@ def prepare_clock(folder: Path, *, ours: bool) -> dict[str, str]:
         "FAKETIME_NO_CACHE": "1",  # or a shift would take effect ten seconds later
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }
+
+
+def is_prepared(variables: Mapping[str, str]) -> bool:
+    """Return whether these include the variables that `prepare_clock` returns for our servers."""
+    return SHIFT_VARIABLE in variables
 
 
 def shift_clock(folder: Path, seconds: float, *, wait: bool = True) -> None:

@@ -1,14 +1,14 @@
-"""The keeper: a process that starts the servers of a test process, and ends them with it.
+"""The fork server: a process that starts the servers of a test process, and ends them with it.
 
 It ends when its connection to the test process is closed, or when that process is no longer its
-parent. The kernel takes care of both, even after SIGKILL, on Linux as on macOS. Then the keeper
-kills all servers and removes their folders.
+parent. The kernel takes care of both, even after SIGKILL, on Linux as on macOS. Then it kills all
+servers and removes their folders.
 
-The keeper imports Sentrio once, and each node and sentinel is a fork of it. So they start in a
-tenth of the time that a new Python needs. For that, the keeper has a single thread and no event
-loop.
+It imports Sentrio once, and our servers can be forks of it. So they start in a tenth of the time
+that a new Python needs. For that, it has a single thread and no event loop.
 
 Requests are lines of JSON, ``[method, arguments]``, and so are the answers, ``[result, error]``.
+The test process's side is :mod:`.launcher`.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ import signal
 import socket
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
-from importlib import import_module
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -34,18 +34,13 @@ if not __package__:
 
 from sentrio.node.system.parent import die_with_parent
 
-LOG_NAME: Final = "log"
-LOOK_INTERVAL: Final = 0.5
-"""Seconds between two looks whether the test process still exists."""
-RECEIVE_SIZE: Final = 65536
-NODE: Final = "node"
-SENTINEL: Final = "sentinel"
-ROUTER: Final = "router"
-OWN_PROGRAMS: Final = {NODE: "run_node", SENTINEL: "run_sentinel", ROUTER: "run_router"}
+CHECK_INTERVAL: Final = 0.5
+"""Seconds between two checks whether the test process still exists."""
+RECEIVE_BYTES: Final = 65536
 
 
 class ForkServer:
-    """Starts and ends processes.
+    """Starts and ends processes. Its public methods are the requests of the protocol.
 
     ``folder`` is removed in the end, and others that it is told of. Exit codes are those of
     `subprocess`: minus the signal for a killed process.
@@ -55,23 +50,71 @@ class ForkServer:
         self._channel = channel
         self._folders = [str(folder)]
         self._parent = os.getppid()
-        self._codes: dict[int, int | None] = {}
+        self._running: set[int] = set()
+        self._exit_codes: dict[int, int] = {}
 
     def serve(self) -> None:
         """Answer requests until the test process ends. Then end all processes."""
         try:
             pending = b""
             while os.getppid() == self._parent:
-                self._reap()
-                if select.select([self._channel], [], [], LOOK_INTERVAL)[0]:
-                    data = self._channel.recv(RECEIVE_SIZE)
+                for pid in [*self._running]:
+                    self.poll(pid)
+                if select.select([self._channel], [], [], CHECK_INTERVAL)[0]:
+                    data = self._channel.recv(RECEIVE_BYTES)
                     if not data:
                         return
                     *lines, pending = (pending + data).split(b"\n")
                     for line in lines:
                         self._channel.sendall(self._answer(line))
         finally:
-            self.end()
+            self._clean_up()
+
+    def preload(self) -> None:
+        """Import our node now, so that the first fork need not."""
+        _import_program("node")
+
+    def adopt(self, folder: str) -> None:
+        """Remove another folder in the end, too."""
+        self._folders.append(folder)
+
+    def spawn(
+        self, command: Sequence[str], folder: str, log: str, variables: Mapping[str, str]
+    ) -> int:
+        """Run a command in ``folder``, and return its process ID. Raises OSError.
+
+        Its output is appended to the file ``log``. ``variables`` are its whole environment.
+        """
+        return self._start(partial(_execute, command, variables), folder, log)
+
+    def fork(
+        self, words: Sequence[str], folder: str, log: str, variables: Mapping[str, str]
+    ) -> int:
+        """Do the same for `sentrio node`, `sentinel` or `router`, without a new Python."""
+        run = _import_program(words[0])
+        return self._start(partial(_run_program, run, words, variables), folder, log)
+
+    def poll(self, pid: int) -> int | None:
+        """Return the exit code of a process, or None while it runs."""
+        if pid in self._running:
+            has_ended, status = os.waitpid(pid, os.WNOHANG)
+            if not has_ended:
+                return None
+            self._running.remove(pid)
+            self._exit_codes[pid] = os.waitstatus_to_exitcode(status)
+        return self._exit_codes[pid]
+
+    def send_signal(self, pid: int, number: int, to_children: bool) -> None:
+        """Send a signal to a process if it runs, and optionally to its children."""
+        if self.poll(pid) is not None:
+            return
+        if to_children:
+            # This fails if it was forked a moment ago and has no group of its own yet.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(pid, number)
+                return
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
 
     def _answer(self, line: bytes) -> bytes:
         name, arguments = json.loads(line)
@@ -82,95 +125,59 @@ class ForkServer:
             answer = [None, str(error)]
         return json.dumps(answer).encode() + b"\n"
 
-    def load(self) -> None:
-        """Import our own servers, in such a way that their processes share the memory."""
-        import_module("sentrio.programs")
-        gc.collect()
-        gc.freeze()
-
-    def adopt(self, folder: str) -> None:
-        """Remove another folder in the end, too."""
-        self._folders.append(folder)
-
-    def start(
-        self, program: str, words: Sequence[str], folder: str, variables: Mapping[str, str]
-    ) -> int:
-        """Start a process in ``folder``, and return its ID. Its output is added to the log there.
-
-        ``program`` is `node`, `sentinel`, `router`, or the path of another program. ``variables``
-        are added to the environment. Raises OSError.
-        """
-        if program in OWN_PROGRAMS:
-            import_module("sentrio.programs")
-        if program == SENTINEL:
-            import_module("sentrio.sentinel.composition")
-        if program == ROUTER:
-            import_module("sentrio.cluster.router.composition")
+    def _start(self, main: Callable[[], int], folder: str, log: str) -> int:
         pid = os.fork()
         if not pid:
             self._channel.close()
-            # Only what differs: setproctitle finds the command line from the variables' addresses.
-            os.environ.update(variables.items() - os.environ.items())
-            _become(program, words, folder)
-        self._codes[pid] = None
+            _run_child(main, folder, log)
+        self._running.add(pid)
         return pid
 
-    def look(self) -> list[tuple[int, int]]:
-        """Return the IDs and exit codes of all processes that have ended."""
-        self._reap()
-        return [(pid, code) for pid, code in self._codes.items() if code is not None]
-
-    def send(self, pid: int, number: int) -> None:
-        """Send a signal to a process and its children, if it runs."""
-        self._reap()
-        if self._codes[pid] is None:
-            try:
-                os.killpg(pid, number)
-            except (ProcessLookupError, PermissionError):
-                # It was forked a moment ago and has no group of its own yet.
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, number)
-
-    def end(self) -> None:
-        """Kill all processes and remove their folders."""
-        for pid in self._codes:
-            self.send(pid, signal.SIGKILL)
-        for pid, code in self._codes.items():
-            if code is None:
-                os.waitpid(pid, 0)
+    def _clean_up(self) -> None:
+        for pid in [*self._running]:
+            self.send_signal(pid, signal.SIGKILL, to_children=True)
+        for pid in self._running:
+            os.waitpid(pid, 0)
         for folder in self._folders:
             shutil.rmtree(folder, ignore_errors=True)
 
-    def _reap(self) -> None:
-        for pid, code in self._codes.items():
-            if code is None:
-                found, status = os.waitpid(pid, os.WNOHANG)
-                if found:
-                    self._codes[pid] = os.waitstatus_to_exitcode(status)
+
+@cache
+def _import_program(name: str) -> Callable[[Sequence[str]], int]:
+    """Return the main function of one of our servers, imported so that forks share its memory."""
+    from sentrio import programs
+
+    # The main functions would import these in each fork.
+    if name == "sentinel":
+        import sentrio.sentinel.composition
+    if name == "router":
+        import sentrio.cluster.router.composition  # noqa: F401
+    gc.collect()
+    gc.freeze()
+    return {
+        "node": programs.run_node,
+        "sentinel": programs.run_sentinel,
+        "router": programs.run_router,
+    }[name]
 
 
-def _become(program: str, words: Sequence[str], folder: str) -> NoReturn:
-    """Turn this process, a fork of the keeper, into a server."""
+def _run_child(main: Callable[[], int], folder: str, log: str) -> NoReturn:
+    """Detach this new process from the fork server, and end it with the result of ``main``."""
     code = 1
     try:
         os.setsid()
-        # If the keeper is killed, nothing else ends the server.
+        # If the fork server is killed, nothing else ends the server.
         die_with_parent(signal.SIGKILL)
         null = os.open(os.devnull, os.O_RDONLY)
-        log = os.open(Path(folder, LOG_NAME), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
-        for source, target in ((null, 0), (log, 1), (log, 2)):
+        output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        for source, target in ((null, 0), (output, 1), (output, 2)):
             os.dup2(source, target)
         os.close(null)
-        os.close(log)
+        os.close(output)
         for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
             signal.signal(number, signal.SIG_DFL)
         os.chdir(folder)
-        if program not in OWN_PROGRAMS:
-            os.execv(program, [program, *words])
-        # DEBUG RESTART starts a new Python with these words.
-        sys.argv = [str(Path(__file__).parents[1] / "__main__.py"), program, *words]
-        sys.orig_argv = [sys.executable, *sys.argv]
-        code = getattr(import_module("sentrio.programs"), OWN_PROGRAMS[program])(words)
+        code = main()
     except SystemExit as end:
         code = end.code if isinstance(end.code, int) else 1
     except BaseException:
@@ -181,12 +188,29 @@ def _become(program: str, words: Sequence[str], folder: str) -> NoReturn:
         os._exit(code)
 
 
+def _execute(command: Sequence[str], variables: Mapping[str, str]) -> NoReturn:
+    # Python also ignores SIGXFSZ. That stays so, or a full disk (`.faults`) would kill the server.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    os.execvpe(command[0], [*command], variables)
+
+
+def _run_program(
+    run: Callable[[Sequence[str]], int], words: Sequence[str], variables: Mapping[str, str]
+) -> int:
+    # Only what differs: setproctitle finds the command line from the variables' addresses.
+    os.environ.update(variables.items() - os.environ.items())
+    # DEBUG RESTART starts a new Python with these words.
+    sys.argv = [str(Path(__file__).parents[1] / "__main__.py"), *words]
+    sys.orig_argv = [sys.executable, *sys.argv]
+    return run(words[1:])
+
+
 def _exit(*_: object) -> NoReturn:
     sys.exit(1)
 
 
 def main() -> None:
-    """Run the keeper. The arguments are the connection's descriptor and the servers' folder."""
+    """Run the fork server. The arguments are the connection's descriptor and the folder."""
     signal.signal(signal.SIGTERM, _exit)
     signal.signal(signal.SIGHUP, _exit)
     signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -1,91 +1,97 @@
-"""Servers that are started, emptied and stopped together.
-
-`Server`, `Sentinels` and `Cluster` are formations. Each says what it consists of (`_prepare`) and
-what keeps it from being whole (`find_obstacle`).
+"""Servers that are started, emptied and stopped together: what `Server`, `Sentinels` and `Cluster`
+have in common.
 """
 
 from __future__ import annotations
 
 import abc
-import itertools
 import shutil
-import time
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
-from importlib import import_module
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, Generic, Self, TypeVar
 
-from sentrio.node.client.codec import Reply, Word, parse_pairs
+from sentrio.node.client.codec import Reply, Request, parse_pairs
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.words import quote
 from sentrio.testing.access import Access
-from sentrio.testing.errors import NotWhole, StartFailed
-from sentrio.testing.fork_server import SENTINEL
+from sentrio.testing.errors import NotWhole
+from sentrio.testing.faults import prepare_clock
 from sentrio.testing.launcher import get_launcher
-from sentrio.testing.outages import end_processes, find_running, start_processes
+from sentrio.testing.outages import kill_all, start_all
 from sentrio.testing.ports import HOST
-from sentrio.testing.process import LOG_TAIL, Node
+from sentrio.testing.process import ServerProcess, attach_logs
 from sentrio.testing.programs import (
-    EMBEDDED,
-    OURS,
+    SENTINEL,
+    Command,
     Directives,
-    choose_engine,
-    find_program,
-    list_words,
+    format_directives,
+    is_sentrio,
+    resolve_engine,
 )
+from sentrio.testing.sentinel_process import SentinelProcess
 from sentrio.testing.target import FaultTarget
 from sentrio.testing.threads import run_in_thread
+from sentrio.testing.waiting import TIMEOUT, poll, wait_until
 
+N = TypeVar("N", bound=ServerProcess)
+P = TypeVar("P", bound=ServerProcess)
+
+SERVICE: Final = "sentrio"
+"""The name under which sentinels know the master or the cluster."""
 POLL_INTERVAL: Final = 0.005
-WHOLE_LIMIT: Final = 60.0
-"""Seconds that servers may take to work together."""
-DOWN_AFTER: Final = 1000
-"""The sentinels' `down-after-milliseconds`."""
-FAILOVER_TIMEOUT: Final = 10_000
-PERIODS: Final = ("info-period", 500, "publish-period", 200)
-"""How often sentinels look at the servers' roles, and tell each other of themselves, in
+MAX_POLL_INTERVAL: Final = 0.05
+DOWN_AFTER_MS: Final = 1000
+FAILOVER_TIMEOUT_MS: Final = 10_000
+PERIODS: Final = {"info-period": 500, "publish-period": 200}
+"""How often the sentinels of fixtures ask for the servers' roles, and announce themselves, in
 milliseconds. Tests wait for both; the defaults are up to 10 seconds.
 """
 MAX_DISCONNECTIONS: Final = 3
 """How often emptying the servers begins again because a connection was closed."""
-REPLICA_LIMIT: Final = 1000
-"""Milliseconds that replicas may take to apply what an emptied master has sent them."""
-DATA_DIRECTIVES: Final[Directives] = {
+REPLICA_TIMEOUT_MS: Final = 1000
+"""How long replicas may take to apply what an emptied master has sent them."""
+SYNC_AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
+"""By default, a master waits for more replicas before it sends them its data."""
+FIXTURE_DIRECTIVES: Final[Directives] = {
     # A killed server must not lose data. The kernel keeps what the process has written.
     "appendonly": True,
     "appendfsync": "no",
     "save": "",
     "enable-debug-command": "local",
-    # By default, a master waits for more replicas before it sends them its data.
-    "repl-diskless-sync-delay": 0,
 }
 SETTINGS: Final = ("CONFIG", "GET", "*")
 USERS: Final = ("ACL", "LIST")
 VARYING: Final = frozenset(("slaveof", "replicaof"))
 """Directives that change with the topology, not by the test."""
 
-_numbers = itertools.count(1)
 
-running: list[ServerGroup] = []
-"""All formations that have been started and not yet stopped."""
-
-
-class Obstacle(Exception):
-    """The message says why a formation is not whole yet."""
-
-
-class ServerGroup(FaultTarget):
+class ServerGroup(FaultTarget, Generic[N]):
     """A context manager that starts servers, and stops them at the end of the block.
 
-    In trio and asyncio, use `async with`. ``nodes`` are the data servers.
+    In trio and asyncio, use `async with`. ``nodes`` are the data servers, and ``sentinels`` those
+    that monitor them. A group is made in one of two ways:
+
+    - The constructor describes a *fixture*. It works when it has started, keeps its data in
+      append-only files, allows all faults because it is behind a proxy, and can be emptied.
+    - :meth:`of` takes the command of each server. The servers start as they are configured and do
+      not know each other, for tests of how they are joined, of mixed programs, and for benchmarks.
+
+    The constructor's arguments:
 
     directives   for the configuration of all data servers: ``{"maxmemory": "10mb"}``
     password     `requirepass` of all servers
     tls          whether all connections are encrypted, with certificates of the fixture's own
-    engine       `sentrio`, `embedded` (in a thread of this process), or the name or path of a
-                 redis-server or valkey-server
+    engine       `sentrio`, `embedded` (in a thread of this process), the name or path of a
+                 redis-server or valkey-server, or a whole command: ``[sys.executable, "mine.py"]``
     """
+
+    service = SERVICE
+    """The name under which sentinels know the master or the cluster."""
+    _node_type: type[N]
+    _monitor_statement = "monitor"
 
     def __init__(
         self,
@@ -93,307 +99,359 @@ class ServerGroup(FaultTarget):
         directives: Directives | None = None,
         password: str = "",
         tls: bool = False,
-        engine: str = "",
+        engine: str | Command = "",
     ) -> None:
         self.directives = dict(directives or {})
         self.access = Access(password)
         """How clients reach the servers."""
         self.tls = tls
-        self.engine = choose_engine(engine)
+        self.engine = engine
         self.host = HOST
-        self.nodes: list[Node] = []
-        self.sentinels: list[Node] = []
-        self.folder = Path()
-        self.is_used = True
-        """Whether a test uses the servers, so that their logs belong to its report."""
-        self._settings: dict[Node, dict[str, str]] = {}
-        self._users: dict[Node, str] = {}
-        self._replicas = 0  # of each master
+        self.nodes: list[N] = []
+        self.sentinels: list[SentinelProcess] = []
+        self._is_fixture = True
+        self._is_graceful = False
+        self._name = "node"
+        self._common_words: Sequence[str] = ()  # of all data servers
+        self._folder: Path | None = None  # of a fixture that has started
         self._encryption: Directives = {}  # for nodes and sentinels with TLS
+        self._replica_count = 0  # of each master of a fixture
+        self._settings: dict[N, dict[str, str]] = {}  # as they were at the start
+        self._users: dict[N, str] = {}
+
+    @classmethod
+    def of(
+        cls,
+        commands: Iterable[Command],
+        *directives: str,
+        name: str = "node",
+        password: str = "",
+        graceful: bool = False,
+    ) -> Self:
+        """Return a group with a server for each command, none of which has started.
+
+        ``directives`` are words for the command lines of all, also of those added later. They must
+        configure the ``password``, with which the group logs in. If ``graceful``, :meth:`stop`
+        terminates the servers instead of killing them.
+
+        ```python
+        with Cluster.of([NODE, NODE, ["valkey-server"]], "--appendonly", "yes") as cluster:
+            cluster.form(2, {2: 0})  # two masters, and Valkey as the replica of the first
+        ```
+        """
+        group = cls(password=password)
+        group._is_fixture, group._is_graceful = False, graceful
+        group._name, group._common_words = name, directives
+        for command in commands:
+            group._create_node(command)
+        return group
 
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        self._stop_after(error)
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
     async def __aenter__(self) -> Self:
         return await run_in_thread(self.start)
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await run_in_thread(lambda: self.__exit__(kind, error, trace))
+        attach_logs(error, self.members)
+        await run_in_thread(self.stop)
+
+    def __getitem__(self, index: int) -> N:
+        return self.nodes[index]
 
     @property
-    def members(self) -> Sequence[Node]:
+    def members(self) -> Sequence[ServerProcess]:
         """All data servers and sentinels."""
         return [*self.nodes, *self.sentinels]
 
-    # What formations differ in.
+    def node_at(self, port: int) -> N:
+        """Return the data server with this port. Raises KeyError."""
+        return {node.port: node for node in self.nodes}[port]
+
+    # What groups differ in.
 
     @abc.abstractmethod
-    def _prepare(self) -> None:
-        """Fill ``nodes`` and ``sentinels``, and write the files that they need."""
+    def _prepare_fixture(self, command: Command) -> None:
+        """Create the servers, with files as if they had worked together before."""
 
     @abc.abstractmethod
-    def _examine(self, present: Sequence[Node]) -> None:
-        """Raise Obstacle if the servers do not work together. ``present`` are those that run."""
+    def _check_whole(self, nodes: Sequence[N], sentinels: Sequence[SentinelProcess]) -> None:
+        """Raise NotWhole or ErrorReply unless these servers, the available ones, work together."""
 
-    def _is_original(self) -> bool:
-        """Return whether a whole formation has its first shape."""
+    def _has_first_shape(self) -> bool:
+        """Return whether a whole fixture has the topology with which it has started."""
         return True
 
     # Start and end.
 
     def start(self) -> Self:
-        """Start all servers, and wait until they work together. Raises StartFailed, NotWhole."""
-        processes = get_launcher()
-        if self.engine == OURS or self._has_sentinels():
-            processes.preload()
-        self.folder = processes.folder / f"{type(self).__name__.lower()}-{next(_numbers)}"
-        running.append(self)
+        """Start all servers, and wait until they answer and a fixture is whole.
+
+        Raises StartFailed, NotWhole.
+        """
         try:
-            if self.tls:
-                self._issue_certificates()
-            self._prepare()
-            # The keeper imports our servers meanwhile.
-            import_module("sentrio.testing.clients")
-            for node in self.members:
-                node.launch()
-            for node in self.members:
-                node.await_answer()
-            self.wait_until_whole()
-            replies = self._ask(self.nodes, SETTINGS, USERS)
-            self._settings = {node: parse_pairs(found) for node, (found, _) in replies.items()}
-            self._users = {node: str(found) for node, (_, found) in replies.items()}
-            self._mark_logs()
-        except BaseException as error:
-            self._stop_after(error)
+            if self._is_fixture:
+                self._start_fixture()
+            else:
+                start_all(self.members)
+        except BaseException:
+            self.stop()
             raise
         return self
 
-    def _issue_certificates(self) -> None:
-        from sentrio.cluster.operator.deployment.local import certificates
+    def _start_fixture(self) -> None:
+        command = resolve_engine(self.engine)
+        launcher = get_launcher()
+        if is_sentrio(command):
+            launcher.preload()
+        self._folder = Path(tempfile.mkdtemp(prefix="group-", dir=launcher.folder))
+        if self.tls:
+            from sentrio.cluster.operator.deployment.local import certificates
 
-        certificates.prepare(self.folder)
-        home = self.folder / certificates.FOLDER
-        self.access = Access(self.access.password, home / certificates.AUTHORITY)
-        self._encryption = dict(certificates.DIRECTIVES)
+            certificates.prepare(self._folder)
+            authority = self._folder / certificates.FOLDER / certificates.AUTHORITY
+            self.access = Access(self.access.password, authority)
+            self._encryption = dict(certificates.DIRECTIVES)
+        self._prepare_fixture(command)
+        # This takes long, and the fork server is importing our node meanwhile.
+        import sentrio.testing.clients  # noqa: F401
 
-    def _stop_after(self, error: BaseException | None) -> None:
-        """Stop, after adding all logs to an error that does not have one."""
-        if isinstance(error, Exception) and not isinstance(error, StartFailed):
-            for title, text in self.list_logs():
-                error.add_note(f"--- {title}\n{text.rstrip()}")
-        self.stop()
-
-    def _has_sentinels(self) -> bool:
-        return False
+        start_all(self.members)
+        self.wait_until_whole()
+        for node, (settings, users) in self._ask(self.nodes, SETTINGS, USERS).items():
+            self._settings[node], self._users[node] = parse_pairs(settings), str(users)
+        for server in self.members:
+            server.mark_log()
 
     def stop(self) -> None:
-        """Kill all servers and remove their data. They can be started again as new ones."""
-        if self in running:
-            running.remove(self)
-        end_processes(self.members)
-        for node in self.members:
-            node.release()
+        """Kill all servers and remove their data. A fixture can start again, with new servers.
+
+        If an exception is being raised, the ends of the logs are added to it as notes.
+        """
+        attach_logs(sys.exception(), self.members)
+        servers = self.members
         self.nodes, self.sentinels = [], []
-        shutil.rmtree(self.folder, ignore_errors=True)
+        with ExitStack() as steps:  # in reverse order
+            if self._folder:
+                steps.callback(shutil.rmtree, self._folder, ignore_errors=True)
+            for server in servers:
+                steps.callback(server.release)
+            steps.callback(kill_all, servers)
+            for server in servers if self._is_graceful else ():
+                steps.callback(server.terminate)
 
-    def _add_node(self, directives: Directives, master: Node | None = None) -> Node:
-        """Add a data server, which may first be the replica of another one.
+    # Members.
 
-        ``directives`` are added to those that all of them have.
-        """
-        kind = Node
-        if self.engine == EMBEDDED:
-            kind = import_module("sentrio.testing.threaded").ThreadedNode
-        node = kind(self, f"node-{len(self.nodes) + 1}", find_program(self.engine))
-        # Sentinels let servers save their roles in this file. The other directives stay apart.
-        text = f"replicaof {HOST} {master.port}\n" if master else ""
-        (node.folder / "node.conf").write_text(text)
-        password = self.access.password
-        ports: Directives = {"port": node.own_port, "cluster-announce-port": node.port}
-        if self.tls:
-            ports = {
-                "port": 0,
-                "tls-port": node.own_port,
-                "cluster-announce-tls-port": node.port,
-                "tls-cluster": True,
-                **self._encryption,
-            }
-        words = list_words(
-            {
-                **ports,
-                "bind": HOST,
-                "dir": str(node.folder),
-                "replica-announce-ip": HOST,
-                "replica-announce-port": node.port,
-                "cluster-port": node.own_bus_port,
-                "cluster-announce-ip": HOST,
-                "cluster-announce-bus-port": node.bus_port,
-                **DATA_DIRECTIVES,
-                **({"requirepass": password, "masterauth": password} if password else {}),
-                **directives,
-                **self.directives,
-            }
-        )
-        node.words = [str(node.folder / "node.conf"), *words]
+    def add(self, command: Command, *directives: str) -> N:
+        """Start another data server, which does not know the others. Raises StartFailed."""
+        return self._create_node(command, *directives).start()
+
+    def _create_node(self, command: Command, *directives: str) -> N:
+        name = f"{self._name}-{len(self.nodes) + 1}"
+        node = self._node_type(command, *SYNC_AT_ONCE, name=name, parent_folder=self._folder)
         self.nodes.append(node)
+        self._adopt(node)
+        node.directives += [*self._common_words, *directives]
+        if self._is_fixture:
+            password = self.access.password
+            login = {"requirepass": password, "masterauth": password} if password else {}
+            encryption = {"tls-cluster": True} if self.tls else {}
+            node.directives += format_directives(
+                {**FIXTURE_DIRECTIVES, **login, **encryption, **self.directives}
+            )
         return node
 
-    def _add_sentinel(self) -> Node:
-        """Add a sentinel, which needs a file (:meth:`_write_sentinel`)."""
-        node = Node(self, f"sentinel-{len(self.sentinels) + 1}", SENTINEL)
-        node.words = ["sentinel.conf"]
-        node.first_request = ["SENTINEL", "DEBUG", *PERIODS]
-        self.sentinels.append(node)
-        return node
+    def _adopt(self, server: ServerProcess) -> None:
+        """Make a new server a member. Those of a fixture are prepared for all faults."""
+        server.group, server.access = self, self.access
+        if not self._is_fixture:
+            return
+        server.directives += format_directives(self._encryption)
+        if server.is_ours:
+            server.variables = prepare_clock(server.folder, ours=True)
+        # The proxy could not tell an embedded node from its clients.
+        if not server.is_embedded:
+            server.use_proxy(get_launcher().proxy)
 
-    def _write_sentinel(self, node: Node, name: str, *statements: str) -> None:
-        """Write the file of a sentinel that monitors ``name``.
+    def monitor(
+        self,
+        commands: Sequence[Command] = (SENTINEL,) * 3,
+        *directives: str,
+        down_after_ms: int = DOWN_AFTER_MS,
+        failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
+        statements: Sequence[str] = (),
+        periods: Mapping[str, int] | None = None,
+    ) -> Self:
+        """Start a sentinel for each command, and wait until the formed group is whole with them.
 
-        ``statements`` are further lines, without the word `sentinel`.
+        The quorum is their majority. They find the servers and each other by themselves. If the
+        servers are behind a proxy, so are they. The other arguments are those of
+        :class:`SentinelProcess`. Raises StartFailed, NotWhole.
         """
-        lines = [
-            *([f"port 0\ntls-port {node.own_port}"] if self.tls else [f"port {node.own_port}"]),
-            *(f"{name} {value}" for name, value in self._encryption.items()),
-            f"bind {HOST}",
-            f"sentinel announce-ip {HOST}",
-            f"sentinel announce-port {node.port}",
-            *(f"sentinel {statement}" for statement in statements),
-            f"sentinel down-after-milliseconds {name} {DOWN_AFTER}",
-            f"sentinel failover-timeout {name} {FAILOVER_TIMEOUT}",
-        ]
-        if self.access.password:
-            password = quote(self.access.password.encode()).decode()
-            lines += [f"requirepass {password}", f"sentinel auth-pass {name} {password}"]
-        (node.folder / "sentinel.conf").write_text("".join(f"{line}\n" for line in lines))
+        for sentinel in self._create_sentinels(commands, down_after_ms, failover_timeout_ms):
+            sentinel.directives += directives
+            sentinel.add_statements(*statements)
+            if proxy := self.nodes[0].proxy:
+                sentinel.use_proxy(proxy)
+            sentinel.periods = periods or sentinel.periods
+        start_all(self.sentinels)
+        self.wait_until_whole()
+        return self
 
-    # The state of the whole.
+    def _create_sentinels(
+        self,
+        commands: Sequence[Command],
+        down_after_ms: int = DOWN_AFTER_MS,
+        failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
+    ) -> list[SentinelProcess]:
+        first, quorum = self.nodes[0], len(commands) // 2 + 1
+        statements = (
+            f"{self._monitor_statement} {self.service} {first.ip} {first.port} {quorum}",
+            f"down-after-milliseconds {self.service} {down_after_ms}",
+            f"failover-timeout {self.service} {failover_timeout_ms}",
+        )
+        for number, command in enumerate(commands, start=1):
+            name = f"sentinel-{number}"
+            sentinel = SentinelProcess(command, statements, name=name, parent_folder=self._folder)
+            self.sentinels.append(sentinel)
+            self._adopt(sentinel)
+            if self._is_fixture:
+                sentinel.periods = PERIODS
+                if self.access.password:
+                    password = quote(self.access.password.encode()).decode()
+                    sentinel.configure(f"requirepass {password}")
+                    sentinel.add_statements(f"auth-pass {self.service} {password}")
+        return self.sentinels
 
-    def wait_until_whole(self, limit: float = WHOLE_LIMIT) -> None:
-        """Wait until the servers work together. Raises NotWhole after ``limit`` seconds.
+    # Waiting.
+
+    def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
+        """Wait until the servers work together. Raises NotWhole after ``timeout`` seconds.
 
         Servers that are killed, paused or cut off do not count. So within the block of such an
         outage, this waits for the failover.
         """
-        await_condition(self.find_obstacle, limit)
-
-    def find_obstacle(self) -> str:
-        """Return why the formation is not whole, or an empty text if it is."""
         try:
-            self._examine(self._find_present())
-        except (Obstacle, ErrorReply) as obstacle:
-            return str(obstacle)
+            for _ in poll(timeout, POLL_INTERVAL, MAX_POLL_INTERVAL):
+                if not (problem := self._find_problem()):
+                    return
+        finally:
+            # Tests count the clients of servers, and move servers to other ports. A fixture's
+            # connections stay: they can restore a password that a test has changed.
+            for server in () if self._is_fixture else self.members:
+                server.disconnect()
+        raise NotWhole(f"Not whole after {timeout:g} s: {problem}")
+
+    def wait_until(
+        self, condition: Callable[..., object], what: str = "it", timeout: float = TIMEOUT
+    ) -> None:
+        """Wait as :func:`.wait_until` does. Raises TimeoutError.
+
+        The condition also does not hold while a server that it asks does not answer (OSError), or
+        does not know yet what it looks up (LookupError).
+        """
+
+        def holds() -> object:
+            with suppress(OSError, LookupError):
+                return condition()
+            return False
+
+        try:
+            wait_until(holds, what, timeout)
+        except TimeoutError as error:
+            error.add_note(self._describe_state())
+            raise
+
+    def _describe_state(self) -> str:
+        """Return what helps to understand a timeout."""
+        return self._find_problem() or "The servers work together."
+
+    def _find_problem(self) -> str:
+        """Return why the group is not whole, or an empty text if it is."""
+        try:
+            self._check_whole(list_available(self.nodes), list_available(self.sentinels))
+        except (NotWhole, ErrorReply) as problem:
+            return str(problem)
         return ""
 
-    def _find_present(self) -> list[Node]:
-        """Return the servers that should work together now."""
-        return find_running(node for node in self.members if not node.is_isolated)
-
-    def _ask(self, nodes: Iterable[Node], *requests: Sequence[Word]) -> dict[Node, list[Reply]]:
+    def _ask(self, servers: Iterable[P], *requests: Request) -> dict[P, list[Reply]]:
         """Send the same requests to several servers at once, and return the replies of each.
 
-        Errors are values. Raises Obstacle if a server does not answer.
+        Errors are values. Raises NotWhole if a server does not answer.
         """
-        nodes = list(nodes)
-        asked: list[Node] = []
-        replies = {}
-        fault = ""
-        for node in nodes:
+        asked, replies, problem = [], {}, ""
+        for server in servers:
             try:
-                node.connection.send(*requests)
-                asked.append(node)
+                with server.enter_network():
+                    server.connection.send(*requests)
+                asked.append(server)
             except OSError as error:
-                fault = f"{node.name} does not answer: {error}"
-        for node in asked:
+                problem = f"{server.name} does not answer: {error}"
+        for server in asked:
             try:
-                replies[node] = node.connection.receive()
+                replies[server] = server.connection.receive()
             except OSError as error:
-                fault = f"{node.name} does not answer: {error}"
-        if fault:
-            raise Obstacle(fault)
+                problem = f"{server.name} does not answer: {error}"
+        if problem:
+            raise NotWhole(problem)
         return replies
-
-    def list_logs(self) -> list[tuple[str, str]]:
-        """Return a title for each server, and what it has logged since it was started or emptied.
-
-        Servers that have logged nothing share a title. This is for the report of a failure.
-        """
-        silent, found = [], []
-        for node in self.members:
-            text = node.log[node.log_start :][-LOG_TAIL:]
-            name = f"{node.name} on port {node.port}"
-            if text or not node.is_running:
-                end = "runs" if node.is_running else f"ended with {node.exit_code}"
-                found.append((f"log of {name}, which {end}", text))
-            else:
-                silent.append(name)
-        if silent:
-            found.append((f"{type(self).__name__}: no log from", ", ".join(silent)))
-        return found
 
     # Between tests.
 
     def empty(self) -> None:
-        """Make everything as it was at first, in some milliseconds: no data, functions and scripts,
+        """Make a fixture as it was at first, in some milliseconds: no data, functions and scripts,
         the first directives, and all servers at work.
 
-        Roles may have changed. If a test has changed slots or users, all servers start anew.
+        Roles may have changed. If a test has changed slots or users, all servers start anew. Raises
+        NotWhole, StartFailed, ErrorReply and OSError if the test has left them beyond repair.
         """
-        self._revive()
+        for server in self.members:
+            for outage in [*server.outages]:
+                outage.repair()
+            if server.is_paused:
+                server.resume()
+        start_all(self.members)
         for _ in range(MAX_DISCONNECTIONS):
+            if self._find_problem():
+                self.wait_until_whole()
             # After a failover, each sentinel disconnects the clients of the former master.
-            with suppress(Obstacle, ConnectionError):
+            with suppress(NotWhole, ConnectionError):
                 return self._reset()
         return self._reset()
 
     def _reset(self) -> None:
-        if self.find_obstacle():
-            self.wait_until_whole()
         # Some settings would prevent the rest.
-        for node, (_, found) in self._ask(self.nodes, ("CLIENT", "UNPAUSE"), SETTINGS).items():
-            self._restore_settings(node, parse_pairs(found))
+        for node, (_, settings) in self._ask(self.nodes, ("CLIENT", "UNPAUSE"), SETTINGS).items():
+            self._restore_settings(node, parse_pairs(settings))
         requests = (
             ("FLUSHALL",),
             ("FUNCTION", "FLUSH"),
             ("SCRIPT", "FLUSH"),
             USERS,
-            ("WAIT", self._replicas, REPLICA_LIMIT),
+            ("WAIT", self._replica_count, REPLICA_TIMEOUT_MS),
         )
-        is_original = self._is_original()
+        is_as_new = self._has_first_shape()
         for node, (flushed, _, _, users, _) in self._ask(self.nodes, *requests).items():
             # Replicas get this from their masters.
-            if isinstance(flushed, ErrorReply) and not str(flushed).startswith("READONLY"):
+            if isinstance(flushed, ErrorReply) and flushed.code != "READONLY":
                 raise flushed
-            is_original = is_original and str(users) == self._users[node]
-        if not is_original:
+            is_as_new = is_as_new and str(users) == self._users[node]
+        if not is_as_new:
             self.stop()
             self.start()
-        self._mark_logs()
+        for server in self.members:
+            server.mark_log()
 
-    def _mark_logs(self) -> None:
-        for node in self.members:
-            node.log_start = len(node.log)
-
-    def _revive(self) -> None:
-        """Repair what a test has left broken."""
-        for node in self.members:
-            for outage in [*node.outages]:
-                outage.repair()
-        start_processes(self.members)
-
-    def _restore_settings(self, node: Node, found: dict[str, str]) -> None:
+    def _restore_settings(self, node: N, found: dict[str, str]) -> None:
         for name, value in self._settings[node].items():
             if found.get(name) != value and name not in VARYING:
                 # One at a time: some have two names, and may be set only once in a request.
-                node.call("CONFIG", "SET", name, value)
+                node.connection.call("CONFIG", "SET", name, value)
 
 
-def await_condition(find_obstacle: Callable[[], str], limit: float = WHOLE_LIMIT) -> None:
-    """Wait until nothing is in the way any more. Raises NotWhole with the last obstacle."""
-    deadline = time.monotonic() + limit
-    while obstacle := find_obstacle():
-        if time.monotonic() > deadline:
-            raise NotWhole(f"Not whole after {limit:g} s: {obstacle}")
-        time.sleep(POLL_INTERVAL)
+def list_available(servers: Iterable[P]) -> list[P]:
+    """Return those servers that are not killed, paused or cut off."""
+    return [server for server in servers if server.is_available]

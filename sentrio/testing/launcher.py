@@ -1,4 +1,4 @@
-"""The test process's side of the keeper (:mod:`.fork_server`), of which it has one."""
+"""Starts processes through a fork server (:mod:`.fork_server`)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import atexit
 import json
 import os
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -18,13 +17,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from sentrio.testing import fork_server
+from sentrio.testing.programs import SENTRIO, Command, is_sentrio
 from sentrio.testing.proxy import Proxy
 
-END_LIMIT: Final = 30.0
+EXIT_TIMEOUT: Final = 30.0
 
 
 class Launcher:
-    """Starts and ends server processes through the keeper. Any thread may call its methods."""
+    """A fork server, and the connection to it. Any thread may call its methods."""
 
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="sentrio-testing-"))
@@ -32,8 +32,8 @@ class Launcher:
         self._owner = os.getpid()
         self._lock = threading.Lock()
         self._channel, theirs = socket.socketpair()
-        with theirs, (self.folder / "keeper.log").open("wb") as log:
-            self._keeper = subprocess.Popen(
+        with theirs, (self.folder / "fork-server.log").open("wb") as log:
+            self._process = subprocess.Popen(
                 [sys.executable, fork_server.__file__, str(theirs.fileno()), str(self.folder)],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -42,60 +42,36 @@ class Launcher:
                 # Ctrl-C ends the tests, and only then the servers.
                 start_new_session=True,
             )
-        self.pid = self._keeper.pid
+        self.pid = self._process.pid
         self._answers = self._channel.makefile("rb")
         self._unread = 0  # answers to requests that did not wait for them
         atexit.register(self.close)
 
     @cached_property
     def proxy(self) -> Proxy:
-        """Stands between all servers and their clients (:mod:`.proxy`)."""
+        """The proxy between the servers of all fixtures and their clients."""
         proxy = Proxy()
-        self._tell("adopt", str(Path(proxy.address).parent))
+        self._notify("adopt", str(Path(proxy.address).parent))
         return proxy
 
-    @property
-    def is_ours(self) -> bool:
-        """Whether this process has started the keeper, and is not a fork of the one that has."""
-        return os.getpid() == self._owner
-
     def preload(self) -> None:
-        """Let the keeper import our own servers, without waiting for it."""
-        self._tell("load")
+        """Let the fork server import our node, without waiting for it."""
+        self._notify("preload")
 
-    def start(
-        self, program: str, words: Sequence[str], folder: Path, variables: Mapping[str, str]
-    ) -> int:
-        """Start a process and return its ID (see `ForkServer.start`). Raises OSError."""
-        pid: int = self._ask("start", program, [*words], str(folder), variables)
-        return pid
+    def launch(
+        self, command: Command, folder: Path, log: Path, variables: Mapping[str, str], fork: bool
+    ) -> ProcessHandle:
+        """Start a process (see `ForkServer.spawn`). Raises OSError.
 
-    def look(self) -> dict[int, int]:
-        """Return the exit codes of all ended processes: minus the signal of a killed one."""
-        return dict(self._ask("look"))
+        With ``fork``, our own servers start without a new Python.
+        """
+        method, words = "spawn", command
+        if fork and is_sentrio(command):
+            method, words = "fork", command[len(SENTRIO) :]
+        return ProcessHandle(self, self.call(method, words, str(folder), str(log), variables))
 
-    def send(self, pid: int, number: signal.Signals) -> None:
-        """Send a signal to a process and its children, if it runs."""
-        self._ask("send", pid, int(number))
-
-    def close(self) -> None:
-        """End the keeper and with it all processes."""
-        if not self.is_ours:
-            return
-        if "proxy" in self.__dict__:
-            self.proxy.close()
-        self._channel.shutdown(socket.SHUT_RDWR)
-        self._channel.close()
-        self._keeper.wait(END_LIMIT)
-        shutil.rmtree(self.folder, ignore_errors=True)  # if the keeper was killed
-
-    def _tell(self, method: str, *arguments: object) -> None:
-        """Send a request without waiting for the keeper, which may be busy."""
-        with self._lock:
-            self._send(method, arguments)
-            self._unread += 1
-
-    def _ask(self, method: str, *arguments: object) -> Any:
+    def call(self, method: str, *arguments: object) -> Any:
+        """Call a method of the fork server, and return its result. Raises OSError."""
         with self._lock:
             self._send(method, arguments)
             while self._unread:
@@ -103,27 +79,64 @@ class Launcher:
                 self._unread -= 1
             return self._receive()
 
+    def close(self) -> None:
+        """End the fork server, and with it all processes. Does nothing in a fork of the tests."""
+        if os.getpid() != self._owner:
+            return
+        if "proxy" in self.__dict__:
+            self.proxy.close()
+        self._channel.shutdown(socket.SHUT_RDWR)
+        self._channel.close()
+        self._process.wait(EXIT_TIMEOUT)
+        shutil.rmtree(self.folder, ignore_errors=True)  # if the fork server was killed
+
+    def _notify(self, method: str, *arguments: object) -> None:
+        """Send a request without waiting for the fork server, which may be busy."""
+        with self._lock:
+            self._send(method, arguments)
+            self._unread += 1
+
     def _send(self, method: str, arguments: Sequence[object]) -> None:
         self._channel.sendall(json.dumps([method, arguments]).encode() + b"\n")
 
     def _receive(self) -> Any:
         line = self._answers.readline()
         if not line:
-            raise RuntimeError("The process that keeps the servers has ended")
+            raise RuntimeError("The fork server has ended. Was its process killed?")
         result, error = json.loads(line)
         if error is not None:
             raise OSError(error)
         return result
 
 
-_current: Launcher | None = None
+class ProcessHandle:
+    """A process that a fork server has started."""
+
+    def __init__(self, launcher: Launcher, pid: int) -> None:
+        self.pid = pid
+        self._launcher = launcher
+        self._exit_code: int | None = None
+
+    def poll(self) -> int | None:
+        """Return the exit code, or None while the process runs."""
+        if self._exit_code is None:
+            self._exit_code = self._launcher.call("poll", self.pid)
+        return self._exit_code
+
+    def send_signal(self, number: int, to_children: bool) -> None:
+        """Send a signal to the process if it runs, and optionally to its children."""
+        if self._exit_code is None:
+            self._launcher.call("send_signal", self.pid, number, to_children)
+
+
+_launchers: dict[tuple[int, int], Launcher] = {}
 _lock = threading.Lock()
 
 
-def get_launcher() -> Launcher:
-    """Return this process's servers. The keeper starts with the first call."""
-    global _current
+def get_launcher(index: int = 0) -> Launcher:
+    """Return one of this process's launchers. Its fork server starts with the first call."""
+    key = os.getpid(), index  # a fork of the test process needs its own
     with _lock:
-        if _current is None or not _current.is_ours:
-            _current = Launcher()
-        return _current
+        if key not in _launchers:
+            _launchers[key] = Launcher()
+        return _launchers[key]

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import abc
 import signal
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from sentrio.testing.launcher import get_launcher
+from sentrio.testing.errors import Unsupported
+from sentrio.testing.faults import NotPossible, is_prepared, prepare_clock, shift_clock
 from sentrio.testing.threads import run_in_thread
+from sentrio.testing.waiting import wait_until
 
 if TYPE_CHECKING:
-    from sentrio.testing.process import Node
+    from sentrio.testing.process import ServerProcess
     from sentrio.testing.target import FaultTarget
 
 
@@ -20,13 +22,20 @@ class Outage(abc.ABC):
 
     It lasts as long as a `with` block, or in trio and asyncio an `async with` block, or from
     :meth:`begin` to :meth:`end`. If a test does not end it, the fixture does.
+
+    ```python
+    outage = cluster.masters[0].killed()
+    outage.begin()
+    ...
+    outage.end()
+    ```
     """
 
     isolates = True
     """Whether the others have to do without these servers."""
 
     def __init__(self, target: FaultTarget) -> None:
-        self.nodes: Final = list(target.members)
+        self.servers: Final = list(target.members)
         self._target = target
 
     def __enter__(self) -> None:
@@ -43,12 +52,14 @@ class Outage(abc.ABC):
 
     def begin(self) -> None:
         """Cause the fault. Raises Unsupported if that is impossible here."""
-        for node in self.nodes:
-            node.outages.append(self)
+        for server in self.servers:
+            server.outages.append(self)
         try:
             self._cause()
-        except BaseException:
+        except BaseException as error:
             self.repair()
+            if isinstance(error, NotPossible):
+                raise Unsupported(str(error)) from None
             raise
 
     def end(self) -> None:
@@ -58,9 +69,9 @@ class Outage(abc.ABC):
 
     def repair(self) -> None:
         """Remove the fault without waiting for its consequences. It may have ended before."""
-        if any(self in node.outages for node in self.nodes):
-            for node in self.nodes:
-                node.outages.remove(self)
+        if any(self in server.outages for server in self.servers):
+            for server in self.servers:
+                server.outages.remove(self)
             self._remove()
 
     @abc.abstractmethod
@@ -74,22 +85,22 @@ class Kill(Outage):
     """The processes do not run."""
 
     def _cause(self) -> None:
-        end_processes(self.nodes)
+        kill_all(self.servers)
 
     def _remove(self) -> None:
-        start_processes(self.nodes)
+        start_all(self.servers)
 
 
-class Pause(Outage):
+class Suspension(Outage):
     """The processes are suspended."""
 
     def _cause(self) -> None:
-        for node in self.nodes:
-            node.send(signal.SIGSTOP)
+        for server in self.servers:
+            server.pause()
 
     def _remove(self) -> None:
-        for node in self.nodes:
-            node.send(signal.SIGCONT)
+        for server in self.servers:
+            server.resume()
 
 
 class Cut(Outage):
@@ -99,16 +110,23 @@ class Cut(Outage):
 
     def __init__(self, target: FaultTarget, others: Iterable[FaultTarget]) -> None:
         super().__init__(target)
-        self._others = find_routes(node for other in others for node in other.members) or None
+        peers = [server for other in others for server in other.members]
+        for server in (*self.servers, *peers):
+            if server.proxy is None:
+                raise Unsupported(
+                    f"{server.name} cannot be disconnected, because it is not behind a proxy. Use "
+                    "a fixture with another engine than 'embedded', or call use_proxy()."
+                )
+            self._proxy = server.proxy
+        self._routes = [server.route for server in self.servers]
+        self._others = [server.route for server in peers] or None
         self._number = 0
 
     def _cause(self) -> None:
-        self._number = get_launcher().proxy.cut(
-            find_routes(self.nodes), self._others, clients=not self._others
-        )
+        self._number = self._proxy.cut(self._routes, self._others, clients=not self._others)
 
     def _remove(self) -> None:
-        get_launcher().proxy.heal(self._number)
+        self._proxy.heal(self._number)
 
 
 class Delay(Cut):
@@ -124,40 +142,86 @@ class Delay(Cut):
 
     def _cause(self) -> None:
         # The proxy delays the request and the reply.
-        self._number = get_launcher().proxy.slow(
-            find_routes(self.nodes),
-            self._milliseconds / 2,
-            self._others,
-            clients=not self._others,
+        self._number = self._proxy.slow(
+            self._routes, self._milliseconds / 2, self._others, clients=not self._others
         )
 
 
-def find_routes(nodes: Iterable[Node]) -> list[str]:
-    """Return the names of servers for the proxy. Raises Unsupported."""
-    return [node.route for node in nodes]
+class FullDisk(Outage):
+    """All writes to files fail."""
+
+    isolates = False
+
+    def _cause(self) -> None:
+        for server in self.servers:
+            server.set_disk_full(True)
+
+    def _remove(self) -> None:
+        for server in self.servers:
+            server.set_disk_full(False)
+        # Servers try again every second.
+        wait_until(
+            lambda: all(
+                server.info("persistence").get("aof_last_write_status") != "err"
+                for server in self.servers
+            ),
+            "a successful write to the append-only file",
+        )
 
 
-def end_processes(nodes: Iterable[Node]) -> None:
-    """Kill servers at the same time, and wait for their end."""
-    nodes = list(nodes)
-    for node in nodes:
-        node.send(signal.SIGKILL)
-    for node in nodes:
-        node.await_end()
+class ClockShift(Outage):
+    """The wall clocks of the servers are wrong."""
+
+    isolates = False
+
+    def __init__(self, target: FaultTarget, seconds: float) -> None:
+        super().__init__(target)
+        self._seconds = seconds
+        # The variables of the servers that have to be restarted with others.
+        self._originals = {
+            server: server.variables for server in self.servers if not is_prepared(server.variables)
+        }
+
+    def _cause(self) -> None:
+        self._restart(
+            {
+                server: variables | prepare_clock(server.folder, ours=server.is_ours)
+                for server, variables in self._originals.items()
+            }
+        )
+        self._shift(self._seconds)
+
+    def _remove(self) -> None:
+        self._shift(0)
+        # The library that shifts the clock of real servers also makes them slower.
+        self._restart(self._originals)
+
+    def _shift(self, seconds: float) -> None:
+        for server in self.servers:
+            shift_clock(server.folder, seconds, wait=server is self.servers[-1])
+
+    @staticmethod
+    def _restart(variables: Mapping[ServerProcess, dict[str, str]]) -> None:
+        changed = [server for server in variables if server.variables != variables[server]]
+        kill_all(changed)
+        for server in changed:
+            server.variables = variables[server]
+        start_all(changed)
 
 
-def start_processes(nodes: Iterable[Node]) -> None:
-    """Start those servers that have ended, and wait until they answer. Raises StartFailed."""
-    nodes = list(nodes)
-    running = find_running(nodes)
-    ended = [node for node in nodes if node not in running]
-    for node in ended:
-        node.launch()
-    for node in ended:
-        node.await_answer()
+def kill_all(servers: Iterable[ServerProcess]) -> None:
+    """Kill servers and their children at the same time, and wait for their end."""
+    running = [server for server in servers if server.is_running]
+    for server in running:
+        server.send_signal(signal.SIGKILL, to_children=True)
+    for server in running:
+        server.wait_for_exit()
 
 
-def find_running(nodes: Iterable[Node]) -> list[Node]:
-    """Return those servers whose processes run."""
-    codes = get_launcher().look()
-    return [node for node in nodes if node.pid and node.find_code(codes) is None]
+def start_all(servers: Iterable[ServerProcess]) -> None:
+    """Start those servers that do not run, and wait until they answer. Raises StartFailed."""
+    stopped = [server for server in servers if not server.is_running]
+    for server in stopped:
+        server.launch()
+    for server in stopped:
+        server.wait_until_ready()

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sentrio.testing import Cluster, Sentinels, Server
     from sentrio.testing.pool import FixturePool
 
-_FORMATIONS = "sentrio.testing.group"
+_PROCESS_MODULE = "sentrio.testing.process"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -32,10 +32,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the logs of a failed test's servers to its report."""
     report = yield
-    if report.failed and _FORMATIONS in sys.modules:
-        for formation in sys.modules[_FORMATIONS].running:
-            if formation.is_used:
-                report.sections += formation.list_logs()
+    if report.failed and _PROCESS_MODULE in sys.modules:
+        from sentrio.testing.process import launched, list_logs
+
+        # Shared servers were launched first, and come last.
+        report.sections += list_logs(server for server in launched[::-1] if server.is_reported)
     return report
 
 

@@ -1,54 +1,55 @@
-"""Lends the same servers to one test after another."""
+"""Shares the same servers among the tests of a run."""
 
 from __future__ import annotations
 
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from sentrio.node.client.errors import ErrorReply
 from sentrio.testing.errors import NotWhole, StartFailed
-from sentrio.testing.group import Obstacle, ServerGroup
+from sentrio.testing.group import ServerGroup
 
-F = TypeVar("F", bound=ServerGroup)
+G = TypeVar("G", bound=ServerGroup[Any])
 
-LONGEST: Final = 200
-"""Characters of an error in a warning."""
+MAX_ERROR_CHARACTERS: Final = 200
 
 
 class FixturePool:
-    """Has one formation of each kind, which starts when a test first needs it."""
+    """Has one fixture of each kind, which starts when a test first needs it."""
 
     def __init__(self) -> None:
-        self._formations: dict[type[ServerGroup], ServerGroup] = {}
+        self._groups: dict[type, ServerGroup[Any]] = {}
 
     @contextmanager
-    def acquire(self, kind: type[F]) -> Iterator[F]:
-        """Lend a formation to a test, as if it were new.
+    def acquire(self, kind: type[G]) -> Iterator[G]:
+        """Provide a fixture to one test, as if it were new.
 
         If an earlier test has broken it so that it cannot be repaired, this is a new one.
         """
-        formation = self._formations.get(kind)
-        if formation is not None:
+        group = self._groups.get(kind)
+        if group is not None:
             try:
-                formation.empty()
-            except (ErrorReply, NotWhole, Obstacle, OSError, StartFailed) as error:
+                group.empty()
+            except (ErrorReply, NotWhole, OSError, StartFailed) as error:
                 name = kind.__name__
                 text = f"An earlier test has broken the shared {name}. This one gets a new one: "
-                warnings.warn(f"{text}{str(error)[:LONGEST]}", stacklevel=2)
-                formation.stop()
-                formation = None
-        if formation is None:
-            formation = self._formations[kind] = kind().start()
-        assert isinstance(formation, kind)
-        formation.is_used = True
+                warnings.warn(f"{text}{str(error)[:MAX_ERROR_CHARACTERS]}", stacklevel=2)
+                group.stop()
+                group = None
+        if group is None:
+            group = self._groups[kind] = kind().start()
+        assert isinstance(group, kind)
+        for server in group.members:
+            server.is_reported = True
         try:
-            yield formation
+            yield group
         finally:
-            formation.is_used = False
+            for server in group.members:
+                server.is_reported = False
 
     def close(self) -> None:
-        """Stop all formations."""
-        for formation in self._formations.values():
-            formation.stop()
+        """Stop all fixtures."""
+        for group in self._groups.values():
+            group.stop()

@@ -1,43 +1,95 @@
-"""Free ports, which stay reserved while a server that had one is down.
+"""Picks free ports of the loopback interface.
 
-A reservation is a socket that is bound to the port and does not listen. Linux then gives the port
-neither to another program that asks for any port, nor to an outgoing connection, but a server can
-listen on it. So test processes that run side by side never get the same port. Elsewhere, the
-reservation ends before the server starts.
+The ports are below those that the kernel assigns to outgoing connections (32768 and higher on
+Linux). Such a connection could take a port before the server listens on it.
+
+A reservation keeps a port while its server is down. It is a socket that is bound to the port and
+does not listen: a server can still listen there, but other test processes find the port in use.
+That needs Linux. Everywhere, each worker of pytest-xdist picks from a share of its own.
 """
 
 from __future__ import annotations
 
+import itertools
+import os
+import random
 import socket
 import sys
+import threading
+from collections.abc import Iterator, Sequence
+from functools import cache
 from typing import Final
 
 HOST: Final = "127.0.0.1"
+SINGLE_PORTS: Final = range(22000, 30400)
+FIRST_PORTS: Final = range(10500, 11900)
+"""Where ranges begin. They stay clear of the single ports, also 10,000 and 20,000 higher."""
 
 _reserved: dict[int, socket.socket] = {}
-_given: set[int] = set()
-"""All ports that this process has had, none of which it gets again."""
+_lock = threading.Lock()
 
 
-def reserve_port() -> int:
-    """Return a free port of the loopback interface, another one each time."""
-    holder = socket.socket()
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind((HOST, 0))
-    port: int = holder.getsockname()[1]
-    if port in _given:
-        holder.close()
-        return reserve_port()
-    _given.add(port)
-    if sys.platform == "linux":
-        _reserved[port] = holder
-    else:
-        holder.close()
+def free_port() -> int:
+    """Return a free port. It is returned again only after all others. Raises OSError."""
+    port = reserve_port()
+    release_port(port)
     return port
 
 
+def reserve_port() -> int:
+    """Return a free port, and keep it until :func:`release_port`. Raises OSError."""
+    with _lock:
+        for port in itertools.islice(_cycle_ports(), len(SINGLE_PORTS)):
+            if holder := _bind(port):
+                if sys.platform == "linux":
+                    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    _reserved[port] = holder
+                else:
+                    holder.close()
+                return port
+    raise OSError(f"No port from {SINGLE_PORTS[0]} to {SINGLE_PORTS[-1]} is free.")
+
+
 def release_port(port: int) -> None:
-    """End the reservation, when the server will not start again."""
-    holder = _reserved.pop(port, None)
-    if holder is not None:
+    """End a port's reservation, if it has one."""
+    if holder := _reserved.pop(port, None):
         holder.close()
+
+
+def free_port_range(count: int, offsets: Sequence[int] = (0, 10_000, 20_000)) -> int:
+    """Return the first of up to 100 adjacent ports that are free at all ``offsets``.
+
+    By default these are what `sentrio up` needs for nodes, bus and sentinels. Raises OSError.
+    """
+    for first in random.Random().sample(FIRST_PORTS, len(FIRST_PORTS)):
+        if all(is_free(first + offset + n) for offset in offsets for n in range(count)):
+            return first
+    raise OSError(f"No {count} adjacent ports from {FIRST_PORTS[0]} on are free.")
+
+
+def is_free(port: int) -> bool:
+    """Return whether no socket has this port."""
+    if probe := _bind(port):
+        probe.close()
+    return probe is not None
+
+
+def _bind(port: int) -> socket.socket | None:
+    """Return a socket that is bound to the port, or None if another one is."""
+    holder = socket.socket()
+    try:
+        holder.bind((HOST, port))
+    except OSError:
+        holder.close()
+        return None
+    return holder
+
+
+@cache
+def _cycle_ports() -> Iterator[int]:
+    """Return this process's share of the ports in random order, without end."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    ports = list(SINGLE_PORTS[worker % workers :: workers])
+    random.Random().shuffle(ports)
+    return itertools.cycle(ports)

@@ -1,92 +1,129 @@
-"""One server process: a data server or a sentinel."""
+"""One server process, of any program."""
 
 from __future__ import annotations
 
+import itertools
+import os
+import shutil
 import signal
-import time
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, closing, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
+from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.info import parse_info
+from sentrio.testing import faults
+from sentrio.testing.access import Access
 from sentrio.testing.errors import StartFailed
-from sentrio.testing.faults import prepare_clock
-from sentrio.testing.fork_server import LOG_NAME, OWN_PROGRAMS
-from sentrio.testing.launcher import get_launcher
+from sentrio.testing.launcher import ProcessHandle, get_launcher
 from sentrio.testing.ports import HOST, release_port, reserve_port
+from sentrio.testing.programs import EMBEDDED, NODE, ROUTER, Command, is_sentrio
 from sentrio.testing.target import FaultTarget
+from sentrio.testing.waiting import TIMEOUT, poll, wait_until
 
 if TYPE_CHECKING:
     import redis
     import redis.asyncio
 
-    from sentrio.testing.group import ServerGroup
     from sentrio.testing.outages import Outage
+    from sentrio.testing.proxy import Proxy
+    from sentrio.testing.threaded import ThreadHandle
 
-START_LIMIT: Final = 60.0
-POLL_INTERVAL: Final = 0.002
-LOG_TAIL: Final = 3000
-"""Characters of a log that errors and reports show."""
+STOP_TIMEOUT: Final = 15.0
+POLL_INTERVAL: Final = 0.004
+MAX_START_ATTEMPTS: Final = 20
+MAX_LOG_CHARACTERS: Final = 3000
+"""How much of the end of a log errors and reports show."""
+CRASH_MARKER: Final = "=== SENTRIO BUG REPORT START"
+
+launched: list[ServerProcess] = []
+"""All servers that have been launched and not yet stopped, for the reports of failed tests."""
+_launch_numbers = itertools.count()
 
 
-class Node(FaultTarget):
-    """A server that runs as a process.
+class ServerProcess(FaultTarget):
+    """A server on a free loopback port, in a folder of its own.
 
-    name       in reports: `node-1`, `sentinel-2`
-    port       where clients and other servers connect, on ``host``
-    bus_port   where the other nodes of a cluster connect
-    pid        the ID of the process, another one after each start
-    folder     the working directory, with the data and the log
-    outages    the faults of the server that have not ended
-    program    what the keeper starts, with the arguments ``words`` and the further environment
-               ``variables``
+    ``command`` is the program: by default our node, or a redis-server, a valkey-server, or anything
+    that accepts their arguments. ``directives`` are further words of its command line. Persistence
+    is off unless they configure it. The process does not outlive the one that has started it.
+
+    ```python
+    with ServerProcess(["valkey-server"], "--appendonly", "yes") as server:
+        server.call("SET", "greeting", "hello")
+        server.kill()
+        server.start()
+        assert server.call("GET", "greeting") == "hello"
+    ```
+
+    Changes to these attributes take effect at the next start:
+
+    command, directives   see above
+    variables             added to the environment
+    host, port            where clients connect
+    ip                    the address by which other servers reach this one
+    folder                the working directory, which :meth:`stop` removes
+    log_path              the file with everything that the process prints
+    access                the password and the certificate authority for this object's own requests
     """
 
-    def __init__(self, formation: ServerGroup, name: str, program: str) -> None:
-        self.name = name
-        self.folder = formation.folder / name
-        self.folder.mkdir(parents=True)
-        self.host = HOST
-        self.own_port = reserve_port()
-        self.own_bus_port = reserve_port()
-        self.port = 0
-        self.bus_port = 0
-        self.open_ways()
-        self.pid = 0
-        self.program = program
-        self.words: Sequence[str] = ()
-        self.is_ours = program in OWN_PROGRAMS
+    forks: ClassVar[bool] = True
+    """Whether our own servers start as forks, in a tenth of the time. They then share memory."""
+    fork_servers: ClassVar[int] = 1
+    """How many fork servers take turns. The forks of each share Python's hash seed."""
+
+    def __init__(
+        self,
+        command: Command = NODE,
+        *directives: str,
+        name: str = "node",
+        parent_folder: Path | None = None,
+    ) -> None:
+        self.command = list(command)
+        self.directives = list(directives)
         self.variables: dict[str, str] = {}
-        self.first_request: Sequence[Word] = ("PING",)
-        """Is sent after each start."""
+        self.name = name
+        self.host = self.ip = HOST
+        self.access = Access()
+        parent = parent_folder or get_launcher().folder
+        self.folder = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=parent))
+        self.log_path = self.folder / "log"
+        self.config_file: Path | None = None
+        self.enter_network: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Is entered to open a connection, for a server in another network namespace."""
+        self.proxy: Proxy | None = None
         self.outages: list[Outage] = []
-        self.log_start = 0
-        """How many characters were logged before the current test."""
-        self.connection = formation.access.connect(self.own_port)
-        """For the requests of the fixtures themselves."""
-        self._formation = formation
-        self._processes = get_launcher()
+        """The faults that have begun and not ended."""
+        self.group: FaultTarget | None = None
+        self.is_paused = False
+        self.is_reported = True
+        """Whether the log belongs in the report of a failed test."""
+        self._reported_from = 0  # characters of the log
+        self._reserved_ports: list[int] = []
+        self._hidden_port = 0  # behind the proxy
+        self._handle: ProcessHandle | ThreadHandle | None = None
+        self._connection: BlockingConnection | None = None
+        self.port = self._reserve_port()
 
     def __repr__(self) -> str:
         return f"<{self.name} on port {self.port}>"
 
-    @property
-    def route(self) -> str:
-        """The name of the server for the proxy."""
-        return f"{self.folder.parent.name}/{self.name}"
+    def __enter__(self) -> Self:
+        try:
+            return self.start()
+        except BaseException:
+            self.stop()
+            raise
 
-    def open_ways(self) -> None:
-        """Let the proxy lead to this server."""
-        targets = [self.own_port, self.own_bus_port]
-        self.port, self.bus_port = get_launcher().proxy.add(self.route, targets)
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
-    def close_ways(self) -> None:
-        """Close the ports of the proxy."""
-        self._processes.proxy.remove(self.route)
-
-    @property
-    def members(self) -> Sequence[Node]:
-        return [self]
+    # Addresses.
 
     @property
     def address(self) -> tuple[str, int]:
@@ -94,105 +131,375 @@ class Node(FaultTarget):
         return (self.host, self.port)
 
     @property
-    def log(self) -> str:
-        """Everything that the server has logged so far."""
-        path = self.folder / LOG_NAME
-        return path.read_text(errors="replace") if path.exists() else ""
+    def endpoint(self) -> str:
+        """The address as text: `127.0.0.1:7000`."""
+        return f"{self.host}:{self.port}"
+
+    @property
+    def own_port(self) -> int:
+        """The port on which the process listens. It differs from ``port`` behind a proxy."""
+        return self._hidden_port or self.port
+
+    @property
+    def route(self) -> str:
+        """The name by which the proxy knows this server."""
+        return self.folder.name
+
+    def use_proxy(self, proxy: Proxy) -> None:
+        """Let clients and other servers connect through a proxy. Call this before the start.
+
+        ``port`` becomes that of the proxy. Network faults, such as :meth:`cut_off`, need this.
+        """
+        if self.proxy:
+            return
+        self.proxy = proxy
+        self._hidden_port = self.port
+        (self.port,) = proxy.add(self.route, [self._hidden_port])
+        self._announce()
+
+    def _announce(self) -> None:
+        """Configure the server to tell others the proxy's ports."""
+        self.directives += ["--replica-announce-ip", self.ip]
+        self.directives += ["--replica-announce-port", str(self.port)]
+
+    def _reserve_port(self) -> int:
+        self._reserved_ports.append(reserve_port())
+        return self._reserved_ports[-1]
+
+    # The command line.
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether the program is one of Sentrio's."""
+        return is_sentrio(self.command) or self.is_embedded
+
+    @property
+    def is_embedded(self) -> bool:
+        """Whether the server runs in a thread of this process."""
+        return tuple(self.command) == EMBEDDED
+
+    def configure(self, *lines: str) -> Path:
+        """Append lines to the server's configuration file, which it then has, and return its path.
+
+        What the server saves there, as for CONFIG REWRITE, still applies after a restart.
+        """
+        self.config_file = self.folder / "server.conf"
+        with self.config_file.open("a") as file:
+            file.writelines(f"{line}\n" for line in lines)
+        return self.config_file
+
+    def build_command(self) -> list[str]:
+        """Return the whole command line. Override this for a program with other arguments."""
+        words = [*self.command, *([str(self.config_file)] if self.config_file else [])]
+        words += ["--port", "0", "--tls-port"] if self.access.authority else ["--port"]
+        words += [str(self.own_port), "--bind", self.host, "--dir", str(self.folder)]
+        if not {"--save", "--appendonly"} & set(self.directives):
+            words += ["--save", ""]
+        return [*words, *self.directives]
+
+    # The process.
+
+    @property
+    def pid(self) -> int:
+        """The ID of the process, another one after each start; 0 before the first."""
+        return self._handle.pid if self._handle else 0
 
     @property
     def exit_code(self) -> int | None:
-        """How the process ended: minus the signal that killed it. None while it runs."""
-        return self.find_code(self._processes.look())
-
-    def find_code(self, codes: Mapping[int, int]) -> int | None:
-        """Return the exit code among those of all ended processes, or None."""
-        return codes.get(self.pid)
+        """The exit code, or minus the signal that killed the process. None if it has not ended."""
+        return self._handle.poll() if self._handle else None
 
     @property
     def is_running(self) -> bool:
-        """Whether the process runs, or is suspended."""
-        return self.pid != 0 and self.exit_code is None
+        """Whether the process runs, or is paused."""
+        return self._handle is not None and self.exit_code is None
 
     @property
-    def is_isolated(self) -> bool:
-        """Whether a fault keeps the server from working with the others."""
-        return any(outage.isolates for outage in self.outages)
+    def status(self) -> str:
+        """`runs`, or how the process ended, for messages."""
+        if self._handle is None:
+            return "was not started"
+        return "runs" if self.is_running else f"ended with {self.exit_code}"
+
+    def start(self, timeout: float = TIMEOUT) -> Self:
+        """Start the process, and wait until it answers with its data loaded. Raises StartFailed.
+
+        A server that has ended can start again, with the same port and folder.
+        """
+        # By default, a cluster's bus has a port that the kernel may assign to a connection.
+        may_move = self._handle is None and self.proxy is None
+        for _ in range(MAX_START_ATTEMPTS - 1 if may_move else 0):
+            try:
+                return self._start_once(timeout)
+            except StartFailed:
+                if "in use" not in self.log:
+                    raise
+                self.port = self._reserve_port()
+        return self._start_once(timeout)
+
+    def _start_once(self, timeout: float) -> Self:
+        self.launch()
+        self.wait_until_ready(timeout)
+        return self
+
+    def launch(self) -> None:
+        """Start the process without waiting for it. Raises StartFailed."""
+        if self not in launched:
+            launched.append(self)
+        self.is_paused = False
+        command = self.build_command()
+        if self.is_embedded:
+            from sentrio.testing.threaded import ThreadHandle
+
+            self._handle = ThreadHandle(command[1:], self.folder, self.own_port)
+            return
+        launcher = get_launcher(next(_launch_numbers) % self.fork_servers)
+        variables = {**os.environ, **self.variables}
+        try:
+            self._handle = launcher.launch(
+                command, self.folder, self.log_path, variables, self.forks
+            )
+        except OSError as error:
+            raise StartFailed(f"{self.name} cannot be started: {error}") from None
+
+    def wait_until_ready(self, timeout: float = TIMEOUT) -> None:
+        """Wait until a launched server answers, with its data loaded. Raises StartFailed."""
+        for _ in poll(timeout, POLL_INTERVAL):
+            if self._is_ready():
+                return
+            if not self.is_running:
+                raise StartFailed(f"{self.name} {self.status}:\n{self.log}")
+        raise StartFailed(f"{self.name} did not answer in {timeout:g} s:\n{self.log}")
+
+    def _is_ready(self) -> bool:
+        try:
+            self._call_once("PING")
+        except ErrorReply as error:
+            return error.code != "LOADING"  # others, such as NOAUTH, are answers
+        except OSError:
+            return False
+        return True
+
+    def send_signal(self, number: int, *, to_children: bool = False) -> None:
+        """Send a signal to the process if it runs, and optionally to those that it has forked."""
+        if self._handle:
+            self._handle.send_signal(number, to_children)
+
+    def wait_for_exit(self, timeout: float = TIMEOUT) -> int:
+        """Wait until the process has ended, and return :attr:`exit_code`. Raises TimeoutError."""
+        for _ in poll(timeout, POLL_INTERVAL):
+            if (code := self.exit_code) is not None:
+                return code
+        raise TimeoutError(f"{self.name} did not end in {timeout:g} s")
+
+    def kill(self) -> None:
+        """Kill the process with SIGKILL, and wait for its end. It can be started again."""
+        self.send_signal(signal.SIGKILL)
+        self.wait_for_exit()
+
+    def pause(self) -> None:
+        """Suspend the process with SIGSTOP. It keeps its connections, and does not answer."""
+        self.send_signal(signal.SIGSTOP)
+        self.is_paused = True
+
+    def resume(self) -> None:
+        """Let a paused process continue."""
+        self.send_signal(signal.SIGCONT)
+        self.is_paused = False
+
+    def recover(self) -> None:
+        """Resume the process if it is paused, or start it again if it has ended."""
+        if not self.is_running:
+            self.start()
+        elif self.is_paused:
+            self.resume()
+
+    def terminate(self) -> None:
+        """End the process with SIGTERM, or with SIGKILL if that takes too long.
+
+        Raises RuntimeError if one of our servers has logged a crash.
+        """
+        if not self.is_running:
+            return
+        self.send_signal(signal.SIGTERM)
+        self.resume()
+        try:
+            self.wait_for_exit(STOP_TIMEOUT)
+        except TimeoutError:
+            self.kill()
+        _, crashed, report = self.log.partition(CRASH_MARKER)
+        if crashed:
+            raise RuntimeError(f"{self.name} has crashed: {report[:MAX_LOG_CHARACTERS]}")
+
+    def restart(self, timeout: float = TIMEOUT) -> None:
+        """Terminate the process, and start it again. Raises StartFailed."""
+        self.terminate()
+        self.start(timeout)
+
+    def stop(self) -> None:
+        """Terminate the process, and give up its ports and its folder.
+
+        If an exception is being raised, the end of the log is added to it as a note.
+        """
+        attach_logs(sys.exception(), [self])
+        try:
+            self.terminate()
+        finally:
+            self.release()
+
+    def release(self) -> None:
+        """Give up the ports and the folder of a server that has ended."""
+        if self in launched:
+            launched.remove(self)
+        self.disconnect()
+        if self.proxy:
+            self.proxy.remove(self.route)
+        while self._reserved_ports:
+            release_port(self._reserved_ports.pop())
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    # The log.
+
+    @property
+    def log(self) -> str:
+        """Everything that the server has logged so far."""
+        return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
+
+    @property
+    def recent_log(self) -> str:
+        """The end of what the server has logged since :meth:`mark_log`."""
+        return self.log[self._reported_from :][-MAX_LOG_CHARACTERS:]
+
+    def mark_log(self) -> None:
+        """Leave what has been logged so far out of reports."""
+        self._reported_from = len(self.log)
+
+    # Requests.
 
     def client(self, **options: Any) -> redis.Redis:
-        """Return a new redis-py client for this server alone.
-
-        ``options`` are those of `redis.Redis`.
-        """
+        """Return a new redis-py client for this server. ``options`` are those of `redis.Redis`."""
         from sentrio.testing import clients
 
-        return clients.connect(self.port, self._formation.access, options)
+        return clients.connect(self.port, self.access, {"host": self.host, **options})
 
     def async_client(self, **options: Any) -> redis.asyncio.Redis:
         """Return the same for asyncio."""
         from sentrio.testing import clients
 
-        return clients.connect_async(self.port, self._formation.access, options)
+        return clients.connect_async(self.port, self.access, {"host": self.host, **options})
+
+    @property
+    def connection(self) -> BlockingConnection:
+        """A connection for the server's group, which stays open until :meth:`disconnect`."""
+        if self._connection is None:
+            self._connection = self.access.connect(self.host, self.own_port)
+        return self._connection
+
+    def disconnect(self) -> None:
+        """Close :attr:`connection`, if it is open."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
 
     def call(self, *words: Word) -> Reply:
-        """Send a request and return the reply. Raises OSError, ErrorReply."""
-        return self.connection.call(*words)
+        """Send a request on a new connection, and return its reply, with strings as str.
 
-    def wait_until_whole(self, limit: float = 60.0) -> None:
-        """Wait until all servers of the fixture work together. Raises NotWhole."""
-        self._formation.wait_until_whole(limit)
+        The request bypasses the proxy, and waits while the server is starting or loading its data.
+        Raises ErrorReply, and OSError if the server does not answer.
+        """
+        for _ in poll(TIMEOUT, POLL_INTERVAL):
+            try:
+                return self._call_once(*words)
+            except ErrorReply as error:
+                if error.code != "LOADING":
+                    raise
+            except ConnectionRefusedError:
+                if not self.is_running:
+                    raise
+        raise TimeoutError(f"{self.name} is not ready after {TIMEOUT:g} s")
 
-    def launch(self) -> None:
-        """Start the process without waiting for it. Raises StartFailed."""
-        try:
-            variables = prepare_clock(self.folder, ours=True) if self.is_ours else {}
-            variables |= self.variables
-            self.pid = self._processes.start(self.program, self.words, self.folder, variables)
-        except OSError as error:
-            raise StartFailed(f"{self.name} cannot be started: {error}") from None
+    def _call_once(self, *words: Word) -> Reply:
+        connection = self.access.connect(self.host, self.own_port)
+        with self.enter_network(), closing(connection):
+            return connection.call(*words)
 
-    def await_answer(self) -> None:
-        """Wait until the server answers, with its data loaded. Raises StartFailed."""
-        deadline = time.monotonic() + START_LIMIT
-        while not self._answers():
-            if not self.is_running or time.monotonic() > deadline:
-                fault = "does not answer" if self.is_running else "has ended"
-                raise StartFailed(f"{self.name} {fault}:\n{self.log[-LOG_TAIL:]}")
-            time.sleep(POLL_INTERVAL)
+    def info(self, *sections: str) -> dict[str, str]:
+        """Return the fields of INFO. Raises as :meth:`call` does."""
+        return parse_info(self.call("INFO", *sections))
 
-    def _answers(self) -> bool:
-        try:
-            self.call(*self.first_request)
-        except ErrorReply as error:
-            return not str(error).startswith("LOADING")
-        except OSError:
-            return False
-        return True
+    def wait_until_synchronized(self, timeout: float = TIMEOUT) -> None:
+        """Wait until this replica has its master's data. Raises TimeoutError."""
+        wait_until(
+            lambda: self.info("replication").get("master_link_status") == "up",
+            f"the link of {self.name} to its master",
+            timeout,
+        )
 
-    def await_end(self) -> None:
-        """Wait until the process has ended."""
-        while self.is_running:
-            time.sleep(POLL_INTERVAL)
+    # Faults.
 
-    def send(self, number: signal.Signals) -> None:
-        """Send a signal to the process and its children, if it runs."""
-        if self.pid:
-            self._processes.send(self.pid, number)
+    @property
+    def members(self) -> Sequence[ServerProcess]:
+        return [self]
 
-    def fill_disk(self) -> None:
-        """Let all writes to files fail. Raises NotPossible."""
-        from sentrio.testing.faults import fill_disk
+    @property
+    def is_available(self) -> bool:
+        """Whether the server runs, and no fault keeps it from working with the others."""
+        is_isolated = any(outage.isolates for outage in self.outages)
+        return not is_isolated and not self.is_paused and self.is_running
 
-        fill_disk(self.pid, self.folder if self.is_ours else None)
+    def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
+        """Wait until the server's group, if it has one, works together. Raises NotWhole."""
+        if self.group:
+            self.group.wait_until_whole(timeout)
 
-    def free_disk(self) -> None:
-        """Let writes to files succeed again."""
-        from sentrio.testing.faults import free_disk
+    def set_disk_full(self, is_full: bool) -> None:
+        """Let all writes to files fail, or succeed again. Raises NotPossible."""
+        if self._handle is None or isinstance(self._handle, ProcessHandle):
+            change = faults.fill_disk if is_full else faults.free_disk
+            change(self.pid, self.folder if faults.is_prepared(self.variables) else None)
+        else:
+            self._handle.node.files.full = is_full
 
-        free_disk(self.pid, self.folder if self.is_ours else None)
 
-    def release(self) -> None:
-        """Give up the connection and the ports. The process must have ended."""
-        self.connection.close()
-        self.close_ways()
-        release_port(self.own_port)
-        release_port(self.own_bus_port)
+class RouterProcess(ServerProcess):
+    """`sentrio router` in front of the cluster of these nodes. See :class:`ServerProcess`.
+
+    ```python
+    with RouterProcess(cluster.nodes) as router:
+        router.call("MSET", "a", 1, "b", 2)
+    ```
+    """
+
+    def __init__(
+        self,
+        nodes: Iterable[ServerProcess],
+        *directives: str,
+        command: Command = ROUTER,
+        name: str = "router",
+    ) -> None:
+        endpoints = ",".join(node.endpoint for node in nodes)
+        super().__init__(command, "--cluster", endpoints, *directives, name=name)
+
+
+def list_logs(servers: Iterable[ServerProcess]) -> list[tuple[str, str]]:
+    """Return a title and the recent log of each server, for the report of a failure.
+
+    Servers that have ended may be the cause, and come first. Those without a log share a title.
+    """
+    silent, found = [], []
+    for server in sorted(servers, key=lambda server: server.is_running):
+        name = f"{server.name} on port {server.port}"
+        if (text := server.recent_log) or not server.is_running:
+            found.append((f"log of {name}, which {server.status}", text))
+        else:
+            silent.append(name)
+    if silent:
+        found.append(("no log from", ", ".join(silent)))
+    return found
+
+
+def attach_logs(error: BaseException | None, servers: Iterable[ServerProcess]) -> None:
+    """Add the logs of servers to an error as notes, unless it has a log already."""
+    if error is not None and not isinstance(error, StartFailed):
+        for title, text in list_logs(servers):
+            error.add_note(f"--- {title}\n{text.rstrip()}")

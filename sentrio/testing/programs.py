@@ -1,54 +1,66 @@
-"""The programs that can run the data servers: our node, or redis-server and valkey-server.
-
-Sentinels are always ours. They guard the real servers, too.
-"""
+"""The programs that servers run: ours, redis-server, valkey-server, or any other command."""
 
 from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Mapping
+import sys
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from sentrio.testing.errors import StartFailed
-from sentrio.testing.fork_server import NODE
 
-OURS: Final = "sentrio"
-EMBEDDED: Final = "embedded"
-"""Our node, in a thread of the test's process."""
-VARIABLE: Final = "SENTRIO_ENGINE"
+# -P: the installed program, also if the working directory has a folder of that name.
+SENTRIO: Final = (sys.executable, "-P", "-m", "sentrio")
+NODE: Final = (*SENTRIO, "node")
+SENTINEL: Final = (*SENTRIO, "sentinel")
+ROUTER: Final = (*SENTRIO, "router")
+EMBEDDED: Final = ("embedded",)
+"""Stands for our node in a thread of the test's process."""
+ENGINE_VARIABLE: Final = "SENTRIO_ENGINE"
 
+Command = Sequence[str]
+"""A program and its first arguments. It must accept the arguments of a redis-server."""
 Directives = Mapping[str, object]
 """Directives of the configuration file and their values: ``{"maxmemory": "10mb", "save": ""}``."""
 
-_default = OURS
+_default_engine = ""
 
 
 def set_default_engine(engine: str) -> None:
-    """Choose the engine of servers that name none."""
-    global _default
-    _default = engine
+    """Choose the engine of servers that name none. This overrides `SENTRIO_ENGINE`."""
+    global _default_engine
+    _default_engine = engine
 
 
-def choose_engine(engine: str = "") -> str:
-    """Return the engine's name: the given one, or the default."""
-    return engine or (_default if _default != OURS else os.environ.get(VARIABLE, OURS))
+def resolve_engine(engine: str | Command) -> Command:
+    """Return the command that starts an engine's data servers. Raises StartFailed.
 
-
-def find_program(engine: str) -> str:
-    """Return the program that runs a data server, for the keeper. Raises StartFailed."""
-    if engine in (OURS, EMBEDDED):
+    An engine is `sentrio`, `embedded`, the name or path of a program, or a whole command. An empty
+    one means the default.
+    """
+    engine = engine or _default_engine or os.environ.get(ENGINE_VARIABLE, "sentrio")
+    if not isinstance(engine, str):
+        return engine
+    if engine == "sentrio":
         return NODE
+    if engine == "embedded":
+        return EMBEDDED
     path = shutil.which(os.path.expanduser(engine))  # noqa: PTH111
     if path is None:
         raise StartFailed(
             f"There is no program '{engine}'. An engine is 'sentrio', 'embedded', or the name or "
             "path of a redis-server or valkey-server."
         )
-    return os.path.abspath(path)  # noqa: PTH100
+    return [os.path.abspath(path)]  # noqa: PTH100
 
 
-def list_words(directives: Directives) -> list[str]:
+def is_sentrio(command: Command) -> bool:
+    """Return whether a command starts one of our programs in a process of its own."""
+    return tuple(command[: len(SENTRIO)]) == SENTRIO
+
+
+def format_directives(directives: Directives) -> list[str]:
     """Return directives as words of a command line."""
     words = []
     for name, value in directives.items():

@@ -38,14 +38,14 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NamedTuple, Self
 
-from sentrio.testing.proxy_server import CLIENTS
+from sentrio.testing.proxy_server import CLIENTS, HOST
 
-__all__ = ["CLIENTS", "Proxy", "ProxyError"]
+__all__ = ["CLIENTS", "ConnectionCounts", "ProxiedPort", "Proxy", "ProxyError"]
 
 # The package itself would take longer to import than the proxy takes to start.
 PROGRAM: Final = """
@@ -63,8 +63,15 @@ class ProxyError(Exception):
     """The proxy cannot do what it was told. The message says why."""
 
 
+class ConnectionCounts(NamedTuple):
+    """How many connections have reached a server, and how often the proxy has closed some."""
+
+    connections: int
+    disconnections: int
+
+
 class Proxy:
-    """The proxy of a cluster.
+    """Forwards the connections to any number of servers, and injects faults into them.
 
     Servers have any names that the caller gives them. All methods take about a millisecond, and
     have taken effect when they return. Threads may call them at once.
@@ -113,15 +120,54 @@ class Proxy:
         self._process.wait()
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    def add(self, server: str, targets: Collection[int], ports: Collection[int] = ()) -> list[int]:
-        """Open a port of the proxy for each port of a server, and return them.
+    def add(
+        self,
+        server: str,
+        targets: Collection[int],
+        ports: Collection[int] = (),
+        *,
+        host: str = HOST,
+        target_host: str = HOST,
+        window: int = 0,
+        lifetimes: Sequence[int] = (),
+    ) -> list[int]:
+        """Open a port of the proxy for each of a server's ports, ``targets``, and return them.
 
-        The server need not run yet, and may restart at any time. ``ports`` are the proxy's ports;
-        by default they are free ones. Raises ProxyError if one is in use.
+        The server need not run yet, and may restart at any time.
+
+        ports         the proxy's ports; by default, free ones
+        host          the address on which the proxy listens
+        target_host   the server's address. If it has a loopback address of its own, connections
+                      from there count as the server's, and keep their source address
+        window        the bytes of the receive buffers towards the server; 0: the kernel's default
+        lifetimes     a number for each of the first connections: the proxy closes it after so many
+                      bytes from the server; 0: never
+
+        Raises ProxyError if a port is in use.
         """
-        result = self._request("add", server=server, targets=list(targets), ports=list(ports))
-        assert isinstance(result, list)
-        return result
+        opened: list[int] = self._request(
+            "add",
+            server=server,
+            targets=list(targets),
+            ports=list(ports),
+            host=host,
+            target_host=target_host,
+            window=window,
+            lifetimes=list(lifetimes),
+        )
+        return opened
+
+    def disconnect(self, server: str) -> None:
+        """Close all connections to a server. New ones are accepted."""
+        self._request("disconnect", server=server)
+
+    def throttle(self, server: str, rate: int) -> None:
+        """Limit the bytes per second that each connection carries from a server; 0: no limit."""
+        self._request("throttle", server=server, rate=rate)
+
+    def count(self, server: str) -> ConnectionCounts:
+        """Return what has happened to the connections to a server so far."""
+        return ConnectionCounts(*self._request("count", server=server))
 
     def remove(self, server: str) -> None:
         """Close a server's ports and its connections through them."""
@@ -173,7 +219,7 @@ class Proxy:
         delay: float = 0.0,
         refuse: bool = False,
     ) -> int:
-        result = self._request(
+        number: int = self._request(
             "begin",
             side=list(side),
             others=None if others is None else list(others),
@@ -181,10 +227,9 @@ class Proxy:
             delay=delay,
             refuse=refuse,
         )
-        assert isinstance(result, int)
-        return result
+        return number
 
-    def _request(self, name: str, **arguments: object) -> object:
+    def _request(self, name: str, **arguments: object) -> Any:
         answer = b""
         with self._lock, suppress(OSError):
             self._sock.sendall(json.dumps({"request": name, **arguments}).encode() + b"\n")
@@ -195,3 +240,57 @@ class Proxy:
         if "error" in reply:
             raise ProxyError(reply["error"])
         return reply["result"]
+
+
+class ProxiedPort:
+    """One port of a server behind a proxy of its own, for the faults of a single link.
+
+    Only those who are given ``port`` connect through it. The options are those of
+    :meth:`Proxy.add`.
+
+    ```python
+    with ProxiedPort(master.port) as link:
+        replica.call("REPLICAOF", "127.0.0.1", link.port)
+        link.hold()
+    ```
+    """
+
+    _SERVER: Final = "server"
+
+    def __init__(
+        self, target: int, *, host: str = HOST, window: int = 0, lifetimes: Sequence[int] = ()
+    ) -> None:
+        self._proxy = Proxy()
+        (self.port,) = self._proxy.add(
+            self._SERVER, [target], host=host, window=window, lifetimes=lifetimes
+        )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._proxy.close()
+
+    def hold(self) -> None:
+        """Let no bytes pass until :meth:`heal`. Connections stay open, and buffers fill up."""
+        self._proxy.cut([self._SERVER], clients=True)
+
+    def refuse(self) -> None:
+        """Reset all connections, also new ones, until :meth:`heal`."""
+        self._proxy.cut([self._SERVER], clients=True, refuse=True)
+
+    def heal(self) -> None:
+        """Forward again."""
+        self._proxy.heal()
+
+    def disconnect(self) -> None:
+        """Close all connections. New ones are accepted."""
+        self._proxy.disconnect(self._SERVER)
+
+    def throttle(self, rate: int) -> None:
+        """Limit the bytes per second that each connection carries from the server; 0: no limit."""
+        self._proxy.throttle(self._SERVER, rate)
+
+    def count(self) -> ConnectionCounts:
+        """Return what has happened to the connections so far."""
+        return self._proxy.count(self._SERVER)

@@ -111,7 +111,7 @@ class LinkEnd:
 
     __slots__ = (
         *("sock", "descriptor", "link", "peer", "react", "events", "receive", "send", "rest"),
-        *("queue", "queued", "waking", "finished", "closing"),
+        *("queue", "queued", "waking", "finished", "closing", "throttled"),
     )
 
     peer: LinkEnd
@@ -132,6 +132,7 @@ class LinkEnd:
         self.waking = False  # the proxy will call `release`
         self.finished = False  # nothing more can be read from this end
         self.closing = False  # nothing more can be sent to this end
+        self.throttled = False  # reading pauses, to keep to the route's rate
 
     def handle(self, events: int) -> None:
         """Forward from and to this end."""
@@ -142,15 +143,23 @@ class LinkEnd:
 
     def carry(self) -> None:
         """Read what this end has sent, and pass it on."""
-        peer = self.peer
+        link = self.link
+        is_limited = self is link.far and (link.route.rate or link.bytes_left)
         try:
-            size = self.receive(_buffer)
+            size = self.receive(_buffer, link.max_read() if is_limited else CHUNK_BYTES)
         except BlockingIOError:
             return
         except OSError:
             size = 0
         if not size:
             self.finished = True
+        self._pass_on(size)
+        if is_limited and size:
+            link.count_from_server(size)
+
+    def _pass_on(self, size: int) -> None:
+        """Send the beginning of the buffer to the other end. 0 bytes end the stream."""
+        peer = self.peer
         if peer.closing:
             self.link.watch()
         elif self.link.delay or peer.queue or peer.rest:
@@ -176,7 +185,27 @@ class LinkEnd:
             due = max(due, self.queue[-1][0])  # a shorter delay must not change the order
         self.queue.append((due, chunk))
         self.queued += len(chunk)
-        self.link.proxy.wake(self)
+        self._wake_when_due()
+        self.link.watch()
+
+    def _wake_when_due(self) -> None:
+        if not self.waking:
+            self.waking = True
+            self.link.proxy.call_at(self.queue[0][0], self._wake)
+
+    def _wake(self) -> None:
+        self.waking = False
+        if self.link.state == FREE and not self.link.closed:
+            self.release()
+
+    def throttle(self, seconds: float) -> None:
+        """Read nothing from this end for a while."""
+        self.throttled = True
+        self.link.proxy.call_at(time.monotonic() + seconds, self._unthrottle)
+        self.link.watch()
+
+    def _unthrottle(self) -> None:
+        self.throttled = False
         self.link.watch()
 
     def release(self) -> None:
@@ -191,7 +220,7 @@ class LinkEnd:
             else:
                 self.finish()
         if self.queue and not self.rest:
-            self.link.proxy.wake(self)
+            self._wake_when_due()
         self.link.watch()
 
     def flush(self) -> None:
@@ -228,12 +257,14 @@ class ProxyLink:
     """A connection to a server: the accepted one, and the proxy's own to the server."""
 
     def __init__(
-        self, proxy: ProxyServer, near: socket.socket, source: int, route: ProxyRoute
+        self, proxy: ProxyServer, near: socket.socket, source: tuple[str, int], route: ProxyRoute
     ) -> None:
         self.proxy = proxy
         self.route = route
-        self.source = source  # the port from which the connection comes
-        self.owner: str | None = None  # the server at that port; None: not known yet
+        self.source_host, self.source = source  # where the connection comes from
+        # The server at that address. None: not known yet.
+        self.owner: str | None = proxy.servers_by_host.get(self.source_host)
+        self.bytes_left = 0  # from the server, until the proxy disconnects; 0: no limit
         self.near = LinkEnd(near, self, self._abandon)
         self.far: LinkEnd | None = None  # None: not connected yet
         self.connected = False
@@ -262,7 +293,11 @@ class ProxyLink:
         self.far = far = LinkEnd(sock, self, self._begin)
         far.peer = self.near
         self.near.peer = far
-        if sock.connect_ex((HOST, self.route.target)) in (0, errno.EINPROGRESS):
+        if self.route.window:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, self.route.window)
+        if self.source_host != HOST:
+            sock.bind((self.source_host, 0))  # servers tell each other apart by it
+        if sock.connect_ex((self.route.target_host, self.route.target)) in (0, errno.EINPROGRESS):
             self.watch()
         else:
             self.close(reset=True)
@@ -274,10 +309,28 @@ class ProxyLink:
             self.close(reset=True)
             return
         self.connected = True
+        self.route.connections += 1
+        self.bytes_left = next(self.route.lifetimes, 0)
         for end in (self.near, self.far):
             self.proxy.watch(end, 0)
             end.react = end.handle
         self.watch()
+
+    def max_read(self) -> int:
+        """Return how many bytes the limits allow to read from the server now."""
+        rate = self.route.rate
+        return min(self.bytes_left or CHUNK_BYTES, rate // 20 or CHUNK_BYTES, CHUNK_BYTES)
+
+    def count_from_server(self, size: int) -> None:
+        """Apply the limits to bytes that have been read from the server and passed on."""
+        assert self.far is not None
+        if self.route.rate:
+            self.far.throttle(size / self.route.rate)
+        if self.bytes_left:
+            self.bytes_left -= size
+            if not self.bytes_left:
+                self.route.disconnections += 1
+                self.close()
 
     def _abandon(self, events: int) -> None:
         """Close a connection whose sender has given up before it has reached the server."""
@@ -302,7 +355,8 @@ class ProxyLink:
             for end in (near, far):
                 peer = end.peer
                 events = OUT if end.rest else 0
-                if not (end.finished or peer.rest) and peer.queued < MAX_DELAYED_BYTES:
+                is_full = peer.rest or peer.queued >= MAX_DELAYED_BYTES
+                if not (end.finished or end.throttled or is_full):
                     events |= IN
                 self.proxy.watch(end, events)
 
@@ -322,13 +376,28 @@ class ProxyLink:
 
 
 class ProxyRoute:
-    """A port of the proxy, and the port of the server to which it leads."""
+    """A port of the proxy, and the port of the server to which it leads (see `Proxy.add`)."""
 
-    def __init__(self, server: str, target: int, listener: socket.socket) -> None:
+    def __init__(
+        self,
+        server: str,
+        target: int,
+        listener: socket.socket,
+        *,
+        target_host: str,
+        window: int,
+        lifetimes: Sequence[int],
+    ) -> None:
         self.server = server
         self.target = target
+        self.target_host = target_host
         self.listener = listener
         self.port: int = listener.getsockname()[1]
+        self.window = window
+        self.lifetimes = iter(lifetimes)
+        self.rate = 0
+        self.connections = 0  # that have reached the server
+        self.disconnections = 0
 
 
 class ProxyServer:
@@ -338,11 +407,12 @@ class ProxyServer:
         self._owners = None if portable else open_owners()
         self._poller, self._unit = open_poller(portable)
         self._handlers: dict[int, Callable[[int], object]] = {}
-        self._timers: list[tuple[float, int, LinkEnd]] = []  # when to call `LinkEnd.release`
+        self._timers: list[tuple[float, int, Callable[[], None]]] = []  # a heap
         self._timer_count = 0
         self._closed: list[Closable] = []
         self._fault_count = 0
         self.routes: list[ProxyRoute] = []
+        self.servers_by_host: dict[str, str] = {}  # those with an address of their own
         self.links: set[ProxyLink] = set()
         self.faults: dict[int, NetworkFault] = {}
         self._fresh: list[
@@ -379,17 +449,12 @@ class ProxyServer:
     def _run_timers(self) -> None:
         now = time.monotonic()
         while self._timers and self._timers[0][0] <= now:
-            end = heapq.heappop(self._timers)[2]
-            end.waking = False
-            if end.link.state == FREE and not end.link.closed:
-                end.release()
+            heapq.heappop(self._timers)[2]()
 
-    def wake(self, end: LinkEnd) -> None:
-        """Call `end.release` when the first chunk of its queue is due."""
-        if not end.waking:
-            end.waking = True
-            self._timer_count += 1
-            heapq.heappush(self._timers, (end.queue[0][0], self._timer_count, end))
+    def call_at(self, due: float, function: Callable[[], None]) -> None:
+        """Call a function when the monotonic clock has reached ``due``."""
+        self._timer_count += 1
+        heapq.heappush(self._timers, (due, self._timer_count, function))
 
     def register(self, descriptor: int, handler: Callable[[int], object]) -> None:
         """Call the handler whenever something can be read."""
@@ -425,14 +490,21 @@ class ProxyServer:
 
     # Routes.
 
-    def add(self, server: str, targets: Collection[int], ports: Collection[int]) -> list[int]:
+    def add(
+        self,
+        server: str,
+        targets: Collection[int],
+        ports: Collection[int],
+        host: str,
+        **options: Any,
+    ) -> list[int]:
         """Open a route to each port of a server, and return the proxy's ports."""
         added = []
         try:
             for target, port in zip(targets, ports or [0] * len(targets), strict=True):
-                listener = socket.create_server((HOST, port), backlog=511)
+                listener = socket.create_server((host, port), backlog=511)
                 listener.setblocking(False)
-                added.append(ProxyRoute(server, target, listener))
+                added.append(ProxyRoute(server, target, listener, **options))
         except OSError:
             for route in added:
                 route.listener.close()
@@ -440,25 +512,48 @@ class ProxyServer:
         for route in added:
             self.register(route.listener.fileno(), partial(self._accept, route))
         self.routes += added
+        if options["target_host"] != HOST:
+            self.servers_by_host[options["target_host"]] = server
         return [route.port for route in added]
 
     def remove(self, server: str) -> None:
         """Close all routes to a server and their connections."""
-        for route in [route for route in self.routes if route.server == server]:
+        self.disconnect(server)
+        for route in self._list_routes(server):
             self.routes.remove(route)
+            self.servers_by_host.pop(route.target_host, None)
             self.unregister(route.listener)
-        for link in [link for link in self.links if link.route.server == server]:
-            link.close()
+
+    def disconnect(self, server: str) -> None:
+        """Close all connections to a server."""
+        for route in self._list_routes(server):
+            links = [link for link in self.links if link.route is route]
+            route.disconnections += any(link.connected for link in links)
+            for link in links:
+                link.close()
+
+    def throttle(self, server: str, rate: int) -> None:
+        """Limit the bytes per second that each connection carries from a server."""
+        for route in self._list_routes(server):
+            route.rate = rate
+
+    def count(self, server: str) -> tuple[int, int]:
+        """Return the numbers of connections to a server, and of disconnections."""
+        routes = self._list_routes(server)
+        return sum(each.connections for each in routes), sum(each.disconnections for each in routes)
+
+    def _list_routes(self, server: str) -> list[ProxyRoute]:
+        return [route for route in self.routes if route.server == server]
 
     def _accept(self, route: ProxyRoute, events: int) -> None:
         while True:
             try:
-                near, (_, port) = route.listener.accept()
+                near, source = route.listener.accept()
             except OSError:
                 return
             near.setblocking(False)
             near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            link = ProxyLink(self, near, port, route)
+            link = ProxyLink(self, near, source, route)
             self.links.add(link)
             if self.faults:
                 link.watch()
@@ -532,10 +627,10 @@ class ProxyServer:
             owners = found.get((link.source, link.route.port), set())
             link.owner = CLIENTS if not owners or link.route.server in owners else min(owners)
 
-    def begin(self, fault: NetworkFault) -> int:
-        """Begin a fault, and return its number. Raises NoOwners."""
+    def begin(self, **fault: Any) -> int:
+        """Begin a :class:`NetworkFault`, and return its number. Raises NoOwners."""
         self._fault_count += 1
-        self.faults[self._fault_count] = fault
+        self.faults[self._fault_count] = NetworkFault(**fault)
         try:
             self._apply_faults(list(self.links))
         except NoOwners:
@@ -563,48 +658,38 @@ class ControlSocket:
     """The socket by which the proxy gets its requests, one line of JSON each."""
 
     def __init__(self, proxy: ProxyServer, listener: socket.socket) -> None:
-        self._relay = proxy
+        self._proxy = proxy
         self._listener = listener
         proxy.register(listener.fileno(), self._accept)
 
     def _accept(self, events: int) -> None:
         sock, _ = self._listener.accept()
-        self._relay.register(sock.fileno(), partial(self._read, sock, bytearray()))
+        self._proxy.register(sock.fileno(), partial(self._read, sock, bytearray()))
 
     def _read(self, sock: socket.socket, text: bytearray, events: int) -> None:
         chunk = b""
         with suppress(OSError):
             chunk = sock.recv(65536)
         if not chunk:
-            self._relay.unregister(sock)
+            self._proxy.unregister(sock)
             return
         text += chunk
         while b"\n" in text:
             line, _, rest = bytes(text).partition(b"\n")
             text[:] = rest
             answer = json.dumps(self._execute(json.loads(line))).encode() + b"\n"
-            self._relay.when_applied(partial(self._answer, sock, answer))
+            self._proxy.when_applied(partial(self._answer, sock, answer))
 
     def _answer(self, sock: socket.socket, answer: bytes) -> None:
         with suppress(OSError):
             sock.sendall(answer)
 
     def _execute(self, request: dict[str, Any]) -> dict[str, object]:
-        proxy = self._relay
-        name = request.pop("request")
-        result: object = None
+        method = getattr(self._proxy, request.pop("request"))
         try:
-            if name == "add":
-                result = proxy.add(**request)
-            elif name == "remove":
-                proxy.remove(**request)
-            elif name == "begin":
-                result = proxy.begin(NetworkFault(**request))
-            else:
-                proxy.heal(**request)
+            return {"result": method(**request)}
         except (OSError, NoOwners) as error:
             return {"error": str(error)}
-        return {"result": result}
 
 
 def main() -> None:

@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Self
 
 from sentrio.node.client.codec import parse_pairs, raise_if_error
 from sentrio.node.client.info import parse_info
-from sentrio.testing.group import Obstacle, ServerGroup, await_condition
-from sentrio.testing.ports import HOST
-from sentrio.testing.process import Node
-from sentrio.testing.programs import Directives
+from sentrio.testing.errors import NotWhole
+from sentrio.testing.group import ServerGroup, list_available
+from sentrio.testing.process import ServerProcess
+from sentrio.testing.programs import SENTINEL, Command, Directives
+from sentrio.testing.sentinel_process import SentinelProcess
 
 if TYPE_CHECKING:
     import redis
     import redis.asyncio
 
-SERVICE: Final = "sentrio"
-"""The name under which sentinels know the master."""
 
-
-class Sentinels(ServerGroup):
+class Sentinels(ServerGroup[ServerProcess]):
     """A master, its replicas, and sentinels that replace the master when it fails.
 
     ```python
@@ -30,10 +28,16 @@ class Sentinels(ServerGroup):
         with shop.master.killed():
             client.set("greeting", "hello")  # as soon as a replica has taken over
     ```
+
+    :class:`ServerGroup` describes the other arguments. With any programs, step by step:
+
+    ```python
+    with Sentinels.of([["redis-server"], NODE]) as shop:
+        shop.form().monitor([["redis-sentinel"], SENTINEL, SENTINEL], down_after_ms=500)
+    ```
     """
 
-    service = SERVICE
-    """The name under which sentinels know the master."""
+    _node_type = ServerProcess
 
     def __init__(
         self,
@@ -43,106 +47,122 @@ class Sentinels(ServerGroup):
         directives: Directives | None = None,
         password: str = "",
         tls: bool = False,
-        engine: str = "",
+        engine: str | Command = "",
     ) -> None:
         super().__init__(directives=directives, password=password, tls=tls, engine=engine)
-        self._replicas = replicas
+        self._replica_count = replicas
         self._sentinel_count = sentinels
 
-    def _has_sentinels(self) -> bool:
-        return True
+    def _create_node(self, command: Command, *directives: str) -> ServerProcess:
+        node = super()._create_node(command, *directives)
+        node.configure()  # sentinels let servers save their roles in the file
+        return node
 
-    def _prepare(self) -> None:
-        master = self._add_node({})
-        for _ in range(self._replicas):
-            self._add_node({}, master)
-        ids = {self._add_sentinel(): os.urandom(20).hex() for _ in range(self._sentinel_count)}
-        quorum = self._sentinel_count // 2 + 1
-        for sentinel, own_id in ids.items():
+    def _prepare_fixture(self, command: Command) -> None:
+        master, *replicas = (self._create_node(command) for _ in range(self._replica_count + 1))
+        for replica in replicas:
+            replica.configure(f"replicaof {master.ip} {master.port}")
+        sentinels = self._create_sentinels([SENTINEL] * self._sentinel_count)
+        ids = {sentinel: os.urandom(20).hex() for sentinel in sentinels}
+        for sentinel in sentinels:
             # They would find the replicas and each other by themselves, but only in some seconds.
-            self._write_sentinel(
-                sentinel,
-                SERVICE,
-                f"myid {own_id}",
-                f"monitor {SERVICE} {HOST} {master.port} {quorum}",
-                *(f"known-replica {SERVICE} {HOST} {node.port}" for node in self.nodes[1:]),
+            sentinel.add_statements(
+                f"myid {ids[sentinel]}",
+                *(f"known-replica {self.service} {node.ip} {node.port}" for node in replicas),
                 *(
-                    f"known-sentinel {SERVICE} {HOST} {other.port} {other_id}"
-                    for other, other_id in ids.items()
-                    if other is not sentinel
+                    f"known-sentinel {self.service} {peer.ip} {peer.port} {ids[peer]}"
+                    for peer in sentinels
+                    if peer is not sentinel
                 ),
             )
 
-    def _examine(self, present: Sequence[Node]) -> None:
-        nodes = [node for node in self.nodes if node in present]
-        sentinels = [node for node in self.sentinels if node in present]
-        found = self._ask(nodes, ("INFO", "replication"))
-        roles = {node: parse_info(raise_if_error(replies[0])) for node, replies in found.items()}
+    def form(self) -> Self:
+        """Make the other servers of :meth:`of` replicas of the first, and wait for their links."""
+        master, *replicas = self.nodes
+        for replica in replicas:
+            replica.call("REPLICAOF", master.ip, master.port)
+            replica.call("CONFIG", "REWRITE")
+        for replica in replicas:
+            replica.wait_until_synchronized()
+        return self
+
+    def _check_whole(
+        self, nodes: Sequence[ServerProcess], sentinels: Sequence[SentinelProcess]
+    ) -> None:
+        master = self._check_roles(nodes)
+        requests = (("SENTINEL", "MASTER", self.service), ("SENTINEL", "REPLICAS", self.service))
+        epochs = set()
+        for sentinel, (first, second) in self._ask(sentinels, *requests).items():
+            known = parse_pairs(first)
+            epochs.add(known["config-epoch"])
+            if int(known["port"]) != master.port or known["flags"] != "master":
+                raise NotWhole(f"{sentinel.name} reports {known['port']} as {known['flags']}")
+            if int(known["num-other-sentinels"]) < len(self.sentinels) - 1:
+                raise NotWhole(f"{sentinel.name} does not know all other sentinels")
+            healthy = {
+                int(replica["port"])
+                for replica in map(parse_pairs, raise_if_error(second))
+                if replica["flags"] == "slave" and replica["master-link-status"] == "ok"
+            }
+            for node in nodes:
+                if node is not master and node.port not in healthy:
+                    raise NotWhole(f"{sentinel.name} does not see {node.name} as a replica")
+        if len(epochs) > 1:
+            raise NotWhole("The sentinels do not agree on the master's epoch")
+
+    def _check_roles(self, nodes: Sequence[ServerProcess]) -> ServerProcess:
+        """Return the master, to which all others must be connected. Raises NotWhole."""
+        replies = self._ask(nodes, ("INFO", "replication"))
+        roles = {node: parse_info(raise_if_error(info)) for node, (info,) in replies.items()}
         masters = [node for node, fields in roles.items() if fields["role"] == "master"]
         if len(masters) != 1:
-            raise Obstacle(f"{len(masters)} servers are masters")
+            raise NotWhole(f"{len(masters)} servers are masters")
         (master,) = masters
         for node, fields in roles.items():
             if node is not master:
                 if int(fields["master_port"]) != master.port:
-                    raise Obstacle(f"{node.name} is not a replica of {master.name}")
+                    raise NotWhole(f"{node.name} is not a replica of {master.name}")
                 if fields["master_link_status"] != "up":
-                    raise Obstacle(f"{node.name} is not connected to its master")
-        requests = (("SENTINEL", "MASTER", SERVICE), ("SENTINEL", "REPLICAS", SERVICE))
-        for node, (first, second) in self._ask(sentinels, *requests).items():
-            known = parse_pairs(first)
-            if int(known["port"]) != master.port or known["flags"] != "master":
-                raise Obstacle(f"{node.name} reports {known['port']} as {known['flags']}")
-            if int(known["num-other-sentinels"]) < self._sentinel_count - 1:
-                raise Obstacle(f"{node.name} does not know all other sentinels")
-            replicas = {int(fields["port"]): fields for fields in map(parse_pairs, second)}
-            for other in nodes:
-                if other is not master and (
-                    other.port not in replicas
-                    or replicas[other.port]["flags"] != "slave"
-                    or replicas[other.port]["master-link-status"] != "ok"
-                ):
-                    raise Obstacle(f"{node.name} does not see {other.name} as a replica")
+                    raise NotWhole(f"{node.name} is not connected to its master")
+        return master
 
     @property
-    def master(self) -> Node:
-        """The server that is the master now, as the sentinels see it."""
-        for node in self._find_present():
-            if node in self.sentinels:
-                _, port = node.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", SERVICE)
-                return next(each for each in self.nodes if each.port == int(port))
-        raise Obstacle("No sentinel runs")
+    def master(self) -> ServerProcess:
+        """The master, as the first available sentinel sees it. Raises NotWhole if there is none."""
+        return self.node_at(self._find_sentinel().master_port(self.service))
 
     @property
-    def replicas(self) -> list[Node]:
+    def replicas(self) -> list[ServerProcess]:
         """All other data servers."""
         master = self.master
         return [node for node in self.nodes if node is not master]
 
+    def _find_sentinel(self) -> SentinelProcess:
+        for sentinel in list_available(self.sentinels):
+            return sentinel
+        raise NotWhole("No sentinel is available")
+
     def failover(self) -> None:
         """Let the sentinels replace the master, which runs, and wait until everything is whole."""
         before = self.master
-        present = self._find_present()
-        next(node for node in self.sentinels if node in present).call(
-            "SENTINEL", "FAILOVER", SERVICE
-        )
-        await_condition(lambda: "No replica has replaced the master" * (self.master is before))
+        self._find_sentinel().call("SENTINEL", "FAILOVER", self.service)
+        self.wait_until(lambda: self.master is not before, "a new master")
         self.wait_until_whole()
 
     def client(self, **options: Any) -> redis.Redis:
         """Return a new redis-py client, which asks the sentinels for the master.
 
-        ``options`` are those of `redis.Redis`.
+        ``options`` are those of `redis.Redis`. By default, it tries long enough for a failover.
         """
         from sentrio.testing import clients
 
-        return clients.connect_to_master(self._addresses, SERVICE, self.access, options)
+        return clients.connect_to_master(self._addresses, self.service, self.access, options)
 
     def async_client(self, **options: Any) -> redis.asyncio.Redis:
         """Return the same for asyncio."""
         from sentrio.testing import clients
 
-        return clients.connect_to_master_async(self._addresses, SERVICE, self.access, options)
+        return clients.connect_to_master_async(self._addresses, self.service, self.access, options)
 
     @property
     def _addresses(self) -> list[tuple[str, int]]:

@@ -1,20 +1,23 @@
-"""A single server."""
+"""A single server as a fixture."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from sentrio.testing.group import Obstacle, ServerGroup
-from sentrio.testing.process import Node
+from sentrio.testing.errors import NotWhole
+from sentrio.testing.group import ServerGroup
+from sentrio.testing.process import ServerProcess
+from sentrio.testing.programs import Command
+from sentrio.testing.sentinel_process import SentinelProcess
 
 if TYPE_CHECKING:
     import redis
     import redis.asyncio
 
 
-class Server(ServerGroup):
-    """A data server without replicas.
+class Server(ServerGroup[ServerProcess]):
+    """A data server without replicas. :class:`ServerGroup` describes the arguments.
 
     ```python
     with Server(directives={"maxmemory": "10mb"}) as server:
@@ -22,17 +25,21 @@ class Server(ServerGroup):
     ```
     """
 
-    def _prepare(self) -> None:
-        self._add_node({})
+    _node_type = ServerProcess
 
-    def _examine(self, present: Sequence[Node]) -> None:
-        if not present:
-            raise Obstacle("The server has ended")
-        self._ask(present, ("PING",))
+    def _prepare_fixture(self, command: Command) -> None:
+        self._create_node(command).configure()
+
+    def _check_whole(
+        self, nodes: Sequence[ServerProcess], sentinels: Sequence[SentinelProcess]
+    ) -> None:
+        if not nodes:
+            raise NotWhole("The server has ended")
+        self._ask(nodes, ("PING",))
 
     @property
     def port(self) -> int:
-        """The port at which the server listens."""
+        """The port at which clients connect."""
         return self.nodes[0].port
 
     @property
@@ -55,7 +62,5 @@ class Server(ServerGroup):
         return self.nodes[0].client(**options)
 
     def async_client(self, **options: Any) -> redis.asyncio.Redis:
-        """Return a new redis-py client for asyncio. ``options`` are those of
-        `redis.asyncio.Redis`.
-        """
+        """Return the same for asyncio. ``options`` are those of `redis.asyncio.Redis`."""
         return self.nodes[0].async_client(**options)

@@ -6,10 +6,11 @@ import abc
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from sentrio.testing.outages import Cut, Delay, Kill, Outage, Pause
+from sentrio.testing.outages import ClockShift, Cut, Delay, FullDisk, Kill, Outage, Suspension
+from sentrio.testing.waiting import TIMEOUT
 
 if TYPE_CHECKING:
-    from sentrio.testing.process import Node
+    from sentrio.testing.process import ServerProcess
 
 
 class FaultTarget(abc.ABC):
@@ -21,30 +22,30 @@ class FaultTarget(abc.ABC):
 
     @property
     @abc.abstractmethod
-    def members(self) -> Sequence[Node]:
+    def members(self) -> Sequence[ServerProcess]:
         """The servers that a fault of this target concerns."""
 
     @abc.abstractmethod
-    def wait_until_whole(self, limit: float = 60.0) -> None:
-        """Wait until all servers work together again. Raises NotWhole after ``limit`` seconds."""
+    def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
+        """Wait until all servers work together again. Raises NotWhole after ``timeout`` seconds."""
 
     def killed(self) -> Outage:
         """Kill the servers (SIGKILL), and start them again at the end.
 
-        They keep their data, which is in an append-only file.
+        Those of a fixture keep their data, which is in an append-only file.
         """
         return Kill(self)
 
     def paused(self) -> Outage:
         """Suspend the servers (SIGSTOP). They keep their connections, but do not answer."""
-        return Pause(self)
+        return Suspension(self)
 
     def cut_off(self, *others: FaultTarget) -> Outage:
         """Let no bytes pass between these servers and ``others``; by default, all other servers and
         all clients.
 
         Connections remain open and silent, as when a cable is pulled. These servers still reach
-        each other.
+        each other. Raises Unsupported for servers that are not behind a proxy.
         """
         return Cut(self, others)
 
@@ -59,15 +60,12 @@ class FaultTarget(abc.ABC):
 
         With a redis-server or valkey-server, this needs Linux.
         """
-        from sentrio.testing.machines import FullDisk
-
         return FullDisk(self)
 
     def clock_shifted(self, seconds: float) -> Outage:
         """Let the servers' clocks be fast, or slow if ``seconds`` is negative.
 
-        A redis-server or valkey-server is restarted for this, and needs libfaketime.
+        Servers are restarted for this, except ours in a fixture. A redis-server or valkey-server
+        needs libfaketime.
         """
-        from sentrio.testing.machines import ClockShift
-
         return ClockShift(self, seconds)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from importlib import import_module
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -20,6 +19,6 @@ async def run_in_thread(function: Callable[[], T]) -> T:
         with trio.CancelScope(shield=True):
             result: T = await trio.to_thread.run_sync(function)
             return result
-    asyncio = import_module("asyncio")  # takes as long as all modules here
-    finished: T = await asyncio.to_thread(function)
-    return finished
+    import asyncio  # takes as long as all modules here
+
+    return await asyncio.to_thread(function)

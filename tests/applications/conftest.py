@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import Cluster, RouterProcess, ServerProcess, scale_timeout
 from tests.applications.catalogue import (
     OUR_CLUSTER,
     OURS,
@@ -26,12 +26,10 @@ from tests.applications.catalogue import (
 )
 from tests.applications.programs import Programs, RunScript, RunScriptOn
 from tests.applications.target import Target
+from tests.clusters import OURS as OUR_NODES
+from tests.clusters import REAL as REAL_NODES
+from tests.clusters import make_cluster
 from tests.conftest import require_oracle
-from tests.formations import OURS as OUR_NODES
-from tests.formations import REAL as REAL_NODES
-from tests.formations import Cluster
-from tests.routers import Router
-from tests.servers import Server
 
 FOLDER: Final = Path(__file__).parent
 MASTERS: Final = 3
@@ -50,21 +48,21 @@ _SHARED: Final = {
 @pytest.fixture(scope="package")
 def shared_cluster() -> Iterator[Cluster]:
     """A cluster of our nodes."""
-    with Cluster([OUR_NODES] * MASTERS) as cluster:
+    with make_cluster([OUR_NODES] * MASTERS) as cluster:
         yield cluster.form(MASTERS)
 
 
 @pytest.fixture(scope="package")
-def shared_router(shared_cluster: Cluster) -> Iterator[Router]:
+def shared_router(shared_cluster: Cluster) -> Iterator[RouterProcess]:
     """A router in front of the cluster of our nodes."""
-    with Router(shared_cluster.nodes) as router:
+    with RouterProcess(shared_cluster.nodes) as router:
         yield router
 
 
 @pytest.fixture(scope="package")
 def shared_real_cluster() -> Iterator[Cluster]:
     """A cluster of real servers."""
-    with Cluster([REAL_NODES] * MASTERS, require_oracle()) as cluster:
+    with make_cluster([REAL_NODES] * MASTERS, require_oracle()) as cluster:
         yield cluster.form(MASTERS)
 
 
@@ -72,10 +70,10 @@ def shared_real_cluster() -> Iterator[Cluster]:
 def target(request: pytest.FixtureRequest) -> Iterator[Target]:
     """The emptied server or cluster that the marker `uses` chooses."""
     kind: str = request.param
-    shared: Server | Cluster = request.getfixturevalue(_SHARED[kind])
+    shared: ServerProcess | Cluster = request.getfixturevalue(_SHARED[kind])
     found = Target(shared.nodes if isinstance(shared, Cluster) else [shared])
     for server in found.servers:
-        if server.ending != "runs":  # during an earlier test, which has failed
+        if server.status != "runs":  # during an earlier test, which has failed
             server.restart()
     if kind in (OURS, OUR_CLUSTER):
         marker = request.node.get_closest_marker("uses")
@@ -86,7 +84,7 @@ def target(request: pytest.FixtureRequest) -> Iterator[Target]:
     found.clear()
     yield found
     for server in found.servers:
-        assert server.ending == "runs", f"{server.name} {server.ending}"
+        assert server.status == "runs", f"{server.name} {server.status}"
 
 
 @pytest.fixture

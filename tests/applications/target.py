@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tests.replicas import wait_until
-from tests.servers import Server
-from tests.wire import NULL_BULK
+from sentrio.testing import ServerProcess, wait_until
+from tests.wire import NULL_BULK, Client
 
 
 class Target:
     """One server, or the masters of a cluster."""
 
-    def __init__(self, servers: Sequence[Server], port: int = 0) -> None:
+    def __init__(self, servers: Sequence[ServerProcess], port: int = 0) -> None:
         self.servers = servers
         self.is_cluster = len(servers) > 1
         self.port = port or servers[0].port
@@ -26,16 +25,16 @@ class Target:
     def clear(self) -> None:
         """Delete all data and all scripts, so that applications have to load theirs."""
         for server in self.servers:
-            with server.connect() as client:
+            with Client(server) as client:
                 client("FLUSHALL")
                 client("SCRIPT", "FLUSH")
 
     def wait_for(self, key: str, value: str) -> None:
         """Wait until a key of the first server has this value."""
-        with self.servers[0].connect() as client:
+        with Client(self.servers[0]) as client:
             wait_until(lambda: client("GET", key) == value.encode(), f"{key} = {value}")
 
     def lacks(self, command: str) -> bool:
         """Return whether the server does not know this command."""
-        with self.servers[0].connect() as client:
+        with Client(self.servers[0]) as client:
             return client("COMMAND", "INFO", command) == [NULL_BULK]

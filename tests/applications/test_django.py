@@ -12,9 +12,9 @@ from django.http import HttpResponse  # type: ignore[import-untyped]
 from django.test import Client, override_settings  # type: ignore[import-untyped]
 from django.urls import path  # type: ignore[import-untyped]
 
+from sentrio.testing import wait_until
 from tests.applications.catalogue import DJANGO, uses
 from tests.applications.target import Target
-from tests.replicas import wait_until
 
 VALUES = {f"key:{number}": {"value": number} for number in range(30)}
 

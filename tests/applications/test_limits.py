@@ -13,9 +13,9 @@ from limits.strategies import (
     SlidingWindowCounterRateLimiter,
 )
 
+from sentrio.testing import wait_until
 from tests.applications.catalogue import LIMITS, uses
 from tests.applications.target import Target
-from tests.replicas import wait_until
 
 ALLOWED = 15
 THREADS = 3

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from sentrio.testing import free_port
 from tests.applications.catalogue import BULLMQ, IOREDIS, REDLOCK, uses
 from tests.applications.programs import RunScript, RunScriptOn
 from tests.applications.target import Target
 from tests.certificates import Certificates
+from tests.clusters import make_cluster
 from tests.conftest import StartServer
-from tests.formations import OURS, Cluster
-from tests.servers import free_port
+from tests.servers import node_command
 
 
 @uses(
@@ -49,8 +50,8 @@ def test_ioredis_over_tls(
 def test_ioredis_in_a_cluster_over_tls(run_script_on: RunScriptOn, tmp_path: Path) -> None:
     certificates = Certificates(tmp_path / "certificates")
     ports = [free_port() for _ in range(3)]
-    with Cluster(()) as cluster:
+    with make_cluster(()) as cluster:
         for port in ports:
-            cluster.add(OURS, *certificates.directives(port), "--tls-cluster", "yes")
+            cluster.add(node_command(), *certificates.directives(port), "--tls-cluster", "yes")
         target = Target(cluster.form(len(ports)).nodes, ports[0])
         run_script_on(target, "ioredis.js", CERTIFICATES=str(certificates.folder))

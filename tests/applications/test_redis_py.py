@@ -13,10 +13,10 @@ from redis.cache import CacheConfig, TrackingMode
 from redis.cluster import RedisCluster
 from redis.exceptions import LockNotOwnedError
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import scale_timeout, wait_until
 from tests.applications.catalogue import REDIS_PY, uses
 from tests.applications.target import Target
-from tests.replicas import wait_until
+from tests.wire import Client
 
 THREADS = 3
 ROUNDS = 20
@@ -124,7 +124,7 @@ def check_cache(target: Target, reader: Any, writer: Any) -> None:
 
 def offers_cache(target: Target) -> bool:
     """Return whether redis-py caches values of this server: it wants to be greeted by 7.4."""
-    with target.servers[0].connect() as client:
+    with Client(target.servers[0]) as client:
         greeting = client("HELLO")
     assert isinstance(greeting, list)
     version = greeting[3]
@@ -136,7 +136,7 @@ def count_gets(target: Target) -> int:
     """Return how many GETs the servers have executed."""
     count = 0
     for server in target.servers:
-        with server.connect() as client:
+        with Client(server) as client:
             text = client("INFO", "commandstats")
         assert isinstance(text, bytes)
         count += sum(map(int, re.findall(rb"cmdstat_get:calls=(\d+)", text)))

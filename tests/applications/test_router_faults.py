@@ -5,16 +5,15 @@ from __future__ import annotations
 from functools import partial
 from pathlib import Path
 
-from tests.clusters import run_tool
-from tests.formations import OURS, Cluster
+from sentrio.testing import RouterProcess
+from tests.clusters import OURS, make_cluster, run_tool
 from tests.plain_clients import Crowd, use_ioredis
-from tests.routers import Router
 
 
 def test_ioredis_sees_one_server(packages: Path) -> None:
     with (
-        Cluster([OURS] * 6) as cluster,
-        Router(cluster.form(3, {3: 0, 4: 1, 5: 2}).nodes) as router,
+        make_cluster([OURS] * 6) as cluster,
+        RouterProcess(cluster.form(3, {3: 0, 4: 1, 5: 2}).nodes) as router,
         Crowd(router.port, partial(use_ioredis, packages=packages)) as crowd,
     ):
         source, target = cluster.nodes[:2]

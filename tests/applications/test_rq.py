@@ -13,12 +13,11 @@ from rq.job import Job
 from rq.rate_limit import RateLimit
 from rq.registry import StartedJobRegistry
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import scale_timeout, wait_until
 from tests.applications import tasks
 from tests.applications.catalogue import RQ, uses
 from tests.applications.programs import Program, Programs
 from tests.applications.target import Target
-from tests.replicas import wait_until
 
 LIMIT = round(scale_timeout(30))
 

@@ -2,38 +2,24 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
-import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
+from sentrio.testing import ServerProcess
 from tests.conftest import StartServer
-from tests.servers import Server
 
-StartKind = Callable[..., Server]
+StartKind = Callable[..., ServerProcess]
 
 
 @pytest.fixture
-def start(start_node: StartServer, start_oracle: StartServer) -> Iterator[StartKind]:
+def start(start_node: StartServer, start_oracle: StartServer) -> StartKind:
     """Return a function that starts a server: `start("redis", "--maxmemory", "10mb")`.
 
-    The servers are configured to synchronize quickly. Stopped processes are continued at the end.
+    The servers are configured to synchronize quickly.
     """
     kinds = {"ours": start_node, "redis": start_oracle}
-    servers: list[Server] = []
-
-    def start_kind(kind: str, *directives: str) -> Server:
-        servers.append(
-            kinds[kind](
-                *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),
-                *("--repl-ping-replica-period", "1", *directives),
-            )
-        )
-        return servers[-1]
-
-    yield start_kind
-    for server in servers:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(server.pid, signal.SIGCONT)
+    return lambda kind, *directives: kinds[kind](
+        *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),
+        *("--repl-ping-replica-period", "1", *directives),
+    )

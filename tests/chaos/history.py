@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from types import TracebackType
 
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import QUEUED, Client, Closed, Error, Reply
 
 PAUSE = 0.001
@@ -25,7 +25,7 @@ class Writer:
     An entry without a reply may or may not have been executed.
     """
 
-    def __init__(self, server: Server, replicas: int = 0, name: str = "w") -> None:
+    def __init__(self, server: ServerProcess, replicas: int = 0, name: str = "w") -> None:
         self.name = name
         self.failures = 0
         self.acknowledged: list[int] = []
@@ -53,7 +53,7 @@ class Writer:
         if self._error is not None and error is None:
             raise self._error
 
-    def switch(self, server: Server) -> None:
+    def switch(self, server: ServerProcess) -> None:
         """Write to this server, the new master, from the next entry on."""
         with self._lock:
             self._reigns.append((self._next, server))
@@ -121,7 +121,7 @@ class Writer:
                 with self._lock:
                     _, server = self._reigns[-1]
                 try:
-                    with server.connect() as client:
+                    with Client(server) as client:
                         self._write(client, server)
                 except (OSError, Closed):
                     self.failures += 1
@@ -129,7 +129,7 @@ class Writer:
         except BaseException as error:
             self._error = error
 
-    def _write(self, client: Client, server: Server) -> None:
+    def _write(self, client: Client, server: ServerProcess) -> None:
         """Write to one server, over one connection."""
         client("SELECT", DATABASE)
         while not self._stop.wait(PAUSE):

@@ -14,7 +14,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import Proxy, scale_timeout
 from tests.chaos.loopback import Host, Loopback
 from tests.suites import long
 from tests.workload.deployment import Cluster, Deployment, Monitored
@@ -48,8 +48,8 @@ def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | 
     """Run the rounds of ``plan``; if it is empty, random ones; if None, one for each fault."""
 
     async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            platform = Loopback(nursery)
+        with Proxy() as proxy:
+            platform = Loopback(proxy)
             deployment = make(platform)
             impossible = find_impossible(deployment)
             each = [[name] for name in DISRUPTIONS | OPERATIONS if name not in impossible]
@@ -58,7 +58,6 @@ def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | 
             finally:
                 platform.close()
                 hosts.extend(platform.processes)
-            nursery.cancel_scope.cancel()
 
     trio.run(main)
     for host in hosts:

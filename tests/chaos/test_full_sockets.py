@@ -7,13 +7,13 @@ import os
 
 import pytest
 
+from sentrio.testing import ProxiedPort, ServerProcess, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
-from tests.chaos.proxy import Proxy
-from tests.chaos.scenes import await_link, await_progress, await_true, follow, online, stat
+from tests.chaos.scenes import await_link, await_progress, follow, online, stat
 from tests.replicas import Traffic, connections_lost, info, wait_for_equality
-from tests.servers import Server
 from tests.suites import long
+from tests.wire import Client
 
 WINDOW = 4096
 BLOCK = 50_000
@@ -24,7 +24,7 @@ SOFT = ("--client-output-buffer-limit", "replica", "0", "1mb", "1")
 UNREAD = ("normal", "4mb", "0", "0", "pubsub", "4mb", "0", "0")
 
 
-def cuts(server: Server) -> int:
+def cuts(server: ServerProcess) -> int:
     """Return how many clients the server has disconnected because of output buffer limits."""
     return server.log.count("for overcoming of output buffer limits")
 
@@ -43,12 +43,12 @@ def test_a_replica_that_falls_behind_is_cut_and_catches_up(
     """It needs a full resync if the backlog no longer has its offset, otherwise a partial one."""
     master = start(kinds[0], *limits)
     steady, slow = (start(kind) for kind in kinds[1:])
-    with master.connect() as client, Proxy(master.address, window=WINDOW) as proxy:
+    with Client(master) as client, ProxiedPort(master.port, window=WINDOW) as proxy:
         Traffic(client, 95).run(300)
         follow(steady, master)
         follow(slow, proxy)
         await_link(steady, slow)
-        await_true(lambda: online(client) == 2, "both replicas")
+        wait_until(lambda: online(client) == 2, "both replicas")
         syncs = stat(client, "sync_full")
         with Writer(master, 1) as writer:
             proxy.hold()
@@ -61,18 +61,18 @@ def test_a_replica_that_falls_behind_is_cut_and_catches_up(
                 assert client("WAIT", 1, 0) == 1  # write no faster than the steady replica reads
                 return online(client) == 1
 
-            await_true(grow, "that the slow one is cut")
+            wait_until(grow, "that the slow one is cut")
             memory = info(client, "memory")
             assert int(memory["mem_clients_slaves"]) < 8 << 20
             await_progress(writer.safe, 20)
-            proxy.release()
-            await_true(lambda: online(client) == 2, "that the slow one comes back")
+            proxy.heal()
+            wait_until(lambda: online(client) == 2, "that the slow one comes back")
         assert cuts(master) == 1
         assert stat(client, "sync_full") - syncs == whole
         assert stat(client, "sync_partial_ok") == (not whole)
         assert connections_lost(steady) == 0
         assert len(writer.safe) == len(writer.acknowledged)
-        with steady.connect() as one, slow.connect() as other:
+        with Client(steady) as one, Client(slow) as other:
             wait_for_equality(client, one, other)
             writer.check_complete(other)
 
@@ -91,12 +91,12 @@ def test_clients_that_read_nothing_delay_no_replica(
     master, replica = (start(kind, *limits) for kind in kinds)
     follow(replica, master)
     await_link(replica)
-    with master.connect() as upper, Writer(master, 1) as writer:
+    with Client(master) as upper, Writer(master, 1) as writer:
         upper("SET", "large", os.urandom(BLOCK))
         await_progress(writer.safe, 1)
         first = writer.safe[0]
-        greedy = [server.connect() for server in (master, replica)]
-        deaf = [server.connect() for server in (master, replica)]
+        greedy = [Client(server) for server in (master, replica)]
+        deaf = [Client(server) for server in (master, replica)]
         for client in deaf:
             client("SUBSCRIBE", "news")
         for client in greedy:
@@ -108,13 +108,13 @@ def test_clients_that_read_nothing_delay_no_replica(
             upper("PUBLISH", "news", b"x" * BLOCK)
             return cuts(master) == 2 and cuts(replica) == 2
 
-        await_true(publish, "that all of them are cut")
+        wait_until(publish, "that all of them are cut")
         await_progress(writer.safe, 20)
         for client in (*greedy, *deaf):
             client.close()
     assert writer.failures == 0
     assert writer.safe == [entry for entry in writer.acknowledged if entry >= first]
     assert connections_lost(replica) == 0
-    with master.connect() as upper, replica.connect() as lower:
+    with Client(master) as upper, Client(replica) as lower:
         wait_for_equality(upper, lower)
         writer.check_complete(lower)

@@ -7,18 +7,12 @@ import random
 
 import pytest
 
+from sentrio.testing import wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
-from tests.chaos.scenes import (
-    await_link,
-    await_progress,
-    await_true,
-    follow,
-    online,
-    relaunch,
-    stat,
-)
+from tests.chaos.scenes import await_link, await_progress, follow, online, stat
 from tests.replicas import Traffic, connections_lost, digest, info, wait_for_equality
+from tests.wire import Client
 
 KEY_DELAY = "300"  # µs for each key, so that a snapshot takes long enough to be interrupted
 
@@ -27,7 +21,7 @@ KEY_DELAY = "300"  # µs for each key, so that a snapshot takes long enough to b
 def test_a_replica_is_killed_again_and_again(start: StartKind, kinds: tuple[str, ...]) -> None:
     """During the stream and during a snapshot; the master and the other replica are unaffected."""
     master, steady, victim = (start(kind) for kind in kinds)
-    with master.connect() as client, Writer(master, 1) as writer:
+    with Client(master) as client, Writer(master, 1) as writer:
         Traffic(client, 81).run(1500)
         follow(steady, master)
         follow(victim, master)
@@ -37,19 +31,19 @@ def test_a_replica_is_killed_again_and_again(start: StartKind, kinds: tuple[str,
             if moment == "stream":
                 await_link(victim)
             else:
-                await_true(
+                wait_until(
                     lambda: info(client, "persistence")["rdb_bgsave_in_progress"] == "1",
                     "the snapshot",
                 )
             victim.kill()
             await_progress(writer.safe, 50)
-            relaunch(victim)
+            victim.start()
             follow(victim, master)
         client("CONFIG", "SET", "rdb-key-save-delay", "0")
         await_link(victim)
     assert writer.failures == 0
     assert connections_lost(steady) == 0
-    with master.connect() as upper, steady.connect() as one, victim.connect() as other:
+    with Client(master) as upper, Client(steady) as one, Client(victim) as other:
         wait_for_equality(upper, one, other)
         for client in (upper, one, other):
             writer.check_complete(client)
@@ -64,30 +58,30 @@ def test_the_master_is_killed_while_it_sends_all_data(
     """The replica keeps its old data until it has received the whole snapshot."""
     master = start(kinds[0], "--appendonly", "yes", "--appendfsync", "always")
     replica = start(kinds[1], "--repl-diskless-load", load)
-    with master.connect() as upper, replica.connect() as lower:
+    with Client(master) as upper, Client(replica) as lower:
         for n in range(100):  # more than the master buffers before it sends
             upper("SET", f"large:{n}", os.urandom(10_000))
         upper("CONFIG", "SET", "rdb-key-save-delay", "50000")
         lower("SET", "own", "data")
         before = digest(lower)
         follow(replica, master)
-        await_true(
+        wait_until(
             lambda: info(upper, "persistence")["rdb_bgsave_in_progress"] == "1", "the snapshot"
         )
-        await_true(
+        wait_until(
             lambda: int(info(lower, "replication").get("master_sync_read_bytes", 0)) > 0,
             "that it comes",
         )
     master.kill()
-    with replica.connect() as lower:
-        await_true(
+    with Client(replica) as lower:
+        wait_until(
             lambda: info(lower, "replication").get("master_sync_in_progress") == "0",
             "that the replica gives up",
         )
         assert digest(lower) == before
-    relaunch(master)
+    master.start()
     await_link(replica)
-    with master.connect() as upper, replica.connect() as lower:
+    with Client(master) as upper, Client(replica) as lower:
         Traffic(upper, 84).run(300)
         wait_for_equality(upper, lower)
 
@@ -106,12 +100,12 @@ def test_a_master_is_killed_under_load_and_comes_back(
         for _ in range(2):
             await_progress(writer.acknowledged, draw.randrange(50, 200))
             master.kill()
-            with replica.connect() as client:
+            with Client(replica) as client:
                 writer.look(client)
-            relaunch(master)
+            master.start()
             await_link(replica)
-    with master.connect() as upper, replica.connect() as lower:
-        await_true(lambda: online(upper) == 1, "the replica")
+    with Client(master) as upper, Client(replica) as lower:
+        wait_until(lambda: online(upper) == 1, "the replica")
         wait_for_equality(upper, lower)
         for client in (upper, lower):
             writer.check_complete(client)

@@ -7,11 +7,12 @@ import random
 
 import pytest
 
+from sentrio.testing import ProxiedPort, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
-from tests.chaos.proxy import Proxy
-from tests.chaos.scenes import await_link, await_true, follow, online, stat
+from tests.chaos.scenes import await_link, follow, online, stat
 from tests.replicas import Traffic, connections_lost, info, wait_for_equality
+from tests.wire import Client
 
 CUTS = 15
 HANDSHAKE = 300  # bytes; a master sends no more than these before the stream begins
@@ -28,23 +29,23 @@ def test_a_link_that_is_cut_after_any_byte(
     draw = random.Random(seed)
     lifetimes = [0, *(draw.randrange(HANDSHAKE, 20_000) for _ in range(CUTS))]
     master, replica = (start(kind) for kind in kinds)
-    with master.connect() as upper, Proxy(master.address, lifetimes=lifetimes) as proxy:
+    with Client(master) as upper, ProxiedPort(master.port, lifetimes=lifetimes) as proxy:
         traffic = Traffic(upper, seed)
         traffic.run(500)
         follow(replica, proxy)
         await_link(replica)
         refusals = stat(upper, "sync_partial_err")  # of the first PSYNC
-        proxy.cut()
+        proxy.disconnect()
 
         def go_on() -> bool:
             traffic.run(50)
-            return proxy.cuts > CUTS
+            return proxy.count().disconnections > CUTS
 
         with Writer(master) as writer:
-            await_true(go_on, f"{CUTS} cuts")
-            await_true(lambda: online(upper) == 1, "the replica")
+            wait_until(go_on, f"{CUTS} cuts")
+            wait_until(lambda: online(upper) == 1, "the replica")
             await_link(replica)
-        with replica.connect() as lower:
+        with Client(replica) as lower:
             wait_for_equality(upper, lower)
             writer.check_complete(lower)
         assert stat(upper, "sync_full") == 1
@@ -66,16 +67,16 @@ def test_a_link_that_is_cut_before_all_data_are_there(
     """During the handshake, the snapshot's header, and the snapshot itself."""
     master = start(kinds[0])
     replica = start(kinds[1], "--repl-diskless-load", load)
-    with master.connect() as upper:
+    with Client(master) as upper:
         for n in range(20):
             upper("SET", f"large:{n}", os.urandom(20_000))
         Traffic(upper, 104).run(500)
-        with Proxy(master.address, lifetimes=[9, 120, 200_000]) as proxy:
+        with ProxiedPort(master.port, lifetimes=[9, 120, 200_000]) as proxy:
             follow(replica, proxy)
             with Writer(master) as writer:
                 await_link(replica)
-            assert proxy.cuts == 3
-            with replica.connect() as lower:
+            assert proxy.count().disconnections == 3
+            with Client(replica) as lower:
                 wait_for_equality(upper, lower)
                 writer.check_complete(lower)
 
@@ -85,8 +86,8 @@ def test_a_slow_link(start: StartKind, kinds: tuple[str, str]) -> None:
     """A full resync succeeds that takes longer than `repl-timeout`, and delays no other replica."""
     master, steady = start(kinds[0]), start("ours")
     replica = start(kinds[1], "--repl-timeout", "3")
-    with master.connect() as upper, Proxy(master.address, window=8192) as proxy:
-        proxy.rate = 300_000
+    with Client(master) as upper, ProxiedPort(master.port, window=8192) as proxy:
+        proxy.throttle(300_000)
         for n in range(60):
             upper("SET", f"large:{n}", os.urandom(20_000))
         follow(steady, master)
@@ -97,7 +98,7 @@ def test_a_slow_link(start: StartKind, kinds: tuple[str, str]) -> None:
         assert len(writer.safe) == len(writer.acknowledged)
         assert stat(upper, "sync_full") == 2
         assert connections_lost(replica) == 0
-        with replica.connect() as lower, steady.connect() as other:
+        with Client(replica) as lower, Client(steady) as other:
             wait_for_equality(upper, other, lower)
             writer.check_complete(lower)
 
@@ -107,22 +108,22 @@ def test_a_link_that_is_silently_gone(start: StartKind, kinds: tuple[str, str]) 
     """Both sides time out; the replica then receives the missed writes from the backlog."""
     master, replica = (start(kind, "--repl-timeout", "2") for kind in kinds)
     with (
-        master.connect() as upper,
-        replica.connect() as lower,
-        Proxy(master.address) as proxy,
+        Client(master) as upper,
+        Client(replica) as lower,
+        ProxiedPort(master.port) as proxy,
     ):
         follow(replica, proxy)
         await_link(replica)
-        await_true(lambda: online(upper) == 1, "the replica")
+        wait_until(lambda: online(upper) == 1, "the replica")
         with Writer(master) as writer:
             proxy.hold()
-            await_true(lambda: online(upper) == 0, "that the master notices")
-            await_true(
+            wait_until(lambda: online(upper) == 0, "that the master notices")
+            wait_until(
                 lambda: info(lower, "replication")["master_link_status"] == "down",
                 "that the replica notices",
             )
-            proxy.cut()
-            proxy.release()
+            proxy.disconnect()
+            proxy.heal()
             await_link(replica)
         wait_for_equality(upper, lower)
         writer.check_complete(lower)

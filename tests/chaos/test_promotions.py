@@ -7,10 +7,10 @@ from contextlib import ExitStack
 
 import pytest
 
+from sentrio.testing import ProxiedPort, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
-from tests.chaos.proxy import Proxy
-from tests.chaos.scenes import await_link, await_progress, await_true, follow, relaunch, stat
+from tests.chaos.scenes import await_link, await_progress, follow, stat
 from tests.replicas import info, offset, wait_for_equality
 from tests.suites import long
 from tests.wire import OK, Client
@@ -34,7 +34,7 @@ def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], 
     hasty = Writer(master, 0, "c")  # sends no WAIT, and may lose entries
     writers = [Writer(master, 1, "a"), Writer(master, 1, "b"), hasty]
     with ExitStack() as links, ExitStack() as writing:
-        link = links.enter_context(Proxy(master.address))
+        link = links.enter_context(ProxiedPort(master.port))
         for replica in replicas:
             follow(replica, link)
         await_link(*replicas)
@@ -47,17 +47,17 @@ def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], 
                 link.hold()
                 await_progress(hasty.acknowledged, draw.randrange(20, 100))
             master.kill()
-            link.cut()
-            link.release()
+            link.disconnect()
+            link.heal()
             offsets = {}
             for replica in replicas:
-                with replica.connect() as client:
+                with Client(replica) as client:
                     # Only then does the offset include everything that the replica received.
                     await_down(client)
                     offsets[replica] = offset(client)
             heir, other = sorted(replicas, key=lambda replica: -offsets[replica])
-            link = links.enter_context(Proxy(heir.address))
-            with heir.connect() as client:
+            link = links.enter_context(ProxiedPort(heir.port))
+            with Client(heir) as client:
                 assert client("REPLICAOF", "NO", "ONE") == OK
                 follow(other, link)
                 for writer in writers:
@@ -65,7 +65,7 @@ def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], 
                 await_link(other)
                 assert stat(client, "sync_partial_ok") == 1
                 # The old master restarts without data and becomes a replica.
-                relaunch(master)
+                master.start()
                 follow(master, link)
                 await_link(master)
                 for writer in writers:
@@ -73,7 +73,7 @@ def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], 
             master, replicas = heir, [other, master]
         await_progress(writers[1].safe, 20)
         writing.close()
-        clients = [links.enter_context(server.connect()) for server in (master, *replicas)]
+        clients = [links.enter_context(Client(server)) for server in (master, *replicas)]
         wait_for_equality(*clients)
         for client in clients:
             for writer in writers:
@@ -82,4 +82,4 @@ def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], 
 
 def await_down(replica: Client) -> None:
     """Wait until the replica reports that its link to the master is down."""
-    await_true(lambda: info(replica, "replication")["master_link_status"] == "down", "the loss")
+    wait_until(lambda: info(replica, "replication")["master_link_status"] == "down", "the loss")

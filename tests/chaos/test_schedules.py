@@ -14,20 +14,12 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import ProxiedPort, ServerProcess, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
-from tests.chaos.proxy import Proxy
-from tests.chaos.scenes import (
-    await_link,
-    await_progress,
-    await_true,
-    follow,
-    online,
-    relaunch,
-    stopped,
-)
+from tests.chaos.scenes import await_link, await_progress, follow, online
 from tests.replicas import Traffic, wait_for_equality
-from tests.servers import Server
+from tests.wire import Client
 
 STEPS: Final = 8
 SLOW: Final = 300_000
@@ -42,7 +34,7 @@ class Stage:
     def __init__(self, start: StartKind, kinds: tuple[str, ...], stack: ExitStack) -> None:
         self.master, *self.replicas = (start(kind) for kind in kinds)
         upper = (self.master, self.master, self.replicas[1])
-        self.links = [stack.enter_context(Proxy(server.address)) for server in upper]
+        self.links = [stack.enter_context(ProxiedPort(server.port)) for server in upper]
         for replica, link in zip(self.replicas, self.links, strict=True):
             follow(replica, link)
 
@@ -53,7 +45,7 @@ class Stage:
             replica, link = self.replicas[at], self.links[at]
             faults: list[Callable[[], AbstractContextManager[object]]] = [
                 partial(self._dead, replica, link),
-                partial(stopped, replica),
+                replica.paused,
                 partial(self._held, link),
                 partial(self._slow, link),
                 partial(self._gone, link),
@@ -63,41 +55,40 @@ class Stage:
         return found
 
     @contextmanager
-    def _missed(self, link: Proxy) -> Iterator[None]:
+    def _missed(self, link: ProxiedPort) -> Iterator[None]:
         """Cut the link while the master is stopped and cannot notice."""
-        with stopped(self.master):
-            link.cut()
+        with self.master.paused():
+            link.disconnect()
         yield
 
     @staticmethod
     @contextmanager
-    def _dead(replica: Server, link: Proxy) -> Iterator[None]:
+    def _dead(replica: ServerProcess, link: ProxiedPort) -> Iterator[None]:
         replica.kill()
         yield
-        relaunch(replica)
+        replica.start()
         follow(replica, link)
 
     @staticmethod
     @contextmanager
-    def _held(link: Proxy) -> Iterator[None]:
+    def _held(link: ProxiedPort) -> Iterator[None]:
         link.hold()
         yield
-        link.release()
+        link.heal()
 
     @staticmethod
     @contextmanager
-    def _slow(link: Proxy) -> Iterator[None]:
-        link.rate = SLOW
+    def _slow(link: ProxiedPort) -> Iterator[None]:
+        link.throttle(SLOW)
         yield
-        link.rate = 0
+        link.throttle(0)
 
     @staticmethod
     @contextmanager
-    def _gone(link: Proxy) -> Iterator[None]:
+    def _gone(link: ProxiedPort) -> Iterator[None]:
         link.refuse()
-        link.cut()
         yield
-        link.refuse(False)
+        link.heal()
 
 
 @pytest.mark.parametrize(
@@ -111,7 +102,7 @@ def test_whatever_happens(start: StartKind, kinds: tuple[str, ...], seed: int) -
     draw = random.Random(seed)
     with ExitStack() as stack:
         stage = Stage(start, kinds, stack)
-        upper = stack.enter_context(stage.master.connect())
+        upper = stack.enter_context(Client(stage.master))
         traffic = Traffic(upper, seed)
         traffic.run(300)
         await_link(*stage.replicas)
@@ -124,8 +115,8 @@ def test_whatever_happens(start: StartKind, kinds: tuple[str, ...], seed: int) -
                     traffic.run(draw.randrange(100))
                     await_progress(writer.acknowledged, draw.randrange(1, 60))
         await_link(*stage.replicas)
-        await_true(lambda: online(upper) == 2, "both replicas")
-        clients = [stack.enter_context(replica.connect()) for replica in stage.replicas]
+        wait_until(lambda: online(upper) == 2, "both replicas")
+        clients = [stack.enter_context(Client(replica)) for replica in stage.replicas]
         wait_for_equality(upper, *clients)
         assert writer.failures == 0
         for client in (upper, *clients):

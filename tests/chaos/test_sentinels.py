@@ -11,27 +11,32 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from typing import Final
 
 import pytest
 
-from sentrio.testing import scale_timeout
-from tests.conftest import require_oracle
-from tests.faults import Faults
-from tests.formations import OURS, REAL
-from tests.guarded import guarded_cluster
-from tests.replicas import wait_until
-from tests.sentinels import Guarded, check_logs
-from tests.servers import Server
+from sentrio.testing import ServerProcess, scale_timeout
+from tests.clusters import OURS, REAL, ask_owner
+from tests.sentinels import (
+    check_logs,
+    find_leaders,
+    monitored_cluster,
+    start_monitored,
+    wait_for_cluster,
+    wait_for_health,
+)
 from tests.suites import long
-from tests.wire import OK, Client, Closed, Error
+from tests.wire import OK, ask
 
 DOWN_AFTER: Final = round(scale_timeout(400))
 FAILOVER_TIMEOUT: Final = round(scale_timeout(2500))
 SECONDS: Final = float(os.environ.get("SENTRIO_CHAOS_SECONDS", "8"))
-PATIENCE: Final = 120.0
+# In seconds on a fast machine: how long a fault lasts, and how long the pause after it is.
+FAULTS: Final = (0.1, 1.0, 3.0)
+PAUSES: Final = (0.0, 0.5, 2.0)
 
 
 @pytest.fixture
@@ -51,15 +56,13 @@ def stack() -> Iterator[ExitStack]:
 def test_one_master_in_the_end(
     stack: ExitStack, servers: list[str], sentinels: list[str], seed: int
 ) -> None:
-    guarded = Guarded(
-        stack, servers, sentinels, down_after=DOWN_AFTER, failover_timeout=FAILOVER_TIMEOUT
+    group = start_monitored(
+        stack, servers, sentinels, down_after_ms=DOWN_AFTER, failover_timeout_ms=FAILOVER_TIMEOUT
     )
-    guarded.rage(guarded.everybody, guarded.masters, random.Random(seed), SECONDS)
-    wait_until(guarded.is_well, "agreement", PATIENCE)
-    (master,) = guarded.masters()
-    with master.connect() as client:
-        _write(client)
-    check_logs(guarded.sentinels)
+    inject_faults(group.members, lambda: [group.master], random.Random(seed))
+    wait_for_health(group)
+    assert ask(group.master, "SET", "written", "afterwards") == OK
+    check_logs(group.sentinels)
 
 
 @pytest.mark.parametrize(
@@ -67,28 +70,54 @@ def test_one_master_in_the_end(
 )
 def test_a_whole_cluster_in_the_end(stack: ExitStack, kind: str, seed: int) -> None:
     """The cluster has three masters with a replica each; two processes may fail at once."""
-    nodes = [kind] * 6
-    guarded = stack.enter_context(guarded_cluster(nodes, 3, {3: 0, 4: 1, 5: 2}, require_oracle()))
-    faults = Faults()
-    stack.callback(faults.thaw)
+    cluster = stack.enter_context(monitored_cluster(kind, 3))
 
-    def find_masters() -> list[Server]:
-        for sentinel in guarded.sentinels:
-            try:
-                ports = guarded.leaders(sentinel).values()
-            except (OSError, Closed):
-                continue
-            return [node for node in guarded.cluster.nodes if node.port in ports]
-        return []
+    def find_masters() -> list[ServerProcess]:
+        ports = find_leaders(cluster.sentinels[0]).values()
+        return [node for node in cluster.nodes if node.port in ports]
 
-    everybody = [*guarded.cluster.nodes, *guarded.sentinels]
-    faults.rage(everybody, find_masters, random.Random(seed), SECONDS)
-    guarded.wait(guarded.is_whole, "a whole cluster", PATIENCE)
+    inject_faults(cluster.members, find_masters, random.Random(seed))
+    wait_for_cluster(cluster)
     for key in ("foo", "bar", "hello"):
-        assert guarded.cluster.call(key, "SET", key, "afterwards") == OK
-    check_logs(guarded.sentinels, shards=True)
+        assert ask_owner(cluster, key, "SET", key, "afterwards") == OK
+    check_logs(cluster.sentinels, shards=True)
 
 
-def _write(client: Client) -> None:
-    reply = client("SET", "written", "afterwards")
-    assert not isinstance(reply, Error), reply
+def inject_faults(
+    servers: Sequence[ServerProcess],
+    find_masters: Callable[[], Sequence[ServerProcess]],
+    draw: random.Random,
+) -> None:
+    """Cause one fault after another for SECONDS, then let all processes run.
+
+    Each fault kills or pauses one or two processes, most often masters. The first fault kills a
+    master for the longest time.
+    """
+    victims = draw.sample(find_masters(), 1)
+    until = time.monotonic() + scale_timeout(SECONDS)
+    victims[0].kill()
+    time.sleep(scale_timeout(FAULTS[-1]))
+    while True:
+        for victim in draw.sample(victims, len(victims)):
+            victim.recover()
+        time.sleep(scale_timeout(draw.choice(PAUSES)))
+        if time.monotonic() > until:
+            return
+        victims = _choose_victims(servers, find_masters(), draw)
+        for victim in victims:
+            if draw.random() < 0.4:
+                victim.pause()
+            else:
+                victim.kill()
+        time.sleep(scale_timeout(draw.choice(FAULTS)))
+
+
+def _choose_victims(
+    servers: Sequence[ServerProcess], masters: Sequence[ServerProcess], draw: random.Random
+) -> list[ServerProcess]:
+    wanted = draw.choice([1, 2])
+    victims: list[ServerProcess] = []
+    if masters and draw.random() < 0.6:
+        victims = draw.sample(masters, min(wanted, len(masters)))
+    others = [each for each in servers if each not in victims]
+    return victims + draw.sample(others, wanted - len(victims))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.testing import wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
-from tests.chaos.scenes import await_link, await_progress, await_true, follow, online, stat, stopped
+from tests.chaos.scenes import await_link, await_progress, follow, online, stat
 from tests.replicas import Traffic, connections_lost, info, wait_for_equality
+from tests.wire import Client
 
 TIMEOUT = ("--repl-timeout", "2")
 
@@ -18,20 +20,20 @@ def test_a_stopped_replica_and_then_a_stopped_master(
 ) -> None:
     """The other side closes the link; in either case a partial resync follows."""
     master, replica = (start(kind, *TIMEOUT) for kind in kinds)
-    with master.connect() as upper, replica.connect() as lower:
+    with Client(master) as upper, Client(replica) as lower:
         Traffic(upper, 91).run(300)
         follow(replica, master)
         await_link(replica)
         with Writer(master) as writer:
-            await_true(lambda: online(upper) == 1, "the replica")
-            with stopped(replica):
-                await_true(lambda: online(upper) == 0, "that the master gives up")
+            wait_until(lambda: online(upper) == 1, "the replica")
+            with replica.paused():
+                wait_until(lambda: online(upper) == 0, "that the master gives up")
                 await_progress(writer.acknowledged, 50)
-            await_true(lambda: stat(upper, "sync_partial_ok") >= 1, "that the replica goes on")
+            wait_until(lambda: stat(upper, "sync_partial_ok") >= 1, "that the replica goes on")
             await_link(replica)
             lost = connections_lost(replica)
-            with stopped(master):
-                await_true(lambda: connections_lost(replica) > lost, "that the replica gives up")
+            with master.paused():
+                wait_until(lambda: connections_lost(replica) > lost, "that the replica gives up")
                 assert info(lower, "replication")["master_link_status"] == "down"
                 writer.look(lower)
             await_link(replica)

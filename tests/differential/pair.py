@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, TypeAlias
 
-from tests.servers import Server, node_command
+from sentrio.testing import ServerProcess
+from tests.servers import node_command
 from tests.wire import OK, Client, Double, Error, Map, Null, Reply, Set, Simple, render
 
 Argv: TypeAlias = list[bytes]
@@ -50,16 +51,18 @@ DENIALS_REWORDED: Final = (
 
 
 @contextmanager
-def start_both(oracle: list[str], *directives: str) -> Iterator[tuple[Server, Server]]:
+def start_both(
+    oracle: list[str], *directives: str
+) -> Iterator[tuple[ServerProcess, ServerProcess]]:
     """Start our node and a real server with the same directives, besides those for DEBUG."""
     words = ("--enable-debug-command", "yes", *directives)
     with (
-        Server(node_command(), *words, name="node") as node,
-        Server(oracle, *words, name="oracle") as other,
+        ServerProcess(node_command(), *words, name="node") as node,
+        ServerProcess(oracle, *words, name="oracle") as other,
     ):
         for server in (node, other):
             # Expired keys are deleted only on access: the time of active expiry would differ.
-            with server.connect() as client:
+            with Client(server) as client:
                 assert client("DEBUG", "SET-ACTIVE-EXPIRE", 0) == OK
         yield node, other
 
@@ -79,15 +82,15 @@ class Pair:
 
     @staticmethod
     def connect(
-        node: Server,
-        oracle: Server,
+        node: ServerProcess,
+        oracle: ServerProcess,
         protocol: int,
         transcript: list[str] | None = None,
         name: str = "",
     ) -> Pair:
         """Connect to both servers."""
         lines: list[str] = [] if transcript is None else transcript
-        return Pair(node.connect(protocol), oracle.connect(protocol), lines, name)
+        return Pair(Client(node, protocol), Client(oracle, protocol), lines, name)
 
     def close(self) -> None:
         """Close both connections."""

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.testing import ServerProcess
 from tests.differential.pair import Pair
-from tests.servers import Server
-from tests.wire import OK, Error, Reply
+from tests.wire import OK, Client, Error, Reply
 
 LFU: Final = (
     *("--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0", "--lfu-decay-time", "0"),
@@ -158,7 +158,7 @@ def frequencies(pair: Pair) -> tuple[list[Reply], list[Reply]]:
 
 
 def test_each_command_counts_as_in_redis(
-    start_node: Callable[..., Server], start_oracle: Callable[..., Server]
+    start_node: Callable[..., ServerProcess], start_oracle: Callable[..., ServerProcess]
 ) -> None:
     pair = Pair.connect(start_node(*LFU), start_oracle(*LFU), 2)
     for line in STEPS.splitlines():
@@ -169,9 +169,9 @@ def test_each_command_counts_as_in_redis(
     pair.close()
 
 
-def test_a_client_that_does_not_touch(start_node: Callable[..., Server]) -> None:
+def test_a_client_that_does_not_touch(start_node: Callable[..., ServerProcess]) -> None:
     """CLIENT NO-TOUCH is new in 7.2."""
-    with start_node(*LFU).connect() as client:
+    with Client(start_node(*LFU)) as client:
         assert client("SET", "k", "value") == OK
         assert client("GET", "k") == b"value"
         assert client("OBJECT", "FREQ", "k") == 6

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from sentrio.testing import ServerProcess
 from tests.conftest import require_newest, require_oracle, require_patched_oracle, require_valkey
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import (
@@ -29,24 +30,23 @@ from tests.differential.grammar import (
 )
 from tests.differential.pair import Pair, comparing, exact, kind, plain, start_both, unordered
 from tests.inprocess import LocalServer
-from tests.servers import Server
 from tests.wire import OK, Reply
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[tuple[Server, Server]]:
+def servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     with start_both(require_oracle()) as both:
         yield both
 
 
 @pytest.fixture(scope="module")
-def newer_servers() -> Iterator[tuple[Server, Server]]:
+def newer_servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     with start_both(require_newest()) as both:
         yield both
 
 
 @pytest.fixture(scope="module")
-def valkey_servers() -> Iterator[tuple[Server, Server]]:
+def valkey_servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     with start_both(require_valkey()) as both:
         yield both
 
@@ -135,13 +135,15 @@ RULES = [SETTING, *INQUIRIES, *PROBES]
 
 @settings(suppress_health_check=list(HealthCheck))
 @given(sequence=steps(RULES, 15))
-def test_rules(newer_servers: tuple[Server, Server], sequence: list[Step]) -> None:
+def test_rules(newer_servers: tuple[ServerProcess, ServerProcess], sequence: list[Step]) -> None:
     compare_rules(newer_servers, sequence)
 
 
 @settings(suppress_health_check=list(HealthCheck))
 @given(sequence=steps([OLDER_SETTING, *PROBES], 15))
-def test_effects_of_rules(servers: tuple[Server, Server], sequence: list[Step]) -> None:
+def test_effects_of_rules(
+    servers: tuple[ServerProcess, ServerProcess], sequence: list[Step]
+) -> None:
     require_patched_oracle()
     compare_rules(servers, sequence)
 
@@ -189,14 +191,16 @@ DATABASES = [
 
 @settings(suppress_health_check=list(HealthCheck))
 @given(sequence=steps(DATABASES, 12))
-def test_databases(valkey_servers: tuple[Server, Server], sequence: list[Step]) -> None:
+def test_databases(
+    valkey_servers: tuple[ServerProcess, ServerProcess], sequence: list[Step]
+) -> None:
     compare_rules(valkey_servers, sequence)
 
 
 ALL_RIGHTS = ("reset", "on", "nopass", "+@all", "~*", "&*")
 
 
-def compare_rules(both: tuple[Server, Server], sequence: list[Step]) -> None:
+def compare_rules(both: tuple[ServerProcess, ServerProcess], sequence: list[Step]) -> None:
     """Run the commands on both servers, which have only the default user and this one at first."""
     pair = Pair.connect(*both, 2)
     clients = (pair.ours, pair.theirs)
@@ -240,7 +244,9 @@ RIGHTS = st.tuples(
 @pytest.mark.parametrize("family", FAMILIES)
 @settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data())
-def test_restricted_users(servers: tuple[Server, Server], family: str, data: st.DataObject) -> None:
+def test_restricted_users(
+    servers: tuple[ServerProcess, ServerProcess], family: str, data: st.DataObject
+) -> None:
     """Users meet the same refusals on both servers, and the log has the same entries."""
     rights = data.draw(RIGHTS, label="rights")
     # Other checks send further requests, about other keys.

@@ -7,8 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.replicas import wait_until
-from tests.servers import Server
+from sentrio.testing import ServerProcess, wait_until
 from tests.wire import Client, encode
 
 SIZE = 20_000_000
@@ -24,9 +23,9 @@ def about(client: Client, number: int) -> Fields:
 
 
 @contextmanager
-def watched(server: Server) -> Iterator[tuple[Client, int]]:
+def watched(server: ServerProcess) -> Iterator[tuple[Client, int]]:
     """Connect a client, and return it with its ID."""
-    with server.connect() as client:
+    with Client(server) as client:
         number = client("CLIENT", "ID")
         assert isinstance(number, int)
         yield client, number
@@ -38,7 +37,9 @@ def settled(client: Client, number: int, condition: Callable[[Fields], bool]) ->
     return about(client, number)
 
 
-def both(node: Server, oracle: Server, measure: Callable[[Server], Fields]) -> None:
+def both(
+    node: ServerProcess, oracle: ServerProcess, measure: Callable[[ServerProcess], Fields]
+) -> None:
     """Measure both servers. Sizes may differ by a tenth, or by a few kilobytes if they are small.
 
     Small arguments take more memory here, each about 50 bytes.
@@ -51,11 +52,11 @@ def both(node: Server, oracle: Server, measure: Callable[[Server], Fields]) -> N
     assert ours["tot-mem"] < theirs["tot-mem"] * 1.1 + ours["argv-mem"] * 7 + 100_000
 
 
-def test_half_of_a_large_value(node: Server, oracle: Server) -> None:
+def test_half_of_a_large_value(node: ServerProcess, oracle: ServerProcess) -> None:
     request = encode(("SET", "key", b"x" * SIZE))
 
-    def measure(server: Server) -> Fields:
-        with watched(server) as (slow, number), server.connect() as client:
+    def measure(server: ServerProcess) -> Fields:
+        with watched(server) as (slow, number), Client(server) as client:
             slow.send_raw(request[: SIZE // 2])
             found = settled(client, number, lambda line: line["qbuf"] > SIZE // 2 - 100)
             slow.send_raw(request[SIZE // 2 :])
@@ -66,12 +67,12 @@ def test_half_of_a_large_value(node: Server, oracle: Server) -> None:
     both(node, oracle, measure)
 
 
-def test_half_of_many_arguments(node: Server, oracle: Server) -> None:
+def test_half_of_many_arguments(node: ServerProcess, oracle: ServerProcess) -> None:
     words = [b"%08d" % i for i in range(100_000)]
     request = encode((b"MGET", *words))
 
-    def measure(server: Server) -> Fields:
-        with watched(server) as (slow, number), server.connect() as client:
+    def measure(server: ServerProcess) -> Fields:
+        with watched(server) as (slow, number), Client(server) as client:
             slow.send_raw(request[: len(request) // 2])
             found = settled(client, number, lambda line: line["argv-mem"] > 398_000)
             slow.send_raw(request[len(request) // 2 :])
@@ -82,9 +83,9 @@ def test_half_of_many_arguments(node: Server, oracle: Server) -> None:
     both(node, oracle, measure)
 
 
-def test_a_large_reply_that_is_not_read(node: Server, oracle: Server) -> None:
-    def measure(server: Server) -> Fields:
-        with watched(server) as (slow, number), server.connect() as client:
+def test_a_large_reply_that_is_not_read(node: ServerProcess, oracle: ServerProcess) -> None:
+    def measure(server: ServerProcess) -> Fields:
+        with watched(server) as (slow, number), Client(server) as client:
             client("SET", "key", b"x" * SIZE)
             slow.send("GET", "key")
             found = settled(client, number, lambda line: line["omem"] > 0)
@@ -97,9 +98,9 @@ def test_a_large_reply_that_is_not_read(node: Server, oracle: Server) -> None:
     both(node, oracle, measure)
 
 
-def test_many_replies_that_are_not_read(node: Server) -> None:
+def test_many_replies_that_are_not_read(node: ServerProcess) -> None:
     """What the system's buffers take is no longer in the server's."""
-    with watched(node) as (slow, number), node.connect() as client:
+    with watched(node) as (slow, number), Client(node) as client:
         client("SET", "key", b"x" * 1000)
         for _ in range(20):
             slow.send_raw(encode(("GET", "key")) * 1000)

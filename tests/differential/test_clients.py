@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_oracle
 from tests.differential.grammar import (
     PROLOGUE,
@@ -45,7 +45,6 @@ from tests.differential.pair import (
     scores,
     start_both,
 )
-from tests.servers import Server
 from tests.wire import QUEUED, Client, Closed, Error, Push, Reply
 
 CLIENTS = 3
@@ -55,14 +54,16 @@ Schedule = list[tuple[int, Step]]
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[tuple[Server, Server]]:
+def servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     """Start both servers with keyspace notifications."""
     with start_both(require_oracle(), "--notify-keyspace-events", "KEA") as both:
         yield both
 
 
 @contextmanager
-def connected(servers: tuple[Server, Server], protocol: int) -> Iterator[tuple[list[Pair], Pair]]:
+def connected(
+    servers: tuple[ServerProcess, ServerProcess], protocol: int
+) -> Iterator[tuple[list[Pair], Pair]]:
     """Connect several clients, and an onlooker that compares the data, to both servers.
 
     The servers have the same data at first.
@@ -125,7 +126,9 @@ TRANSACTIONS = [
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @settings(suppress_health_check=list(HealthCheck))
 @given(schedule=schedules(TRANSACTIONS))
-def test_transactions(servers: tuple[Server, Server], protocol: int, schedule: Schedule) -> None:
+def test_transactions(
+    servers: tuple[ServerProcess, ServerProcess], protocol: int, schedule: Schedule
+) -> None:
     with connected(servers, protocol) as (pairs, onlooker):
         for number, taken in schedule:
             taken.check(pairs[number], taken.argv)
@@ -275,7 +278,9 @@ class Reader:
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @settings(suppress_health_check=list(HealthCheck))
 @given(schedule=schedules(PUBSUB))
-def test_pubsub(servers: tuple[Server, Server], protocol: int, schedule: Schedule) -> None:
+def test_pubsub(
+    servers: tuple[ServerProcess, ServerProcess], protocol: int, schedule: Schedule
+) -> None:
     with connected(servers, protocol) as (pairs, onlooker):
         readers = {pair.name: (Reader(pair.ours), Reader(pair.theirs)) for pair in pairs}
         for number, taken in schedule:
@@ -428,7 +433,9 @@ def client_id(client: Client) -> int:
     return reply
 
 
-def run_blocking(servers: tuple[Server, Server], protocol: int, schedule: Schedule) -> None:
+def run_blocking(
+    servers: tuple[ServerProcess, ServerProcess], protocol: int, schedule: Schedule
+) -> None:
     """Run the steps of clients that are not blocked, and check the blocked ones after each step."""
     with connected(servers, protocol) as (pairs, onlooker):
         blocked = Blocked(pairs, onlooker)
@@ -457,7 +464,9 @@ def run_blocking(servers: tuple[Server, Server], protocol: int, schedule: Schedu
         max_size=20,
     )
 )
-def test_blocking(servers: tuple[Server, Server], protocol: int, schedule: Schedule) -> None:
+def test_blocking(
+    servers: tuple[ServerProcess, ServerProcess], protocol: int, schedule: Schedule
+) -> None:
     run_blocking(servers, protocol, schedule)
 
 
@@ -465,12 +474,12 @@ def test_blocking(servers: tuple[Server, Server], protocol: int, schedule: Sched
 @settings(suppress_health_check=list(HealthCheck))
 @given(schedule=schedules(SEVERAL))
 def test_blocking_on_several_keys(
-    servers: tuple[Server, Server], protocol: int, schedule: Schedule
+    servers: tuple[ServerProcess, ServerProcess], protocol: int, schedule: Schedule
 ) -> None:
     run_blocking(servers, protocol, schedule)
 
 
-def test_timeout_of_a_blocking_command(servers: tuple[Server, Server]) -> None:
+def test_timeout_of_a_blocking_command(servers: tuple[ServerProcess, ServerProcess]) -> None:
     for protocol in (2, 3):
         pair = Pair.connect(*servers, protocol)
         pair.setup([b"FLUSHALL"])
@@ -486,7 +495,7 @@ def test_timeout_of_a_blocking_command(servers: tuple[Server, Server]) -> None:
         pair.close()
 
 
-def test_errors_come_before_blocking(servers: tuple[Server, Server]) -> None:
+def test_errors_come_before_blocking(servers: tuple[ServerProcess, ServerProcess]) -> None:
     pair = Pair.connect(*servers, 2)
     pair.setup([b"FLUSHALL"], *PROLOGUE)
     for argv in (

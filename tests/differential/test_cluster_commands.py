@@ -16,10 +16,11 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import ClusterNode
+from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_oracle
 from tests.differential.cluster_scripts import ALONE, ASKING, MIGRATION, REPLICA, SCRIPTS
-from tests.formations import OURS, REAL, Cluster, ClusterNode
-from tests.wire import Client, Map, Reply, Verbatim, render
+from tests.wire import Client, Map, Reply, Verbatim, call, render
 
 NOBODY: Final = "f" * 40
 # Errors that newer versions have reworded since 7.0, the oracle: theirs, ours.
@@ -65,7 +66,7 @@ class Stage:
         self, kind: str, nodes: int, masters: int, replicas: dict[int, int], protocol: int
     ) -> None:
         self.protocol = protocol
-        self.cluster = Cluster([kind] * nodes, require_oracle())
+        self.cluster = make_cluster([kind] * nodes, require_oracle())
         self.names: dict[str, str] = {}
         self._connections: dict[str, Client] = {}
         try:
@@ -87,7 +88,7 @@ class Stage:
 
     def connection(self, who: str) -> Client:
         if who not in self._connections:
-            self._connections[who] = self.node(who).connect(self.protocol)
+            self._connections[who] = Client(self.node(who), self.protocol)
         return self._connections[who]
 
     def run(self, step: str) -> str:
@@ -95,13 +96,15 @@ class Stage:
         who, *words = shlex.split(step)
         nodes = self.cluster.nodes
         if who == "agree":
-            self.cluster.await_agreement()
+            self.cluster.wait_for_agreement()
         elif who == "up":
-            self.cluster.wait(lambda: all(node.is_up for node in nodes), "the cluster's being up")
+            self.cluster.wait_until(
+                lambda: all(node.is_up for node in nodes), "the cluster's being up"
+            )
         elif who == "seen":
             name = self.names[words[0]]
-            self.cluster.wait(
-                lambda: all(name in render(node.do("CLUSTER", "SLOTS")) for node in nodes),
+            self.cluster.wait_until(
+                lambda: all(name in render(call(node, "CLUSTER", "SLOTS")) for node in nodes),
                 "everybody's seeing the replica",
             )
         else:

@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import require_valkey
 from tests.differential.draws import scan_of
 from tests.differential.grammar import Command, among, mostly, optional, options, sequence, steps
@@ -24,8 +25,6 @@ from tests.differential.pair import (
     start_both,
     unordered,
 )
-from tests.replicas import wait_until
-from tests.servers import Server
 from tests.wire import OK, Client, Reply
 
 DATABASES: Final = 3
@@ -101,10 +100,10 @@ def is_up(client: Client) -> bool:
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[tuple[Server, Server]]:
+def servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     with start_both(require_valkey(), *DIRECTIVES) as both:
         for server in both:
-            with server.connect() as client:
+            with Client(server) as client:
                 assert client("CLUSTER", "ADDSLOTSRANGE", 0, SLOTS - 1) == OK
                 wait_until(partial(is_up, client), "the cluster's being up")
         yield both
@@ -126,7 +125,7 @@ def costs(reply: Reply) -> object:
 
 @settings(suppress_health_check=list(HealthCheck))
 @given(data=st.data())
-def test_sequences(servers: tuple[Server, Server], data: st.DataObject) -> None:
+def test_sequences(servers: tuple[ServerProcess, ServerProcess], data: st.DataObject) -> None:
     pair = Pair.connect(*servers, 2)
     try:
         pair.setup([b"FLUSHALL"], [b"CONFIG", b"RESETSTAT"])

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.config.rewriting import rewrite_text
 from sentrio.programs import refuse_statement
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import (
     StartServer,
     require_newest,
@@ -21,7 +21,6 @@ from tests.conftest import (
     require_patched_oracle,
     require_valkey,
 )
-from tests.servers import Server
 from tests.wire import OK, Client, Error, Map, Reply
 
 # Values that Redis 7.0 does not have, as errors list them: of later versions, and our own.
@@ -123,14 +122,14 @@ def newer_defaults() -> dict[str, str]:
     """The directives of Redis 8.8 and Valkey 9.1, with Redis's default if both have one."""
     found: dict[str, str] = {}
     for command in (require_valkey(), require_newest()):
-        with Server(command) as server, server.connect() as client:
+        with ServerProcess(command) as server, Client(server) as client:
             found |= pairs(client("CONFIG", "GET", "*"))
     return found
 
 
 def test_names_and_defaults(start_oracle: StartServer, newer_defaults: dict[str, str]) -> None:
     require_patched_oracle()
-    with start_oracle().connect() as client:
+    with Client(start_oracle()) as client:
         theirs = pairs(client("CONFIG", "GET", "*"))
         hidden = {name: pairs(client("CONFIG", "GET", name)).get(name) for name in HIDDEN}
     config = make_config()
@@ -149,8 +148,8 @@ def test_names_and_defaults(start_oracle: StartServer, newer_defaults: dict[str,
         assert config.formatted(name).decode() == hidden_value, name
 
 
-def test_both_protocols(node: Server, oracle: Server, protocol: int) -> None:
-    with node.connect(protocol) as ours, oracle.connect(protocol) as theirs:
+def test_both_protocols(node: ServerProcess, oracle: ServerProcess, protocol: int) -> None:
+    with Client(node, protocol) as ours, Client(oracle, protocol) as theirs:
         for request in (
             ["GET", "HZ", "hz", "maxmemory-sam*", "nothing"],
             ["GET", "MAXMEMORY-POL*"],
@@ -175,7 +174,7 @@ def test_every_directive_takes_and_refuses_the_same(
     start_node: StartServer, start_oracle: StartServer
 ) -> None:
     differences: list[str] = []
-    with start_node().connect() as ours, start_oracle().connect() as theirs:
+    with Client(start_node()) as ours, Client(start_oracle()) as theirs:
         known = pairs(theirs("CONFIG", "GET", "*")).keys() - UNTRIED - STRICTER
         for name in (each.name for each in make_config().directives() if each.name in known):
             before = pairs(theirs("CONFIG", "GET", name))[name]
@@ -299,8 +298,8 @@ REWRITES: list[tuple[str, list[str]]] = [
 def test_rewriting(tmp_path: Path, content: str, changes: list[str]) -> None:
     path = tmp_path / "redis.conf"
     path.write_bytes(content.encode())
-    with Server([*require_oracle(), str(path)], name="oracle") as oracle:
-        with oracle.connect() as client:
+    with ServerProcess([*require_oracle(), str(path)], name="oracle") as oracle:
+        with Client(oracle) as client:
             if changes:
                 assert client("CONFIG", "SET", *changes) == OK
             assert client("CONFIG", "REWRITE") == OK
@@ -312,7 +311,7 @@ def test_rewriting(tmp_path: Path, content: str, changes: list[str]) -> None:
     assert split(ours) == split(real)
 
 
-def config_like(server: Server, content: str) -> Config:
+def config_like(server: ServerProcess, content: str) -> Config:
     """Return a configuration that has read the same file and options as the server."""
     config = make_config(str(server.folder))
     config.read_text(content.encode(), "file")

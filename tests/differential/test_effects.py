@@ -16,13 +16,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from sentrio.testing import ServerProcess
 from tests.conftest import require_oracle
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, steps
 from tests.differential.pair import Argv, Pair
 from tests.inprocess import LocalServer
 from tests.keyspaces import observe_events
-from tests.servers import Server
 from tests.wire import Client, Null
 
 MILLISECONDS_APART = 10_000
@@ -54,9 +54,9 @@ NOT_COMPARED = (b"SPOP", b"BITCOUNT", b"BITPOS")
 
 
 @pytest.fixture(scope="module")
-def oracle() -> Iterator[Server]:
+def oracle() -> Iterator[ServerProcess]:
     """The real server, with an append-only file and notifications."""
-    with Server(require_oracle(), *DIRECTIVES, name="oracle") as server:
+    with ServerProcess(require_oracle(), *DIRECTIVES, name="oracle") as server:
         yield server
 
 
@@ -96,12 +96,12 @@ class OurEffects(Effects):
 class TheirEffects(Effects):
     """The effects of commands of a server process."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: ServerProcess) -> None:
         super().__init__()
         (self.path,) = Path(server.folder, "appendonlydir").glob("*.incr.aof")
         self.position = 0
-        self.listener = server.connect(3)
-        self.asking = server.connect()
+        self.listener = Client(server, 3)
+        self.asking = Client(server)
         self.listener.send("PSUBSCRIBE", "__keyevent@*__:*")
         self.listener.read()
         self.take()
@@ -182,13 +182,13 @@ def fails_transaction(watcher: Client) -> bool:
 @pytest.mark.parametrize("family", CHECKED)
 @settings(suppress_health_check=list(HealthCheck))
 @given(data=st.data())
-def test_effects(oracle: Server, family: str, data: st.DataObject) -> None:
+def test_effects(oracle: ServerProcess, family: str, data: st.DataObject) -> None:
     sequence = data.draw(steps(FAMILIES[family]), label=family)
     ours = LocalServer("--enable-debug-command", "yes")
     ours.clock.start = time.time()
     ours.engine.refresh()
-    pair = Pair(ours.connect(), oracle.connect(), [])
-    watcher = Pair(ours.connect(), oracle.connect(), [])
+    pair = Pair(ours.connect(), Client(oracle), [])
+    watcher = Pair(ours.connect(), Client(oracle), [])
     pair.setup(*CLEANING, *PROLOGUE)
     pair.transcript.clear()
     our_effects = OurEffects(ours)

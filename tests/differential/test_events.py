@@ -6,9 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.testing import ServerProcess
 from tests.conftest import require_oracle
 from tests.differential.pair import Argv, Pair
-from tests.servers import Server, node_command
+from tests.servers import node_command
 from tests.wire import Reply
 
 SCRIPT = """
@@ -81,12 +82,12 @@ def requests() -> list[Argv]:
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[tuple[Server, Server]]:
+def servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     """Start both servers for this module only, since their settings change."""
     directives = ["--enable-debug-command", "yes"]
     with (
-        Server(node_command(), *directives, name="node") as node,
-        Server(require_oracle(), *directives, name="oracle") as oracle,
+        ServerProcess(node_command(), *directives, name="node") as node,
+        ServerProcess(require_oracle(), *directives, name="oracle") as oracle,
     ):
         yield node, oracle
 
@@ -111,7 +112,7 @@ def hear(pair: Pair, listener: Pair, argv: Argv) -> tuple[list[Reply], list[Repl
 
 
 @pytest.mark.parametrize("classes", CLASSES)
-def test_events(servers: tuple[Server, Server], classes: str) -> None:
+def test_events(servers: tuple[ServerProcess, ServerProcess], classes: str) -> None:
     pair, listener = Pair.connect(*servers, 2), Pair.connect(*servers, 2)
     pair.setup([b"FLUSHALL"], [b"CONFIG", b"SET", b"notify-keyspace-events", classes.encode()])
     listener.run([b"PSUBSCRIBE", b"*"])

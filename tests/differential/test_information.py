@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import wait_for_link, wait_until
-from tests.servers import Server
+from tests.replicas import wait_for_link
 from tests.wire import Client, Map, Reply
 
 # Only in Sentrio.
@@ -100,7 +100,7 @@ def shape_of(value: str) -> str:
 
 def start_pair(
     start_node: StartServer, start_oracle: StartServer, *directives: str
-) -> tuple[Server, Server]:
+) -> tuple[ServerProcess, ServerProcess]:
     """Start both servers with the same directives."""
     return start_node(*directives), start_oracle(*directives)
 
@@ -110,10 +110,10 @@ def test_master_and_replica(start_node: StartServer, start_oracle: StartServer) 
     masters = start_pair(start_node, start_oracle, *quick)
     replicas = start_pair(start_node, start_oracle)
     with (
-        masters[0].connect() as ours,
-        masters[1].connect() as theirs,
-        replicas[0].connect() as our_replica,
-        replicas[1].connect() as their_replica,
+        Client(masters[0]) as ours,
+        Client(masters[1]) as theirs,
+        Client(replicas[0]) as our_replica,
+        Client(replicas[1]) as their_replica,
     ):
         compare(ours, theirs)
         for master, replica in zip(masters, (our_replica, their_replica), strict=True):
@@ -142,20 +142,20 @@ def test_append_only_file(start_node: StartServer, start_oracle: StartServer) ->
     ours, theirs = start_pair(
         start_node, start_oracle, "--appendonly", "yes", "--min-replicas-to-write", "1"
     )
-    with ours.connect() as our_client, theirs.connect() as their_client:
+    with Client(ours) as our_client, Client(theirs) as their_client:
         compare(our_client, their_client)
 
 
 def test_node_of_a_cluster(start_node: StartServer, start_oracle: StartServer) -> None:
     ours, theirs = start_pair(start_node, start_oracle, "--cluster-enabled", "yes")
-    with ours.connect() as our_client, theirs.connect() as their_client:
+    with Client(ours) as our_client, Client(theirs) as their_client:
         compare(our_client, their_client)
 
 
-def test_memory_stats(node: Server, oracle: Server) -> None:
+def test_memory_stats(node: ServerProcess, oracle: ServerProcess) -> None:
     names: list[list[str]] = []
     for server in (node, oracle):
-        with server.connect(3) as client:
+        with Client(server, 3) as client:
             client("SET", "key", "value", "EX", 100)
             names.append(name_figures(client("MEMORY", "STATS")))
     ours, theirs = names

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from sentrio.testing import ServerProcess
 from tests.differential.pair import Argv, Pair, as_multiset, as_pairs, compare, plain
-from tests.servers import Server
 
 ROUNDS = 20
 BATCH = 100
@@ -110,7 +110,9 @@ UNORDERED = {b"HKEYS": as_multiset, b"HVALS": as_multiset, b"HGETALL": as_pairs}
 
 
 @pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
-def pair(node: Server, oracle: Server, request: pytest.FixtureRequest) -> Iterator[Pair]:
+def pair(
+    node: ServerProcess, oracle: ServerProcess, request: pytest.FixtureRequest
+) -> Iterator[Pair]:
     """Connections to both servers, which are empty."""
     pair = Pair.connect(node, oracle, request.param)
     yield pair

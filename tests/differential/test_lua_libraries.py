@@ -14,10 +14,11 @@ from hypothesis import settings
 from lupa import lua51
 
 from sentrio.node.lua.sandbox import Sandbox
+from sentrio.testing import ServerProcess
 from tests.conftest import require_patched_oracle
 from tests.differential.lua_programs import PROGRAMS
 from tests.implementations import Implementation
-from tests.servers import Server
+from tests.wire import Client
 
 DRIVER: Final = rb"""
 local function describe(value, depth)
@@ -82,11 +83,11 @@ def portable(implementation: Implementation) -> bool:
     return not implementation.is_c
 
 
-def compare(run: Run, oracle: Server, programs: list[str]) -> None:
+def compare(run: Run, oracle: ServerProcess, programs: list[str]) -> None:
     """Check that all programs have the same result on both sides."""
     texts = [program.encode("latin-1") for program in programs]
     ours = run(texts)
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         theirs = client("EVAL", DRIVER, 0, *texts)
     assert isinstance(theirs, list), theirs
     for program, our, their in zip(programs, ours, theirs, strict=True):
@@ -95,7 +96,7 @@ def compare(run: Run, oracle: Server, programs: list[str]) -> None:
 
 @pytest.mark.parametrize("library", PROGRAMS)
 def test_calls_have_the_results_and_errors_of_redis(
-    oracle: Server, portable: bool, library: str
+    oracle: ServerProcess, portable: bool, library: str
 ) -> None:
     if library == "bit":
         require_patched_oracle()
@@ -195,7 +196,7 @@ NAMES: Final = (
 )
 
 
-def test_globals_are_those_of_redis(oracle: Server, portable: bool) -> None:
+def test_globals_are_those_of_redis(oracle: ServerProcess, portable: bool) -> None:
     require_patched_oracle()
     libraries = "bit cjson cmsgpack coroutine math string struct table"
     compare(open_sandbox(portable), oracle, GLOBALS + list(map(NAMES.format, libraries.split())))

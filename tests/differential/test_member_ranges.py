@@ -12,8 +12,8 @@ from random import Random
 
 import pytest
 
+from sentrio.testing import ServerProcess
 from tests.differential.pair import Argv, Pair
-from tests.servers import Server
 
 NAMES = [b"", b"a", b"aa", b"b", b"c", b"ca", b"d", b"e", b"\xff"]
 KEY = b"z"
@@ -90,7 +90,7 @@ def ascending(rng: Random) -> list[Argv]:
 
 @pytest.mark.parametrize("make", [in_listpack, in_skiplist, ascending])
 def test_ranges_where_scores_differ(
-    node: Server, oracle: Server, make: Callable[[Random], list[Argv]]
+    node: ServerProcess, oracle: ServerProcess, make: Callable[[Random], list[Argv]]
 ) -> None:
     rng = Random(1)
     pair = Pair.connect(node, oracle, 2)

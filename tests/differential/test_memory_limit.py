@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import ServerProcess
 from tests.differential.pair import Pair, exact
-from tests.servers import Server
 
 DATA: Final = (
     "SET string value",
@@ -87,7 +87,9 @@ SET string x
 
 @pytest.fixture
 def pairs(
-    start_node: Callable[..., Server], start_oracle: Callable[..., Server], protocol: int
+    start_node: Callable[..., ServerProcess],
+    start_oracle: Callable[..., ServerProcess],
+    protocol: int,
 ) -> Iterator[tuple[Pair, Pair]]:
     """Two clients, each of them connected to both servers."""
     node, oracle = start_node(), start_oracle()

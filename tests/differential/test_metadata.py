@@ -14,14 +14,14 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from sentrio.testing import ServerProcess
 from tests.conftest import require_newest, require_patched_oracle, require_valkey
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import Step, step
 from tests.differential.pair import Argv, Pair, as_multiset, compare, members_of, plain
 from tests.differential.test_acl import RULES
 from tests.differential.test_clients import BLOCKING, PUBSUB, TRANSACTIONS, WAKING
-from tests.servers import Server
-from tests.wire import Error, Map, Reply, Set, Simple
+from tests.wire import Client, Error, Map, Reply, Set, Simple
 
 # What 7.2 has changed since 7.0, the oracle: command, field, value in 7.2.
 # Fields: arity, flags, first, last, step, acl, tips, keys, subcommands.
@@ -121,14 +121,14 @@ FIELDS: Final = (
 )
 
 
-def names(server: Server) -> list[bytes]:
+def names(server: ServerProcess) -> list[bytes]:
     """Return all commands that a server lists, without their subcommands."""
     return sorted(name for name in all_names(server) if b"|" not in name)
 
 
-def all_names(server: Server) -> list[bytes]:
+def all_names(server: ServerProcess) -> list[bytes]:
     """Return all commands and subcommands that a server lists."""
-    with server.connect() as client:
+    with Client(server) as client:
         reply = client("COMMAND", "LIST")
     assert isinstance(reply, list)
     return [name for name in reply if isinstance(name, bytes)]
@@ -165,9 +165,9 @@ def texts(value: Reply) -> object:
             return value
 
 
-def test_info_of_every_command(node: Server, oracle: Server) -> None:
+def test_info_of_every_command(node: ServerProcess, oracle: ServerProcess) -> None:
     different: list[str] = []
-    with node.connect(3) as ours, oracle.connect(3) as theirs:
+    with Client(node, 3) as ours, Client(oracle, 3) as theirs:
         for name in names(node):
             our_info = ours("COMMAND", "INFO", name)
             their_info = theirs("COMMAND", "INFO", name)
@@ -276,10 +276,10 @@ def documented(reply: Reply) -> dict[bytes, dict[str, object]]:
     return found
 
 
-def test_docs_of_every_command(node: Server, oracle: Server) -> None:
+def test_docs_of_every_command(node: ServerProcess, oracle: ServerProcess) -> None:
     require_patched_oracle()
     different: list[str] = []
-    with node.connect(3) as ours, oracle.connect(3) as theirs:
+    with Client(node, 3) as ours, Client(oracle, 3) as theirs:
         for name in names(node):
             mine = documented(ours("COMMAND", "DOCS", name))
             real = documented(theirs("COMMAND", "DOCS", name))
@@ -322,9 +322,9 @@ def list_options(reply: Reply, name: bytes = b"") -> set[tuple[bytes, bytes]]:
 
 @pytest.mark.parametrize("find", [require_newest, require_valkey])
 def test_commands_have_the_options_of_newer_servers(
-    node: Server, find: Callable[[], list[str]]
+    node: ServerProcess, find: Callable[[], list[str]]
 ) -> None:
-    with Server(find()) as real, real.connect(3) as theirs, node.connect(3) as ours:
+    with ServerProcess(find()) as real, Client(real, 3) as theirs, Client(node, 3) as ours:
         missing = list_options(theirs("COMMAND", "DOCS")) - list_options(ours("COMMAND", "DOCS"))
     known = set(all_names(node))
     assert {
@@ -334,8 +334,8 @@ def test_commands_have_the_options_of_newer_servers(
     } == set()
 
 
-def test_command_without_arguments_lists_every_command(node: Server) -> None:
-    with node.connect(3) as client:
+def test_command_without_arguments_lists_every_command(node: ServerProcess) -> None:
+    with Client(node, 3) as client:
         everything = client("COMMAND")
         assert isinstance(everything, list)
         infos = [described(info) for info in everything]
@@ -356,7 +356,7 @@ IN_NO_TABLE: Final = frozenset(
 )
 
 
-def test_every_command_is_in_a_table(node: Server) -> None:
+def test_every_command_is_in_a_table(node: ServerProcess) -> None:
     tables = [*FAMILIES.values(), TRANSACTIONS, PUBSUB, BLOCKING, WAKING, RULES]
     compared = {
         command.name.lower().replace(" ", "|").encode() for table in tables for command in table
@@ -373,7 +373,9 @@ ALL_STEPS: Final = st.one_of([step(commands) for commands in FAMILIES.values()])
 
 @settings(suppress_health_check=list(HealthCheck))
 @given(taken=ALL_STEPS)
-def test_keys_of_a_request(shared_node: Server, shared_oracle: Server, taken: Step) -> None:
+def test_keys_of_a_request(
+    shared_node: ServerProcess, shared_oracle: ServerProcess, taken: Step
+) -> None:
     pair = Pair.connect(shared_node, shared_oracle, 2)
     try:
         for subcommand in (b"GETKEYS", b"GETKEYSANDFLAGS"):

@@ -7,12 +7,13 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, given, settings
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import require_newest
 from tests.differential.families import newer_streams
 from tests.differential.grammar import Step, steps
 from tests.differential.pair import Argv, Pair
-from tests.replicas import digest, offset, wait_for_link, wait_until
-from tests.servers import Server, node_command
+from tests.replicas import digest, offset, wait_for_link
+from tests.servers import node_command
 from tests.wire import NULL_BULK, OK, Client, Error, Reply
 
 FAR = 4_000_000_000_000
@@ -39,15 +40,15 @@ REQUESTS = (
 
 
 @pytest.fixture
-def node() -> Iterator[Server]:
-    with Server(node_command(), "--enable-debug-command", "yes", name="node") as server:
+def node() -> Iterator[ServerProcess]:
+    with ServerProcess(node_command(), "--enable-debug-command", "yes", name="node") as server:
         yield server
 
 
 @pytest.fixture
-def newest() -> Iterator[Server]:
+def newest() -> Iterator[ServerProcess]:
     directives = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]
-    with Server(require_newest(), *directives, name="newest") as server:
+    with ServerProcess(require_newest(), *directives, name="newest") as server:
         yield server
 
 
@@ -68,8 +69,8 @@ def describe_producers(client: Client, key: str) -> list[Reply]:
     return [about[about.index(name) + 1] for name in (*names, b"iids-duplicates")]
 
 
-def test_payloads(node: Server, newest: Server) -> None:
-    with node.connect() as ours, newest.connect() as theirs:
+def test_payloads(node: ServerProcess, newest: ServerProcess) -> None:
+    with Client(node) as ours, Client(newest) as theirs:
         fill(theirs)
         keys = theirs("KEYS", "*")
         assert isinstance(keys, list)
@@ -100,9 +101,9 @@ def test_payloads(node: Server, newest: Server) -> None:
 
 @pytest.mark.parametrize("size", [16378, 2097146])
 def test_lists_with_elements_whose_listpacks_differ(
-    node: Server, newest: Server, size: int
+    node: ServerProcess, newest: ServerProcess, size: int
 ) -> None:
-    with node.connect() as ours, newest.connect() as theirs:
+    with Client(node) as ours, Client(newest) as theirs:
         assert theirs("CONFIG", "SET", "sanitize-dump-payload", "yes") == OK
         elements = [b"first", b"x" * size, b"last"]
         assert ours("RPUSH", "list", *elements) == 3
@@ -114,10 +115,10 @@ def test_lists_with_elements_whose_listpacks_differ(
 
 
 @pytest.mark.parametrize("leader", ["node", "newest"])
-def test_replication(node: Server, newest: Server, leader: str) -> None:
+def test_replication(node: ServerProcess, newest: ServerProcess, leader: str) -> None:
     """The replica gets fields with their deadlines, and follows when they expire."""
     master, replica = (node, newest) if leader == "node" else (newest, node)
-    with master.connect() as above, replica.connect() as below:
+    with Client(master) as above, Client(replica) as below:
         fill(above)
         assert below("REPLICAOF", "127.0.0.1", master.port) == OK
 
@@ -150,10 +151,10 @@ def test_replication(node: Server, newest: Server, leader: str) -> None:
 
 
 @pytest.mark.parametrize("leader", ["node", "newest"])
-def test_streams_are_replicated(node: Server, newest: Server, leader: str) -> None:
+def test_streams_are_replicated(node: ServerProcess, newest: ServerProcess, leader: str) -> None:
     """After a failover, the new master knows what producers have added."""
     master, replica = (node, newest) if leader == "node" else (newest, node)
-    with master.connect() as above, replica.connect() as below:
+    with Client(master) as above, Client(replica) as below:
         fill(above)
         assert below("REPLICAOF", "127.0.0.1", master.port) == OK
         wait_for_link(below)
@@ -190,10 +191,10 @@ def test_streams_are_replicated(node: Server, newest: Server, leader: str) -> No
             assert below(*request.split()) == above(*request.split())
 
 
-def test_blocked_reader_claims(node: Server, newest: Server) -> None:
+def test_blocked_reader_claims(node: ServerProcess, newest: ServerProcess) -> None:
     """It returns when an entry has been pending for long enough, without any other request."""
     for server in (node, newest):
-        with server.connect() as client:
+        with Client(server) as client:
             for request in (*REQUESTS[5:7], "XGROUP CREATE stream group 0"):
                 client(*request.split())
             client("XREADGROUP", "GROUP", "group", "one", "STREAMS", "stream", ">")
@@ -228,9 +229,11 @@ def describe_streams(client: Client) -> list[object]:
 
 
 @pytest.mark.parametrize("leader", ["node", "newest"])
-def test_any_changes_of_streams_are_replicated(node: Server, newest: Server, leader: str) -> None:
+def test_any_changes_of_streams_are_replicated(
+    node: ServerProcess, newest: ServerProcess, leader: str
+) -> None:
     master, replica = (node, newest) if leader == "node" else (newest, node)
-    with master.connect() as above, replica.connect() as below:
+    with Client(master) as above, Client(replica) as below:
         # The replica's blocks end elsewhere.
         above("CONFIG", "SET", "stream-node-max-entries", 3)
         below("CONFIG", "SET", "stream-node-max-entries", 4)

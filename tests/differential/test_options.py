@@ -11,9 +11,9 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import ServerProcess
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.differential.pair import Difference, Pair, as_numbers, comparing, start_both
-from tests.servers import Server
 
 GEO: Final = """
 GEOADD places 13.361389 38.115556 palermo 15.087269 37.502669 catania 12.5 41.9 rome
@@ -342,12 +342,12 @@ BESIDE_REDIS_7: Final = {
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[tuple[Server, Server]]:
+def servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     with start_both(require_oracle()) as both:
         yield both
 
 
-def compare(servers: tuple[Server, Server], protocol: int, script: str) -> None:
+def compare(servers: tuple[ServerProcess, ServerProcess], protocol: int, script: str) -> None:
     """Run all lines, also after a difference, and then compare the data."""
     check = comparing(as_numbers)
     pair = Pair.connect(*servers, protocol)
@@ -364,7 +364,7 @@ def compare(servers: tuple[Server, Server], protocol: int, script: str) -> None:
 
 
 @pytest.mark.parametrize("name", BESIDE_REDIS_7)
-def test_options(servers: tuple[Server, Server], protocol: int, name: str) -> None:
+def test_options(servers: tuple[ServerProcess, ServerProcess], protocol: int, name: str) -> None:
     compare(servers, protocol, BESIDE_REDIS_7[name])
 
 

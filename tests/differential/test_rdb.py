@@ -18,12 +18,11 @@ from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_oracle, require_program
 from tests.differential.families.dumps import REAL, signed
 from tests.keyspaces import CODECS, TYPES
 from tests.rdb_files import EDGES, SELECT_0, entry, file, old_values
-from tests.servers import Server
 from tests.wire import OK, Client, Simple
 
 DEADLINE = 4_000_000_000_000
@@ -114,7 +113,7 @@ def read(content: bytes, step: int) -> list[Record]:
     return records
 
 
-def check_file(server: Server) -> None:
+def check_file(server: ServerProcess) -> None:
     """Check that `redis-check-rdb` accepts the file of a server."""
     program = require_program("redis-check-rdb")
     path = server.folder / "dump.rdb"
@@ -126,9 +125,9 @@ def check_file(server: Server) -> None:
 
 
 @pytest.fixture
-def oracle() -> Iterator[Server]:
+def oracle() -> Iterator[ServerProcess]:
     """A real server that was not started yet, so that files can be put into its folder."""
-    server = Server(require_oracle(), "--enable-debug-command", "yes", name="oracle")
+    server = ServerProcess(require_oracle(), "--enable-debug-command", "yes", name="oracle")
     yield server
     server.stop()
 
@@ -137,14 +136,14 @@ def oracle() -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("compress", [True, False], ids=["compressed", "plain"])
-def test_both_ways(oracle: Server, compress: bool) -> None:
+def test_both_ways(oracle: ServerProcess, compress: bool) -> None:
     """The oracle loads our file, and we load the file that it then saves, with the same data."""
     data = make_data(1 + compress)
     (oracle.folder / "dump.rdb").write_bytes(write(data, compress))
     check_file(oracle)
     oracle.start()
     volatile = frozenset((b"string:0",))
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         assert client("DBSIZE") == len(data)
         assert client("DEBUG", "DIGEST") == digest(data, volatile)
         assert client("PEXPIRETIME", "string:0") == DEADLINE
@@ -182,10 +181,10 @@ def compare_payloads(client: Client, data: Data, compress: bool) -> None:
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
-def test_what_belongs_to_keys(oracle: Server, policy: str) -> None:
+def test_what_belongs_to_keys(oracle: ServerProcess, policy: str) -> None:
     oracle.directives += ["--maxmemory-policy", policy]
     oracle.start()
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         client("SET", "k", "v", "PXAT", DEADLINE)
         client("SELECT", 3)
         client("SET", "other", "1")
@@ -207,22 +206,22 @@ def test_what_belongs_to_keys(oracle: Server, policy: str) -> None:
 
 
 @pytest.mark.parametrize("version", [5, 6, 9])
-def test_old_encodings(oracle: Server, version: int) -> None:
+def test_old_encodings(oracle: ServerProcess, version: int) -> None:
     """Encodings that are no longer written have the same meaning for both servers."""
     content = file(version, SELECT_0, *[entry(kind, key, body) for key, kind, body in old_values()])
     (oracle.folder / "dump.rdb").write_bytes(content)
     check_file(oracle)
     oracle.start()
     values = {record.key: record.value for record in read(content, 100)}
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         assert client("DBSIZE") == len(values)
         assert client("DEBUG", "DIGEST") == digest(values)
 
 
-def test_functions_are_kept(oracle: Server) -> None:
+def test_functions_are_kept(oracle: ServerProcess) -> None:
     oracle.start()
     code = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)"
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         assert client("FUNCTION", "LOAD", code) == b"lib"
         assert client("SAVE") == OK
     reader = RdbReader(CODECS, Limits())
@@ -238,11 +237,11 @@ def test_functions_are_kept(oracle: Server) -> None:
     oracle.stop()
 
 
-def test_streams(oracle: Server) -> None:
+def test_streams(oracle: ServerProcess) -> None:
     """Streams with all that consumer groups have are written as they were read."""
     oracle.directives += ["--stream-node-max-entries", "3"]
     oracle.start()
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         for number in range(1, 100):
             client("XADD", "log", number, "field", number * 1000, *["g", "text"] * (number % 3))
         for group, start in (("one", 0), ("two", "$"), ("three", 50)):
@@ -259,7 +258,7 @@ def test_streams(oracle: Server) -> None:
     data = {record.key: record.value for record in read(content, 1 << 30)}
     assert len(data) == 2
     assert digest({record.key: record.value for record in read(content, 7)}) == digest(data)
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         compare_payloads(client, data, True)
         (oracle.folder / "dump.rdb").write_bytes(write(data, False))
         check_file(oracle)
@@ -268,7 +267,7 @@ def test_streams(oracle: Server) -> None:
         assert client("XINFO", "STREAM", "log", "FULL") == told
 
 
-def test_damaged_payloads(oracle: Server) -> None:
+def test_damaged_payloads(oracle: ServerProcess) -> None:
     """We refuse the payloads that the oracle's deep inspection refuses.
 
     Payloads that both accept contain the same value.
@@ -278,7 +277,7 @@ def test_damaged_payloads(oracle: Server) -> None:
     rng = random.Random(4)
     limits = Limits()
     taken = refused = 0
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         for payload in REAL.values():
             for _ in range(400):
                 body = bytearray(payload[:-10])

@@ -7,9 +7,9 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import digest, info, offset, wait_for_link, wait_until
-from tests.servers import Server
+from tests.replicas import digest, info, offset, wait_for_link
 from tests.wire import Argument, Client, Closed, Error, Reply
 
 DEBUG: Final = (
@@ -22,11 +22,11 @@ DEBUG: Final = (
 class Family:
     """A master and its two replicas, the real one first."""
 
-    def __init__(self, master: Server, replicas: list[Server]) -> None:
+    def __init__(self, master: ServerProcess, replicas: list[ServerProcess]) -> None:
         self.servers = replicas
         self.port = master.port
-        self.master = master.connect()
-        self.replicas = [server.connect() for server in replicas]
+        self.master = Client(master)
+        self.replicas = [Client(server) for server in replicas]
         self.others: list[Client] = []
         self.follow()
 
@@ -50,7 +50,7 @@ class Family:
 
     def connect(self) -> list[Client]:
         """Open another connection to each replica."""
-        clients = [server.connect() for server in self.servers]
+        clients = [Client(server) for server in self.servers]
         self.others += clients
         return clients
 

@@ -8,9 +8,9 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import ServerProcess, free_port, wait_until
 from tests.conftest import StartServer
-from tests.replicas import info, wait_until
-from tests.servers import Server, free_port
+from tests.replicas import info
 from tests.wire import OK, Client, Error
 
 READ: Final = "return redis.call('GET', 'a')"
@@ -78,8 +78,8 @@ def test_checks(
 ) -> None:
     replies = []
     for start in (start_node, start_oracle):
-        server: Server = start("--save", "", "--enable-protected-configs", "yes")
-        with server.connect() as client:
+        server: ServerProcess = start("--save", "", "--enable-protected-configs", "yes")
+        with Client(server) as client:
             prepare(client, tmp_path)
             found = {}
             for text in SCRIPTS:

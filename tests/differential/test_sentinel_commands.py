@@ -15,10 +15,9 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import SentinelProcess, ServerProcess, wait_until
 from tests.conftest import require_oracle, require_oracle_sentinel
-from tests.replicas import wait_until
-from tests.sentinels import Sentinel
-from tests.servers import Server, sentinel_command
+from tests.servers import sentinel_command
 from tests.wire import Client, Error, Map, Reply, render
 
 CANDIDATE: Final = "c" * 40
@@ -191,9 +190,9 @@ class Pair:
     """A real sentinel and one of ours that monitor the same master."""
 
     def __init__(self, stack: ExitStack) -> None:
-        self.master = stack.enter_context(Server(require_oracle(), name="master"))
+        self.master = stack.enter_context(ServerProcess(require_oracle(), name="master"))
         follow = ("--replicaof", f"127.0.0.1 {self.master.port}")
-        self.replica = stack.enter_context(Server(require_oracle(), *follow, name="replica"))
+        self.replica = stack.enter_context(ServerProcess(require_oracle(), *follow, name="replica"))
         statements = (
             f"monitor shop 127.0.0.1 {self.master.port} 2",
             # Late replies on a busy machine must have no effect here.
@@ -201,16 +200,16 @@ class Pair:
         )
         commands = {"real": require_oracle_sentinel(), "ours": sentinel_command()}
         self.sentinels = {
-            kind: Sentinel(command, statements, name=f"{kind}-sentinel")
+            kind: SentinelProcess(command, statements, name=f"{kind}-sentinel")
             for kind, command in commands.items()
         }
         for sentinel in self.sentinels.values():
             stack.enter_context(sentinel)
-        with self.sentinels["real"].connect() as client:
+        with Client(self.sentinels["real"]) as client:
             client("SENTINEL", "DEBUG", "info-period", "200", "publish-period", "200")
         self.await_readiness()
         self.ids = {kind: self._id(sentinel) for kind, sentinel in self.sentinels.items()}
-        with self.sentinels["real"].connect() as client:
+        with Client(self.sentinels["real"]) as client:
             client("SENTINEL", "DEBUG", "info-period", "10000", "publish-period", "2000")
 
     def await_readiness(self) -> None:
@@ -222,8 +221,8 @@ class Pair:
             wait_until(lambda sentinel=sentinel: self._is_ready(sentinel))  # type: ignore[misc]
 
     @staticmethod
-    def _is_ready(sentinel: Sentinel) -> bool:
-        with sentinel.connect(3) as client:
+    def _is_ready(sentinel: SentinelProcess) -> bool:
+        with Client(sentinel, 3) as client:
             replicas = client("SENTINEL", "REPLICAS", "shop")
             peers = client("SENTINEL", "SENTINELS", "shop")
         if not (isinstance(replicas, list) and isinstance(peers, list) and replicas and peers):
@@ -232,8 +231,8 @@ class Pair:
         return "'master-link-status': 'ok'" in text and "disconnected" not in text
 
     @staticmethod
-    def _id(sentinel: Sentinel) -> str:
-        with sentinel.connect() as client:
+    def _id(sentinel: SentinelProcess) -> str:
+        with Client(sentinel) as client:
             reply = client("SENTINEL", "MYID")
         assert isinstance(reply, bytes)
         return reply.decode()
@@ -300,8 +299,8 @@ def _say(pair: Pair, client: Client, kind: str, step: str) -> str:
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_replies_and_events(pair: Pair, protocol: int) -> None:
     pair.await_readiness()
-    clients = {kind: sentinel.connect(protocol) for kind, sentinel in pair.sentinels.items()}
-    listeners = {kind: sentinel.connect() for kind, sentinel in pair.sentinels.items()}
+    clients = {kind: Client(sentinel, protocol) for kind, sentinel in pair.sentinels.items()}
+    listeners = {kind: Client(sentinel) for kind, sentinel in pair.sentinels.items()}
     for listener in listeners.values():
         listener("PSUBSCRIBE", "*")
     for step in STEPS:
@@ -334,7 +333,7 @@ def test_commands_that_there_are(pair: Pair) -> None:
     """Ours has the real one's commands, except those that our nodes do not have, and a few more."""
     names = {}
     for kind, sentinel in pair.sentinels.items():
-        with sentinel.connect() as client:
+        with Client(sentinel) as client:
             reply = client("COMMAND", "LIST")
         assert isinstance(reply, list)
         names[kind] = {name.decode() for name in reply if isinstance(name, bytes)}
@@ -350,7 +349,7 @@ def test_what_is_told_of_commands(pair: Pair) -> None:
     """Arity, flags, keys and categories are the same, apart from what 7.2 has changed."""
     told: dict[str, dict[str, str]] = {}
     for kind, sentinel in pair.sentinels.items():
-        with sentinel.connect() as client:
+        with Client(sentinel) as client:
             reply = client("COMMAND")
         told[kind] = dict(_describe_commands(reply))
     common = set(told["ours"]) & set(told["real"])
@@ -376,7 +375,7 @@ def _describe_commands(rows: Reply) -> Iterator[tuple[str, str]]:
 def test_help_names_the_same_commands(pair: Pair) -> None:
     lines = {}
     for kind, sentinel in pair.sentinels.items():
-        with sentinel.connect() as client:
+        with Client(sentinel) as client:
             reply = client("SENTINEL", "HELP")
         assert isinstance(reply, list)
         texts = [render(line).removeprefix("+") for line in reply]
@@ -388,7 +387,7 @@ def test_sections_of_info(pair: Pair) -> None:
     for sections in ([], ["all"], ["everything"], ["default"], ["server"], ["cpu", "clients"]):
         found = {}
         for kind, sentinel in pair.sentinels.items():
-            with sentinel.connect() as client:
+            with Client(sentinel) as client:
                 reply = client("INFO", *sections)
             assert isinstance(reply, bytes)
             found[kind] = [line for line in reply.splitlines() if line.startswith(b"#")]
@@ -399,7 +398,7 @@ def test_the_mode_that_hello_tells(pair: Pair) -> None:
     for protocol in (2, 3):
         told = {}
         for kind, sentinel in pair.sentinels.items():
-            with sentinel.connect() as client:
+            with Client(sentinel) as client:
                 reply = client("HELLO", protocol)
             text = render(reply)
             told[kind] = re.sub(r"'id'(:|,) \d+", "", re.sub(r"'[0-9.]+'", "", text))
@@ -411,7 +410,7 @@ class TestSince72:
 
     @pytest.fixture
     def client(self, pair: Pair) -> Iterator[Client]:
-        with pair.sentinels["ours"].connect() as client:
+        with Client(pair.sentinels["ours"]) as client:
             yield client
 
     def test_several_options_at_once(self, client: Client) -> None:

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from sentrio.testing import ServerProcess
 from tests.conftest import require_newest, require_oracle
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, Step, steps
 from tests.differential.pair import Pair, start_both
-from tests.servers import Server
 
 # So small that a few elements are enough to change an encoding.
 SMALL = [
@@ -28,18 +28,18 @@ SMALL = [
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[tuple[Server, Server]]:
+def servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     with start_both(require_oracle(), *SMALL) as both:
         yield both
 
 
 @pytest.fixture(scope="module")
-def newer_servers() -> Iterator[tuple[Server, Server]]:
+def newer_servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     with start_both(require_newest(), *SMALL) as both:
         yield both
 
 
-def compare(both: tuple[Server, Server], protocol: int, sequence: list[Step]) -> None:
+def compare(both: tuple[ServerProcess, ServerProcess], protocol: int, sequence: list[Step]) -> None:
     """Run the commands on both servers."""
     pair = Pair.connect(*both, protocol)
     try:
@@ -61,7 +61,7 @@ def compare(both: tuple[Server, Server], protocol: int, sequence: list[Step]) ->
 @settings(suppress_health_check=list(HealthCheck))
 @given(data=st.data())
 def test_family(
-    servers: tuple[Server, Server], family: str, protocol: int, data: st.DataObject
+    servers: tuple[ServerProcess, ServerProcess], family: str, protocol: int, data: st.DataObject
 ) -> None:
     compare(servers, protocol, data.draw(steps(FAMILIES[family]), label=family))
 
@@ -71,6 +71,9 @@ def test_family(
 @settings(suppress_health_check=list(HealthCheck))
 @given(data=st.data())
 def test_newer_family(
-    newer_servers: tuple[Server, Server], family: str, protocol: int, data: st.DataObject
+    newer_servers: tuple[ServerProcess, ServerProcess],
+    family: str,
+    protocol: int,
+    data: st.DataObject,
 ) -> None:
     compare(newer_servers, protocol, data.draw(steps(NEWER_FAMILIES[family]), label=family))

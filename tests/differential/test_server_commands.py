@@ -6,9 +6,10 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import ServerProcess
 from tests.conftest import require_oracle, require_patched_oracle
 from tests.differential.pair import Argv, Check, Pair, comparing, exact, kind, plain, unordered
-from tests.servers import Server, node_command
+from tests.servers import node_command
 from tests.wire import Map, Reply
 
 DATA: Final = (
@@ -216,7 +217,7 @@ def argv_of(line: str) -> Argv:
 
 
 @pytest.fixture
-def pair(node: Server, oracle: Server, protocol: int) -> Pair:
+def pair(node: ServerProcess, oracle: ServerProcess, protocol: int) -> Pair:
     """Connections to both servers, which have the same data."""
     pair = Pair.connect(node, oracle, protocol)
     pair.setup(*map(argv_of, DATA))
@@ -297,8 +298,8 @@ def test_debugging_that_is_not_allowed(protocol: int) -> None:
         return [fields[name] for name in (b"calls", b"rejected_calls", b"failed_calls")]
 
     with (
-        Server(node_command(), name="node") as node,
-        Server(require_oracle(), name="oracle") as oracle,
+        ServerProcess(node_command(), name="node") as node,
+        ServerProcess(require_oracle(), name="oracle") as oracle,
     ):
         pair = Pair.connect(node, oracle, protocol)
         exact(pair, [b"SET", b"string", b"x"])

@@ -6,10 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.node.protocol.slots import find_ranges
+from sentrio.testing import Cluster, ClusterNode
+from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import require_newest
-from tests.formations import OURS, REAL, Cluster, ClusterNode
 from tests.integration.test_slot_migration import read_all
-from tests.wire import OK, Error, Reply
+from tests.wire import OK, Error, Reply, ask, call
 
 REFUSED = (
     "IMPORT",
@@ -47,7 +49,10 @@ def clusters() -> Iterator[tuple[Cluster, Cluster]]:
     """Two clusters of two masters and a replica of the first."""
     newest = require_newest()
     words = ("--cluster-allow-replica-migration", "no")
-    with Cluster([OURS] * 3, None, words) as ours, Cluster([REAL] * 3, newest, words) as real:
+    with (
+        make_cluster([OURS] * 3, None, words) as ours,
+        make_cluster([REAL] * 3, newest, words) as real,
+    ):
         yield ours.form(2, {2: 0}), real.form(2, {2: 0})
 
 
@@ -64,21 +69,21 @@ def describe(row: Reply) -> dict[bytes, Reply]:
 def test_replies(clusters: tuple[Cluster, Cluster]) -> None:
     for words in REFUSED:
         ours, real = (
-            cluster[0].ask("CLUSTER", "MIGRATION", *words.split()) for cluster in clusters
+            ask(cluster[0], "CLUSTER", "MIGRATION", *words.split()) for cluster in clusters
         )
         assert ours == real, words
     for cluster in clusters:
-        cluster[0].do("CLUSTER", "SETSLOT", 10000, "IMPORTING", cluster[1].id)
-        cluster[1].do("CLUSTER", "DELSLOTS", 9000)
-        cluster[0].do("CLUSTER", "DELSLOTS", 9000)
-    ask = ("CLUSTER", "MIGRATION", "IMPORT", 8999, 9000)
-    ours, real = (cluster[2].ask(*ask) for cluster in clusters)
+        call(cluster[0], "CLUSTER", "SETSLOT", 10000, "IMPORTING", cluster[1].id)
+        call(cluster[1], "CLUSTER", "DELSLOTS", 9000)
+        call(cluster[0], "CLUSTER", "DELSLOTS", 9000)
+    request = ("CLUSTER", "MIGRATION", "IMPORT", 8999, 9000)
+    ours, real = (ask(cluster[2], *request) for cluster in clusters)
     assert ours == real == Error(b"ERR slot migration not allowed on replica.")
-    ours, real = (cluster[0].ask(*ask) for cluster in clusters)
+    ours, real = (ask(cluster[0], *request) for cluster in clusters)
     assert ours == real
     for cluster in clusters:
-        assert cluster[0].do("CLUSTER", "SETSLOT", 10000, "STABLE") == OK
-    ours, real = (cluster[0].ask(*ask) for cluster in clusters)
+        assert call(cluster[0], "CLUSTER", "SETSLOT", 10000, "STABLE") == OK
+    ours, real = (ask(cluster[0], *request) for cluster in clusters)
     assert ours == real == Error(b"ERR slot has no owner: 9000")
 
 
@@ -86,21 +91,21 @@ def move(cluster: Cluster) -> list[dict[bytes, Reply]]:
     """Import slots, and return how the source and the target describe that in the end."""
     target, source, _ = cluster.nodes
     for n in range(100):
-        cluster.call(f"{n}", "SET", f"{n}", n)
+        ask_owner(cluster, f"{n}", "SET", f"{n}", n)
     everything = {**read_all(target), **read_all(source)}
     assert len(everything) == 100
-    name = target.do("CLUSTER", "MIGRATION", "IMPORT", 9000, 16383, 8192, 8500, 8501, 8600)
+    name = call(target, "CLUSTER", "MIGRATION", "IMPORT", 9000, 16383, 8192, 8500, 8501, 8600)
     assert isinstance(name, bytes)
 
     def describe_move(node: ClusterNode, *words: str | bytes) -> dict[bytes, Reply]:
-        status = node.do("CLUSTER", "MIGRATION", "STATUS", *words)
+        status = call(node, "CLUSTER", "MIGRATION", "STATUS", *words)
         assert isinstance(status, list)
         # The target's request may not have reached the source yet.
         return describe(status[0]) if status else {}
 
     rows: list[dict[bytes, Reply]] = []
     for node in (source, target):
-        cluster.wait(
+        cluster.wait_until(
             lambda node=node: describe_move(node, "ID", name).get(b"state") == b"completed",
             "the end",
         )
@@ -113,10 +118,10 @@ def move(cluster: Cluster) -> list[dict[bytes, Reply]]:
         assert isinstance(pause, int)
         assert 0 <= pause <= ended - began
         rows.append({key: row[key] for key in row if key not in VARIABLE})
-    cluster.await_agreement()
-    assert target.myself().slots == ("0-8600", "9000-16383")
-    cluster.wait(lambda: {**read_all(target), **read_all(source)} == everything, "the keys")
-    again = target.ask("CLUSTER", "MIGRATION", "IMPORT", 9000, 9001)
+    cluster.wait_for_agreement()
+    assert find_ranges(target.myself().slots) == [(0, 8600), (9000, 16383)]
+    cluster.wait_until(lambda: {**read_all(target), **read_all(source)} == everything, "the keys")
+    again = ask(target, "CLUSTER", "MIGRATION", "IMPORT", 9000, 9001)
     assert again == Error(b"ERR this node is already the owner of the slot range")
     return rows
 

@@ -7,9 +7,10 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import Cluster
+from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_valkey
-from tests.formations import OURS, REAL, Cluster
-from tests.wire import Reply
+from tests.wire import Reply, ask, call
 
 # To which node, and the request. NODE0 is replaced by the ID of the first node, and so on. Node 2
 # is a replica.
@@ -76,15 +77,18 @@ def clusters() -> Iterator[tuple[Cluster, Cluster]]:
     """Two clusters of two masters and a replica of the second."""
     valkey = require_valkey()
     words = ("--cluster-allow-replica-migration", "no")
-    with Cluster([OURS] * 3, None, words) as ours, Cluster([REAL] * 3, valkey, words) as real:
+    with (
+        make_cluster([OURS] * 3, None, words) as ours,
+        make_cluster([REAL] * 3, valkey, words) as real,
+    ):
         yield ours.form(2, {2: 1}), real.form(2, {2: 1})
 
 
-def ask(cluster: Cluster, request: str) -> Reply:
+def send(cluster: Cluster, request: str) -> Reply:
     """Send one of the requests above."""
     number, *words = request.split()
     names = {f"NODE{i}": node.id for i, node in enumerate(cluster.nodes)}
-    return cluster[int(number)].ask("CLUSTER", *[names.get(word, word) for word in words])
+    return ask(cluster[int(number)], "CLUSTER", *[names.get(word, word) for word in words])
 
 
 def end(cluster: Cluster, index: int) -> dict[bytes, Reply]:
@@ -92,7 +96,7 @@ def end(cluster: Cluster, index: int) -> dict[bytes, Reply]:
     found: dict[bytes, Reply] = {}
 
     def has_ended() -> bool:
-        rows = cluster[index].do("CLUSTER", "GETSLOTMIGRATIONS")
+        rows = call(cluster[index], "CLUSTER", "GETSLOTMIGRATIONS")
         assert isinstance(rows, list)
         row = rows[0]
         assert isinstance(row, list)
@@ -101,7 +105,7 @@ def end(cluster: Cluster, index: int) -> dict[bytes, Reply]:
             found[name] = value
         return found[b"state"] in (b"success", b"failed", b"cancelled")
 
-    cluster.wait(has_ended, "the end of the migration")
+    cluster.wait_until(has_ended, "the end of the migration")
     assert found.pop(b"target_node") == cluster[1].id.encode()
     assert found.pop(b"source_node") == cluster[0].id.encode()
     for name in (b"name", b"create_time", b"last_update_time", b"last_ack_time"):
@@ -111,26 +115,27 @@ def end(cluster: Cluster, index: int) -> dict[bytes, Reply]:
 
 def test_replies(clusters: tuple[Cluster, Cluster]) -> None:
     for request in BEFORE.splitlines()[1:]:
-        ours, real = (ask(cluster, request) for cluster in clusters)
+        ours, real = (send(cluster, request) for cluster in clusters)
         assert ours == real, request
     for cluster in clusters:
-        cluster[0].do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 1)
-        cluster[0].do("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 2, "NODE", cluster[1].id)
-        cluster.wait(
+        call(cluster[0], "DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 1)
+        call(cluster[0], "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 2, "NODE", cluster[1].id)
+        cluster.wait_until(
             lambda cluster=cluster: (
-                b"waiting-to-pause" in repr(cluster[0].do("CLUSTER", "GETSLOTMIGRATIONS")).encode()
+                b"waiting-to-pause"
+                in repr(call(cluster[0], "CLUSTER", "GETSLOTMIGRATIONS")).encode()
             ),
             "the target's having all",
         )
     for request in DURING.splitlines()[1:]:
-        ours, real = (ask(cluster, request) for cluster in clusters)
+        ours, real = (send(cluster, request) for cluster in clusters)
         assert ours == real, request
     for index in (0, 1):
         one, other = (end(cluster, index) for cluster in clusters)
         assert one == other
     for cluster in clusters:
-        cluster[0].do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
-        cluster[0].do("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 2, 7, 9, "NODE", cluster[1].id)
+        call(cluster[0], "DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
+        call(cluster[0], "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 2, 7, 9, "NODE", cluster[1].id)
     for index in (0, 1):
         one, other = (end(cluster, index) for cluster in clusters)
         assert one == other

@@ -6,10 +6,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from sentrio.testing import wait_until
 from tests.conftest import StartServer
 from tests.differential.families.stream_groups import COMMANDS, NEWER
 from tests.differential.grammar import steps
-from tests.replicas import offset, wait_for_link, wait_until
+from tests.replicas import offset, wait_for_link
 from tests.wire import Client, Error, Reply
 
 KEYS = ("x1", "x2")
@@ -58,7 +59,7 @@ def test_both_ways(start_node: StartServer, start_oracle: StartServer, ours: str
     counts = ours == "master"
     options = ("--repl-diskless-sync-delay", "0")
     master, replica = (
-        (start(*options)).connect()
+        Client(start(*options))
         for start in (
             (start_node, start_oracle) if ours == "master" else (start_oracle, start_node)
         )

@@ -14,12 +14,12 @@ from collections.abc import Iterator, Sequence
 import pytest
 from hypothesis import HealthCheck, given, settings
 
+from sentrio.testing import ServerProcess
 from tests.conftest import require_oracle
 from tests.differential.grammar import Command, among, either, keys, options, sequence, some, values
 from tests.differential.pair import Argv, Pair, plain, start_both
 from tests.differential.test_clients import Reader, Schedule, client_id, schedules
-from tests.servers import Server
-from tests.wire import NULL, OK, Error, Map, Null, Push, Reply, encode
+from tests.wire import NULL, OK, Client, Error, Map, Null, Push, Reply, encode
 
 CHANNEL = b"__redis__:invalidate"
 TARGETS = {b"@0": 0, b"@1": 1, b"@2": 2, b"@listener": 3}
@@ -79,7 +79,7 @@ COMMANDS = [
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[tuple[Server, Server]]:
+def servers() -> Iterator[tuple[ServerProcess, ServerProcess]]:
     """Start both servers."""
     with start_both(require_oracle()) as both:
         yield both
@@ -114,7 +114,7 @@ def normalise(reply: Reply, ids: Sequence[int] = ()) -> object:
     return plain(NULL if isinstance(reply, Null) else reply)
 
 
-class Client:
+class PairedClient:
     """One of the clients, on both servers."""
 
     def __init__(self, pair: Pair) -> None:
@@ -122,7 +122,7 @@ class Client:
         self.ids = client_id(pair.ours), client_id(pair.theirs)
         self.readers = Reader(pair.ours), Reader(pair.theirs)
 
-    def send(self, argv: Argv, clients: list[Client]) -> None:
+    def send(self, argv: Argv, clients: list[PairedClient]) -> None:
         """Send a command, in which `@1` and the like stand for the IDs of clients."""
         for side, connection in enumerate((self.pair.ours, self.pair.theirs)):
             connection.send(
@@ -132,7 +132,7 @@ class Client:
                 ]
             )
 
-    def compare(self, argv: Argv, clients: list[Client]) -> None:
+    def compare(self, argv: Argv, clients: list[PairedClient]) -> None:
         """Compare what both servers have sent. `argv`: the client has just sent this."""
         received: list[tuple[list[object], list[object]]] = []
         for side, reader in enumerate(self.readers):
@@ -154,7 +154,7 @@ class Client:
 
 @settings(suppress_health_check=list(HealthCheck))
 @given(schedule=schedules(COMMANDS, max_size=40))
-def test_who_is_told_what(servers: tuple[Server, Server], schedule: Schedule) -> None:
+def test_who_is_told_what(servers: tuple[ServerProcess, ServerProcess], schedule: Schedule) -> None:
     transcript: list[str] = []
     pairs = [
         Pair.connect(*servers, protocol, transcript, name=f"client {number} ")
@@ -162,7 +162,7 @@ def test_who_is_told_what(servers: tuple[Server, Server], schedule: Schedule) ->
     ]
     try:
         pairs[0].setup([b"FLUSHALL"])
-        clients = [Client(pair) for pair in pairs]
+        clients = [PairedClient(pair) for pair in pairs]
         pairs[3].setup([b"SUBSCRIBE", CHANNEL])
         transcript.clear()
         for number, taken in schedule:
@@ -172,7 +172,7 @@ def test_who_is_told_what(servers: tuple[Server, Server], schedule: Schedule) ->
             for other in clients:
                 if other is not acting:
                     other.compare([], clients)
-        with servers[0].connect() as ours, servers[1].connect() as theirs:
+        with Client(servers[0]) as ours, Client(servers[1]) as theirs:
             assert tracking_fields(ours("INFO")) == tracking_fields(theirs("INFO"))
     finally:
         for pair in pairs:
@@ -201,12 +201,12 @@ PIPELINES = [
 
 @pytest.mark.parametrize("pipeline", PIPELINES)
 def test_messages_follow_the_reply_to_their_cause(
-    servers: tuple[Server, Server], pipeline: str
+    servers: tuple[ServerProcess, ServerProcess], pipeline: str
 ) -> None:
     received: list[list[object]] = []
     requests = [line.strip().split(" ") for line in pipeline.split(";")]
     for server in servers:
-        with server.connect(3) as client:
+        with Client(server, 3) as client:
             assert client("FLUSHALL") == OK
             assert client("CLIENT", "TRACKING", "ON") == OK
             client.send_raw(b"".join(encode(argv) for argv in requests))

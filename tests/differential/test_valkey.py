@@ -11,14 +11,15 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from sentrio.node.types.hash.value import LATEST
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer, require_newest, require_valkey
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, steps
 from tests.differential.pair import as_numbers
 from tests.differential.test_stream_replicas import describe
 from tests.integration.test_migrating import Writer, hand_over
-from tests.replicas import Traffic, info, offset, wait_for_link, wait_until
-from tests.servers import Server, node_command
+from tests.replicas import Traffic, info, offset, wait_for_link
+from tests.servers import node_command
 from tests.wire import OK, Argument, Client
 
 DIRECTIVES: Final = (
@@ -44,14 +45,14 @@ FAR: Final = 4_000_000_000_000  # Unix milliseconds
 
 
 @pytest.fixture(scope="module")
-def node() -> Iterator[Server]:
-    with Server(node_command(), *DIRECTIVES, name="node") as server:
+def node() -> Iterator[ServerProcess]:
+    with ServerProcess(node_command(), *DIRECTIVES, name="node") as server:
         yield server
 
 
 @pytest.fixture(scope="module")
-def valkey() -> Iterator[Server]:
-    with Server(require_valkey(), *DIRECTIVES, name="valkey") as server:
+def valkey() -> Iterator[ServerProcess]:
+    with ServerProcess(require_valkey(), *DIRECTIVES, name="valkey") as server:
         yield server
 
 
@@ -86,9 +87,9 @@ def read_all(client: Client) -> dict[tuple[int, bytes], object]:
     return found
 
 
-def count_failures(server: Server) -> int:
+def count_failures(server: ServerProcess) -> int:
     """Return how many commands of its master a replica could not repeat."""
-    with server.connect() as client:
+    with Client(server) as client:
         fields = info(client, "replication")
     failures = server.log.count("is sending an error to its")
     assert int(fields.get("slave_failed_commands", failures)) <= failures
@@ -98,10 +99,10 @@ def count_failures(server: Server) -> int:
 @pytest.mark.parametrize("family", WRITING)
 @pytest.mark.parametrize("leader", ["node", "valkey"])
 def test_replicas_repeat_every_write(
-    node: Server, valkey: Server, leader: str, family: str
+    node: ServerProcess, valkey: ServerProcess, leader: str, family: str
 ) -> None:
     above, below = (node, valkey) if leader == "node" else (valkey, node)
-    with above.connect() as master, below.connect() as replica:
+    with Client(above) as master, Client(below) as replica:
         master("REPLICAOF", "NO", "ONE")
         replica("REPLICAOF", "127.0.0.1", above.port)
         wait_for_link(replica)
@@ -171,16 +172,18 @@ def fill(client: Client) -> None:
 
 
 @pytest.mark.parametrize("streamed", ["yes", "no"])
-def test_each_replica_gets_its_form(start_node: StartServer, valkey: Server, streamed: str) -> None:
+def test_each_replica_gets_its_form(
+    start_node: StartServer, valkey: ServerProcess, streamed: str
+) -> None:
     """Replicas of several kinds synchronize while clients write data of all types."""
     directives = ("--enable-debug-command", "yes", "--repl-diskless-sync", streamed)
     above = start_node(*directives, "--repl-diskless-sync-delay", "1")
     with (
-        Server(require_newest(), "--enable-debug-command", "yes", name="newest") as newest,
-        above.connect() as master,
-        start_node(*directives).connect() as ours,
-        newest.connect() as redis,
-        valkey.connect() as other,
+        ServerProcess(require_newest(), "--enable-debug-command", "yes", name="newest") as newest,
+        Client(above) as master,
+        Client(start_node(*directives)) as ours,
+        Client(newest) as redis,
+        Client(valkey) as other,
     ):
         replicas = (other, redis, ours)
         traffic = FieldTraffic(master, 1)
@@ -210,9 +213,9 @@ def test_there_and_back_while_somebody_writes(start_node: StartServer) -> None:
     """The steps of docs/migrating.md."""
     node = start_node(*DIRECTIVES)
     with (
-        Server(require_valkey(), *DIRECTIVES, name="valkey") as valkey,
-        valkey.connect() as other,
-        node.connect() as ours,
+        ServerProcess(require_valkey(), *DIRECTIVES, name="valkey") as valkey,
+        Client(valkey) as other,
+        Client(node) as ours,
         Writer([valkey, node]) as writer,
     ):
         for old, new, client in ((valkey, node, other), (node, valkey, ours)):
@@ -227,17 +230,17 @@ def test_there_and_back_while_somebody_writes(start_node: StartServer) -> None:
 
 
 def test_replicas_share_a_snapshot_without_such_fields(
-    start_node: StartServer, valkey: Server
+    start_node: StartServer, valkey: ServerProcess
 ) -> None:
     # The snapshot starts when both are waiting.
     above = start_node(
         *("--repl-diskless-sync-delay", "600", "--repl-diskless-sync-max-replicas", "2")
     )
     with (
-        Server(require_newest(), name="newest") as newest,
-        above.connect() as master,
-        newest.connect() as redis,
-        valkey.connect() as other,
+        ServerProcess(require_newest(), name="newest") as newest,
+        Client(above) as master,
+        Client(newest) as redis,
+        Client(valkey) as other,
     ):
         master("HSET", "hash", "a", 1)
         for replica in (redis, other):
@@ -250,9 +253,9 @@ def test_replicas_share_a_snapshot_without_such_fields(
 
 
 @pytest.mark.parametrize("source", ["node", "valkey"])
-def test_migrate(node: Server, valkey: Server, source: str) -> None:
+def test_migrate(node: ServerProcess, valkey: ServerProcess, source: str) -> None:
     here, there = (node, valkey) if source == "node" else (valkey, node)
-    with here.connect() as client, there.connect() as other:
+    with Client(here) as client, Client(there) as other:
         for each in (client, other):
             each("REPLICAOF", "NO", "ONE")
             each("FLUSHALL")
@@ -276,14 +279,16 @@ def test_migrate(node: Server, valkey: Server, source: str) -> None:
         assert failed == ("4" if source == "node" else "0")
 
 
-def test_restored_payloads_reach_every_replica(start_node: StartServer, valkey: Server) -> None:
+def test_restored_payloads_reach_every_replica(
+    start_node: StartServer, valkey: ServerProcess
+) -> None:
     """Those of Redis 8.8 and Valkey 9, of which neither reads the other's."""
     above = start_node("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0")
     with (
-        Server(require_newest(), "--enable-debug-command", "yes", name="newest") as newest,
-        above.connect() as master,
-        newest.connect() as redis,
-        valkey.connect() as other,
+        ServerProcess(require_newest(), "--enable-debug-command", "yes", name="newest") as newest,
+        Client(above) as master,
+        Client(newest) as redis,
+        Client(valkey) as other,
     ):
         payloads: dict[str, object] = {}
         for kind, client in (("redis", redis), ("valkey", other)):

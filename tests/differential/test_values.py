@@ -18,8 +18,8 @@ from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
+from sentrio.testing import ServerProcess
 from tests.keyspaces import TYPES
-from tests.servers import Server
 from tests.wire import Client, Error, Simple
 
 ODD_NUMBERS = [
@@ -63,9 +63,9 @@ def text_of(reply: object) -> bytes:
     return reply if isinstance(reply, bytes) else reply.text
 
 
-def test_long_doubles(oracle: Server) -> None:
+def test_long_doubles(oracle: ServerProcess) -> None:
     rng = Random(1)
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         for _ in range(30):
             pairs = [(draw_number(rng), draw_number(rng)) for _ in range(100)]
             requests = []
@@ -76,9 +76,9 @@ def test_long_doubles(oracle: Server) -> None:
                 assert add(a, b) == text_of(reply), (a, b)
 
 
-def test_numbers_that_are_read(oracle: Server) -> None:
+def test_numbers_that_are_read(oracle: ServerProcess) -> None:
     rng = Random(2)
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         for _ in range(2000):
             text = draw_number(rng)
             refused = isinstance(client("ZADD", "z", text, "m"), Error)
@@ -93,12 +93,12 @@ def test_numbers_that_are_read(oracle: Server) -> None:
             assert refused is (parse_integer(text) is None), text
 
 
-def test_patterns(oracle: Server) -> None:
+def test_patterns(oracle: ServerProcess) -> None:
     rng = Random(3)
     pieces = [b"a", b"b", b"A", b"-", b"[", b"]", b"^", b"\\", b"*", b"?", b"\xe1", b"\x80", b"\0"]
     weights = [8, 6, 3, 4, 5, 5, 3, 4, 6, 4, 2, 2, 1]
     keys = {b"".join(rng.choices(pieces, k=rng.randrange(8))) for _ in range(300)}
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         client("MSET", *[word for key in sorted(keys) for word in (key, b"")])
         for _ in range(2000):
             glob = b"".join(rng.choices(pieces, weights, k=rng.randrange(9)))
@@ -112,10 +112,10 @@ def test_patterns(oracle: Server) -> None:
             assert {key for key in keys if pattern.match_elements(elements, key)} == set(reply)
 
 
-def test_patterns_without_case(oracle: Server) -> None:
+def test_patterns_without_case(oracle: ServerProcess) -> None:
     rng = Random(4)
     pieces = [b"a", b"A", b"s", b"E", b"e-", b"*", b"[", b"]", b"A-F", b"f-B", b"\\A", b"\\a", b"^"]
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         reply = client("CONFIG", "GET", "*")
         assert isinstance(reply, list)
         names = [text_of(name) for name in reply[::2]]
@@ -166,10 +166,10 @@ def fill(rng: Random, client: Client, key: bytes) -> bytes | Collection:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_digests_and_encodings(oracle: Server, seed: int) -> None:
+def test_digests_and_encodings(oracle: ServerProcess, seed: int) -> None:
     rng = Random(seed)
     data: dict[int, list[bytes]] = {}
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         for i in range(60):
             number = rng.choice([0, 0, 3, 15])
             client("SELECT", number)

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer, require_oracle, require_program
 from tests.integration.test_snapshots import (
     DEBUG,
@@ -28,8 +28,7 @@ from tests.integration.test_snapshots import (
     info,
     messages,
 )
-from tests.replicas import wait_until
-from tests.servers import Server, node_command
+from tests.servers import node_command
 from tests.wire import OK, Client, Closed, Error, Simple
 
 LOGGED = ("--save", "", "--appendonly", "yes", *DEBUG)
@@ -46,13 +45,6 @@ def rewritten(client: Client) -> None:
         )
     )
     assert info(client)["aof_last_bgrewrite_status"] == "ok"
-
-
-def kill(server: Server) -> None:
-    """Kill the process with SIGKILL."""
-    assert server.process is not None
-    server.process.kill()
-    server.process.wait()
 
 
 def check(folder: Path) -> None:
@@ -98,9 +90,9 @@ def test_logs_travel(preamble: str, times: str, ours_first: bool) -> None:
         commands.reverse()
         names.reverse()
     options = (*LOGGED, "--aof-use-rdb-preamble", preamble, "--aof-timestamp-enabled", times)
-    writer = Server(commands[0], *options, name=names[0])
-    reader = Server(commands[1], *options, name=names[1])
-    with writer, writer.connect() as client:
+    writer = ServerProcess(commands[0], *options, name=names[0])
+    reader = ServerProcess(commands[1], *options, name=names[1])
+    with writer, Client(writer) as client:
         fill(client)
         assert client("BGREWRITEAOF") == STARTED
         change(client)
@@ -116,15 +108,15 @@ def test_logs_travel(preamble: str, times: str, ours_first: bool) -> None:
         ]
         shutil.copytree(writer.folder / LOG_FOLDER, reader.folder / LOG_FOLDER)
     check(reader.folder)
-    with reader, reader.connect() as client:
+    with reader, Client(reader) as client:
         assert digest(client) == expected
 
         # The second server appends to the log; a server of the first kind then reads it.
         change(client)
         expected = digest(client)
-        back = Server(commands[0], *options, name=names[0])
+        back = ServerProcess(commands[0], *options, name=names[0])
         shutil.copytree(reader.folder / LOG_FOLDER, back.folder / LOG_FOLDER)
-    with back, back.connect() as client:
+    with back, Client(back) as client:
         assert digest(client) == expected
 
 
@@ -134,13 +126,13 @@ def test_the_log_is_taken_back_to_a_moment(start_node: StartServer) -> None:
     node = start_node(*LOGGED, "--aof-timestamp-enabled", "yes", "--appendfsync", "always")
     folder = node.folder / LOG_FOLDER
     log = folder / "appendonly.aof.1.incr.aof"
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("SET", "key", "before") == OK
         first = int(log.read_bytes().split(b"\r\n")[0].removeprefix(b"#TS:"))
         # Commands use a cached time, which may be a millisecond old.
         wait_until(lambda: time.time() > first + 1.1)
         assert client("SET", "key", "after") == OK
-    kill(node)
+    node.kill()
     command = [
         program,
         "--truncate-to-timestamp",
@@ -153,38 +145,38 @@ def test_the_log_is_taken_back_to_a_moment(start_node: StartServer) -> None:
     assert run.returncode == 0, run.stdout
     assert "Successfully truncated" in run.stdout
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("GET", "key") == b"before"
 
 
 def test_libraries_of_functions_stay() -> None:
     """Our node cannot call the functions, but a rewrite keeps them."""
     library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
-    oracle = Server(require_oracle(), *LOGGED, name="oracle")
-    node = Server(node_command(), *LOGGED, name="node")
-    back = Server(require_oracle(), *LOGGED, name="oracle")
-    with oracle, oracle.connect() as client:
+    oracle = ServerProcess(require_oracle(), *LOGGED, name="oracle")
+    node = ServerProcess(node_command(), *LOGGED, name="node")
+    back = ServerProcess(require_oracle(), *LOGGED, name="oracle")
+    with oracle, Client(oracle) as client:
         assert client("FUNCTION", "LOAD", library) == b"lib"
         client("BGREWRITEAOF")
         rewritten(client)
         shutil.copytree(oracle.folder / LOG_FOLDER, node.folder / LOG_FOLDER)
-    with node, node.connect() as client:
+    with node, Client(node) as client:
         client("SET", "key", "value")
         assert client("BGREWRITEAOF") == STARTED
         rewritten(client)
         shutil.copytree(node.folder / LOG_FOLDER, back.folder / LOG_FOLDER)
-    with back, back.connect() as client:
+    with back, Client(back) as client:
         assert client("FCALL", "f", 0) == 1
         assert client("GET", "key") == b"value"
 
 
 def test_start_lines(start_node: StartServer) -> None:
     node = start_node(*LOGGED)
-    with node.connect() as client:
+    with Client(node) as client:
         fill(client)
         expected = digest(client)
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert digest(client) == expected
     lines = messages(node.log)
     for text in (
@@ -205,19 +197,19 @@ def test_start_lines(start_node: StartServer) -> None:
 
 
 def test_clients_wait_while_it_is_loaded() -> None:
-    server = Server(node_command(), *LOGGED, "--appendfsync", "always")
+    server = ServerProcess(node_command(), *LOGGED, "--appendfsync", "always")
     with server:
-        with server.connect() as client:
+        with Client(server) as client:
             for number in range(2000):
                 client.send("RPUSH", f"list:{number % 100}", number)
             for _ in range(2000):
                 client.read()
             expected = digest(client)
-        kill(server)
+        server.kill()
         server.directives += ["--key-load-delay", "500"]
-        server._launch()
+        server.launch()
         wait_until(lambda: can_connect(server))
-        with server.connect() as client:
+        with Client(server) as client:
             assert client("PING") == client("GET", "list:1") == LOADING
             fields = info(client)
             assert fields["loading"] == "1"
@@ -227,21 +219,20 @@ def test_clients_wait_while_it_is_loaded() -> None:
             assert digest(client) == expected
             assert client("SET", "key", "value") == OK
         # A shutdown during loading works, and does not change the log.
-        kill(server)
+        server.kill()
         before = (server.folder / LOG_FOLDER / "appendonly.aof.1.incr.aof").read_bytes()
-        server._launch()
+        server.launch()
         wait_until(lambda: can_connect(server))
-        with server.connect() as client:
+        with Client(server) as client:
             client.send("SHUTDOWN")
-            assert server.process is not None
-            assert server.process.wait(scale_timeout(PATIENCE)) == 0
+            assert server.wait_for_exit(PATIENCE) == 0
         assert (server.folder / LOG_FOLDER / "appendonly.aof.1.incr.aof").read_bytes() == before
 
 
-def can_connect(server: Server) -> bool:
+def can_connect(server: ServerProcess) -> bool:
     """Return whether the server accepts connections."""
     try:
-        server.connect().close()
+        Client(server).close()
     except OSError:
         return False
     return True
@@ -250,7 +241,7 @@ def can_connect(server: Server) -> bool:
 class Load:
     """A client that writes increasing numbers, and records when each was acknowledged."""
 
-    def __init__(self, server: Server, number: int) -> None:
+    def __init__(self, server: ServerProcess, number: int) -> None:
         self._server = server
         self._key = f"load:{number}"
         self.acknowledged: list[tuple[float, int]] = []
@@ -259,7 +250,7 @@ class Load:
 
     def _work(self) -> None:
         try:
-            with self._server.connect() as client:
+            with Client(self._server) as client:
                 value = 0
                 while True:
                     for _ in range(10):
@@ -323,11 +314,11 @@ def test_nothing_acknowledged_is_lost_by_kills(policy: str, grace: float) -> Non
     rng = random.Random()
     options = ("--auto-aof-rewrite-min-size", "20kb", "--auto-aof-rewrite-percentage", "50")
     delay = ("--rdb-key-save-delay", "500")
-    server = Server(node_command(), *LOGGED, *options, *delay, "--appendfsync", policy)
+    server = ServerProcess(node_command(), *LOGGED, *options, *delay, "--appendfsync", policy)
     rewrites = saves = 0
     with server:
         for turn in range(KILLS):
-            with server.connect() as client:
+            with Client(server) as client:
                 assert client("MSET", *(f"key:{n // 2}" for n in range(2 * FILLER))) == OK
                 loads = [Load(server, number) for number in range(3)]
                 if turn % 3 == 1:
@@ -338,12 +329,12 @@ def test_nothing_acknowledged_is_lost_by_kills(policy: str, grace: float) -> Non
                 come = max(len(load.acknowledged) for load in loads)
                 wait_until(partial(have_come, loads, come + rng.randrange(1, 300)))
                 rewrites += int(info(client)["aof_rewrites"])
-            kill(server)
+            server.kill()
             killed = time.monotonic()
             for load in loads:
                 load.wait()
-            server.restart(limit=PATIENCE)
-            with server.connect() as client:
+            server.restart(timeout=PATIENCE)
+            with Client(server) as client:
                 assert sum(load.lost(client, killed - grace) for load in loads) == 0
                 assert client("DBSIZE") == FILLER + 2 * len(loads)
                 assert client("FLUSHALL") == OK
@@ -362,19 +353,19 @@ def try_to_save(client: Client) -> bool:
 
 def test_a_rewrite_under_load(start_node: StartServer) -> None:
     node = start_node(*LOGGED, "--rdb-key-save-delay", "200")
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("DEBUG", "POPULATE", 3000) == OK
         assert client("BGREWRITEAOF") == STARTED
         loads = [Load(node, number) for number in range(2)]
         wait_until(lambda: have_come(loads, 300))
         rewritten(client)
         wait_until(lambda: have_come(loads, 600))
-    kill(node)
+    node.kill()
     killed = time.monotonic()
     for load in loads:
         load.wait()
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert sum(load.lost(client, killed - 2.0) for load in loads) == 0
         assert isinstance(size := client("DBSIZE"), int)
         assert size == 3000 + 2 * len(loads)
@@ -383,7 +374,7 @@ def test_a_rewrite_under_load(start_node: StartServer) -> None:
 def test_on_and_off_under_load(start_node: StartServer) -> None:
     node = start_node("--save", "", "--appendonly", "no", "--appendfsync", "always", *DEBUG)
     loads = [Load(node, number) for number in range(2)]
-    with node.connect() as client:
+    with Client(node) as client:
         for _ in range(3):
             assert client("CONFIG", "SET", "appendonly", "yes") == OK
             rewritten(client)
@@ -393,39 +384,39 @@ def test_on_and_off_under_load(start_node: StartServer) -> None:
         assert client("CONFIG", "SET", "appendonly", "yes") == OK
         rewritten(client)
         wait_until(lambda: info(client)["aof_pending_rewrite"] == "0")
-    kill(node)
+    node.kill()
     killed = time.monotonic()
     for load in loads:
         load.wait()
     node.directives[node.directives.index("no")] = "yes"
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert sum(load.lost(client, killed) for load in loads) == 0
 
 
 def test_the_log_comes_before_the_snapshot(start_node: StartServer) -> None:
     node = start_node(*LOGGED, "--appendfsync", "always")
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("SET", "key", "snapshot") == OK
         assert client("SAVE") == OK
         assert client("SET", "key", "log") == OK
-    kill(node)
+    node.kill()
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("GET", "key") == b"log"
-    kill(node)
+    node.kill()
     node.directives[node.directives.index("--appendonly") + 1] = "no"
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("GET", "key") == b"snapshot"
 
 
 def test_a_damaged_log_ends_the_start_with_1_and_stays(tmp_path: Path) -> None:
-    server = Server(node_command(), *LOGGED)
+    server = ServerProcess(node_command(), *LOGGED)
     with server:
-        with server.connect() as client:
+        with Client(server) as client:
             fill(client)
-        kill(server)
+        server.kill()
         place = server.folder / LOG_FOLDER / "appendonly.aof.1.incr.aof"
         octets = bytearray(place.read_bytes())
         octets[octets.index(b"*", 1000)] ^= 1
@@ -468,14 +459,14 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def test_a_full_disk(small_disk: Path, tmp_path: Path) -> None:
-    server = Server(node_command(), *LOGGED, "--auto-aof-rewrite-percentage", "0")
+    server = ServerProcess(node_command(), *LOGGED, "--auto-aof-rewrite-percentage", "0")
     shutil.rmtree(server.folder)
     server.folder = small_disk
     server.log_path = tmp_path / "log"
     ballast = small_disk / "ballast"
     server.start()
     try:
-        with server.connect() as client:
+        with Client(server) as client:
             ballast.write_bytes(b"x" * 400_000)
             written = 0
             reply: object = OK
@@ -496,10 +487,10 @@ def test_a_full_disk(small_disk: Path, tmp_path: Path) -> None:
             expected = digest(client)
             # With everysec, a write may be delayed while the file is being synced.
             wait_until(lambda: info(client)["aof_buffer_length"] == "0")
-        kill(server)
+        server.kill()
         check(small_disk)
         server.restart()
-        with server.connect() as client:
+        with Client(server) as client:
             assert digest(client) == expected
             # `after`, and all acknowledged writes, including that which found the disk full.
             assert client("DBSIZE") == written + 1

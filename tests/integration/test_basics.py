@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import NULL, NULL_BULK, OK, PONG, Client
 
 
@@ -15,8 +15,8 @@ def test_null_of_each_protocol(client: Client, protocol: int) -> None:
     assert client("GET", "missing") == (NULL if protocol == 3 else NULL_BULK)
 
 
-def test_inline_commands(node: Server) -> None:
-    with node.connect() as client:
+def test_inline_commands(node: ServerProcess) -> None:
+    with Client(node) as client:
         client.send_raw(b"SET key 'a value'\r\nGET key\n")
         assert client.read() == OK
         assert client.read() == b"a value"

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 import time
 from collections.abc import Callable
 
 import pytest
 
-from sentrio.testing import scale_timeout
-from tests.servers import Server
+from sentrio.testing import ServerProcess, scale_timeout
 from tests.wire import NULL, NULL_ARRAY, OK, PONG, Argument, Client, Error, Reply, encode
 
 WAIT_LIMIT = 20.0
@@ -17,17 +17,17 @@ UNBLOCKED = Error(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
 
 @pytest.fixture(params=["node", "oracle"])
-def server(request: pytest.FixtureRequest) -> Server:
+def server(request: pytest.FixtureRequest) -> ServerProcess:
     """Our node or redis-server, empty."""
     server = request.getfixturevalue(request.param)
-    assert isinstance(server, Server)
+    assert isinstance(server, ServerProcess)
     return server
 
 
 @pytest.fixture(params=["node", "oracle"])
-def start(request: pytest.FixtureRequest) -> Callable[..., Server]:
+def start(request: pytest.FixtureRequest) -> Callable[..., ServerProcess]:
     """A function that starts a server for one test, of either kind."""
-    starter: Callable[..., Server] = request.getfixturevalue(f"start_{request.param}")
+    starter: Callable[..., ServerProcess] = request.getfixturevalue(f"start_{request.param}")
     return starter
 
 
@@ -46,10 +46,12 @@ def wait_for_blocked(client: Client, count: int) -> None:
         assert time.monotonic() < deadline, f"{found} clients are blocked instead of {count}"
 
 
-def start_waiting(server: Server, onlooker: Client, *argv: str | int, protocol: int = 2) -> Client:
+def start_waiting(
+    server: ServerProcess, onlooker: Client, *argv: str | int, protocol: int = 2
+) -> Client:
     """Connect a client, send a blocking command, and wait until the client is blocked."""
     before = blocked_clients(onlooker)
-    client = server.connect(protocol)
+    client = Client(server, protocol)
     client.send(*argv)
     wait_for_blocked(onlooker, before + 1)
     return client
@@ -65,8 +67,8 @@ def client_id(client: Client) -> int:
 @pytest.mark.parametrize(
     ("protocol", "nothing"), [(2, NULL_ARRAY), (3, NULL)], ids=["resp2", "resp3"]
 )
-def test_timeouts(server: Server, protocol: int, nothing: Reply) -> None:
-    with server.connect(protocol) as client:
+def test_timeouts(server: ServerProcess, protocol: int, nothing: Reply) -> None:
+    with Client(server, protocol) as client:
         for argv, seconds in (
             (["BLPOP", "k", "0.001"], 0.001),
             (["BRPOP", "k", "l", "0.05"], 0.05),
@@ -79,8 +81,8 @@ def test_timeouts(server: Server, protocol: int, nothing: Reply) -> None:
             assert seconds - 0.0015 <= time.monotonic() - began < scale_timeout(WAIT_LIMIT)
 
 
-def test_timeouts_end_in_their_order(server: Server) -> None:
-    with server.connect() as onlooker:
+def test_timeouts_end_in_their_order(server: ServerProcess) -> None:
+    with Client(server) as onlooker:
         clients = [
             start_waiting(server, onlooker, "BLPOP", "k", timeout) for timeout in ("4", "2.5", "1")
         ]
@@ -92,12 +94,12 @@ def test_timeouts_end_in_their_order(server: Server) -> None:
             client.close()
 
 
-def test_many_are_served_in_order(server: Server) -> None:
+def test_many_are_served_in_order(server: ServerProcess) -> None:
     count = 300
-    with server.connect() as pusher:
+    with Client(server) as pusher:
         clients: list[Client] = []
         for _ in range(count):
-            clients.append(server.connect())
+            clients.append(Client(server))
             clients[-1].send("BLPOP", "k", 0)
             if len(clients) % 50 == 1:
                 # The first client of each 50 blocks before the others, whose order is uncertain.
@@ -117,8 +119,8 @@ def test_many_are_served_in_order(server: Server) -> None:
             client.close()
 
 
-def test_further_requests_wait_as_well(server: Server) -> None:
-    with server.connect() as client, server.connect() as pusher:
+def test_further_requests_wait_as_well(server: ServerProcess) -> None:
+    with Client(server) as client, Client(server) as pusher:
         requests: list[tuple[Argument, ...]] = [
             ("PING",),
             ("BLPOP", "k", 0),
@@ -150,8 +152,8 @@ def test_further_requests_wait_as_well(server: Server) -> None:
         assert client.read() == b"later"
 
 
-def test_served_within_a_pipeline(server: Server) -> None:
-    with server.connect() as pusher:
+def test_served_within_a_pipeline(server: ServerProcess) -> None:
+    with Client(server) as pusher:
         client = start_waiting(server, pusher, "BLPOP", "k", 0)
         with client:
             requests: list[tuple[Argument, ...]] = [
@@ -166,8 +168,8 @@ def test_served_within_a_pipeline(server: Server) -> None:
 
 
 @pytest.mark.parametrize("how", ["close", "reset", "half"])
-def test_gone_while_waiting(server: Server, how: str) -> None:
-    with server.connect() as pusher:
+def test_gone_while_waiting(server: ServerProcess, how: str) -> None:
+    with Client(server) as pusher:
         gone = start_waiting(server, pusher, "BLPOP", "k", 0)
         stays = start_waiting(server, pusher, "BLPOP", "k", 0)
         if how == "close":
@@ -187,10 +189,10 @@ def test_gone_while_waiting(server: Server, how: str) -> None:
         stays.close()
 
 
-def test_gone_with_requests_left(server: Server) -> None:
+def test_gone_with_requests_left(server: ServerProcess) -> None:
     # Redis discards the requests that follow the blocking command; our node executes them.
-    with server.connect() as onlooker:
-        client = server.connect()
+    with Client(server) as onlooker:
+        client = Client(server)
         requests: list[tuple[Argument, ...]] = [("BLPOP", "k", 0), ("SET", "x", "1")]
         client.send_raw(b"".join(map(encode, requests)))
         wait_for_blocked(onlooker, 1)
@@ -201,8 +203,8 @@ def test_gone_with_requests_left(server: Server) -> None:
         assert onlooker("EXISTS", "x") == (server.name == "node")
 
 
-def test_unblocked_and_killed(server: Server) -> None:
-    with server.connect() as other:
+def test_unblocked_and_killed(server: ServerProcess) -> None:
+    with Client(server) as other:
         ids: list[int] = []
         clients: list[Client] = []
         for argv in (
@@ -210,7 +212,7 @@ def test_unblocked_and_killed(server: Server) -> None:
             ["BLMOVE", "k", "l", "LEFT", "LEFT", "0"],
             ["BRPOP", "k", "100"],
         ):
-            client = server.connect()
+            client = Client(server)
             ids.append(client_id(client))
             client.send(*argv)
             clients.append(client)
@@ -231,8 +233,8 @@ def test_unblocked_and_killed(server: Server) -> None:
             client.close()
 
 
-def test_a_transaction_that_serves(server: Server) -> None:
-    with server.connect() as pusher:
+def test_a_transaction_that_serves(server: ServerProcess) -> None:
+    with Client(server) as pusher:
         first = start_waiting(server, pusher, "BLPOP", "k", 0)
         second = start_waiting(server, pusher, "BRPOPLPUSH", "k", "l", 0)
         third = start_waiting(server, pusher, "BLPOP", "l", 0)
@@ -247,32 +249,31 @@ def test_a_transaction_that_serves(server: Server) -> None:
             client.close()
 
 
-def test_waiting_does_not_hold_up_the_end(start: Callable[..., Server]) -> None:
+def test_waiting_does_not_hold_up_the_end(start: Callable[..., ServerProcess]) -> None:
     server = start()
-    with server.connect() as onlooker:
+    with Client(server) as onlooker:
         clients = [start_waiting(server, onlooker, "BLPOP", "k", 0) for _ in range(3)]
         assert onlooker.socket.fileno() >= 0
-    assert server.process is not None
-    server.process.terminate()
-    server.process.wait(scale_timeout(WAIT_LIMIT))
+    server.send_signal(signal.SIGTERM)
+    server.wait_for_exit(WAIT_LIMIT)
     for client in clients:
         assert client.read_rest() == b""
         client.close()
 
 
-def test_a_client_that_waits_is_not_idle(start: Callable[..., Server]) -> None:
+def test_a_client_that_waits_is_not_idle(start: Callable[..., ServerProcess]) -> None:
     # `timeout` disconnects idle clients, but not blocked ones.
     server = start("--timeout", "1")
-    with server.connect() as waiting:
+    with Client(server) as waiting:
         began = time.monotonic()
         assert waiting("BLPOP", "k", "2.5") == NULL_ARRAY
         assert time.monotonic() - began > 2.4
         assert waiting("PING") == PONG
 
 
-def test_what_a_waiting_client_sends_is_bounded(start: Callable[..., Server]) -> None:
+def test_what_a_waiting_client_sends_is_bounded(start: Callable[..., ServerProcess]) -> None:
     server = start("--client-query-buffer-limit", "1mb")
-    with server.connect() as onlooker:
+    with Client(server) as onlooker:
         client = start_waiting(server, onlooker, "BLPOP", "k", 0)
         request = encode(("SET", "x", "y" * 100_000))
         try:

@@ -18,9 +18,9 @@ from sentrio.cluster.operator.chaos.processes import CHAIN, FILL_NAME, LOSS
 from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, KILL, PARTITION, SLOW, STOP
 from sentrio.cluster.operator.up.processes import LOG_NAME
 from sentrio.node.system.clock import SHIFT_VARIABLE
-from sentrio.testing import scale_timeout
-from tests.local_clusters import free_ports, up
-from tests.servers import SENTRIO, environment, node_command
+from sentrio.testing import SENTRIO, free_port_range, scale_timeout
+from tests.local_clusters import up
+from tests.servers import node_command
 
 NODES = 6
 LIMIT = 170
@@ -55,7 +55,6 @@ def chaos(folder: Path, *words: str, before: Sequence[str] = ()) -> tuple[int, A
         [*before, *command],
         capture_output=True,
         text=True,
-        env=environment(),
         timeout=scale_timeout(LIMIT),
         check=False,
     )
@@ -103,7 +102,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     """A run with all kinds of faults that are possible on this machine."""
     place = tmp_path_factory.mktemp("chaos")
     run = Run(find_obstacle(place / "tried"))
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     folder = place / "cluster"
     picture = place / "timeline.svg"
     homes = [folder / str(port + number) for number in range(NODES)]

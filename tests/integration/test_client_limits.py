@@ -10,10 +10,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer
-from tests.replicas import wait_until
-from tests.servers import Server
 from tests.wire import OK, PONG, Argument, Client, Closed, Error, Push, Simple, encode
 
 LIMIT = 20.0
@@ -67,26 +65,26 @@ def is_cut(client: Client) -> bool:
 
 def test_more_clients_than_allowed(start_node: StartServer) -> None:
     node = start_node("--maxclients", "3")
-    clients = [node.connect() for _ in range(3)]
+    clients = [Client(node) for _ in range(3)]
     for client in clients:
         assert client("PING") == PONG
-    with node.connect() as refused:
+    with Client(node) as refused:
         assert refused.read() == Error(b"ERR max number of clients reached")
         assert refused.read_rest() == b""
     assert info(clients[0], "rejected_connections") == 1
     clients[0].close()
     wait_until(lambda: len(listing(clients[1])) == 2, "the connection is gone")
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("PING") == PONG
     assert clients[1]("CONFIG", "SET", "maxclients", "100") == OK
-    more = [node.connect() for _ in range(10)]
+    more = [Client(node) for _ in range(10)]
     assert all(client("PING") == PONG for client in more)
     for client in (*clients, *more):
         client.close()
 
 
 def test_a_new_limit_of_arguments_holds_for_connected_clients(start_node: StartServer) -> None:
-    with start_node("--proto-max-bulk-len", "1mb").connect() as client:
+    with Client(start_node("--proto-max-bulk-len", "1mb")) as client:
         assert client("CONFIG", "SET", "proto-max-bulk-len", "4mb") == OK
         assert client("SET", "key", b"x" * 3_000_000) == OK
         assert client("CONFIG", "SET", "proto-max-bulk-len", "2mb") == OK
@@ -97,7 +95,7 @@ def test_a_new_limit_of_arguments_holds_for_connected_clients(start_node: StartS
 def test_idle_clients_are_closed(start_node: StartServer) -> None:
     # Long enough that the active client does not time out on a busy machine.
     node = start_node("--timeout", "2", "--loglevel", "verbose")
-    idle, blocked, subscriber, monitor, active = (node.connect() for _ in range(5))
+    idle, blocked, subscriber, monitor, active = (Client(node) for _ in range(5))
     idle("PING")
     blocked.send("BLPOP", "list", 0)
     subscriber("SUBSCRIBE", "a")
@@ -120,7 +118,7 @@ def test_idle_clients_are_closed(start_node: StartServer) -> None:
 
 def test_a_slow_subscriber_is_cut(start_node: StartServer) -> None:
     node = start_node("--client-output-buffer-limit", "pubsub", "4mb", "0", "0")
-    slow, fast, publisher = (node.connect() for _ in range(3))
+    slow, fast, publisher = (Client(node) for _ in range(3))
     slow("SUBSCRIBE", "a")
     fast("SUBSCRIBE", "a")
     process = psutil.Process(node.pid)
@@ -144,7 +142,7 @@ def test_a_slow_subscriber_is_cut(start_node: StartServer) -> None:
 def test_replies_that_are_kept_count_for_each_client(start_node: StartServer) -> None:
     """All clients share one cached reply of COMMAND, but it counts towards each client's limit."""
     node = start_node("--client-output-buffer-limit", "normal", "4mb", "0", "0")
-    slow, other = node.connect(), node.connect()
+    slow, other = Client(node), Client(node)
     slow.send_raw(encode(("COMMAND",)) * 1000)  # nearly 70 MB of replies
     wait_until(lambda: info(other, "client_output_buffer_limit_disconnections") == 1, "cut")
     assert isinstance(other("COMMAND"), list)
@@ -170,7 +168,7 @@ def test_replies_that_reach_the_hard_limit_are_not_sent(
 ) -> None:
     """The client is disconnected at once, although it would read them."""
     node = start_node("--enable-debug-command", "yes")
-    with node.connect() as other, node.connect() as client:
+    with Client(node) as other, Client(node) as client:
         other("SET", "large", b"x" * 110_000)
         other("SET", "string", b"x" * 4_000)
         other("RPUSH", "list", *[b"x" * 1_000] * 110)
@@ -192,7 +190,7 @@ def test_replies_that_reach_the_hard_limit_are_not_sent(
 
 def test_many_small_messages_in_one_batch(start_node: StartServer) -> None:
     node = start_node("--client-output-buffer-limit", "pubsub", "1mb", "0", "0")
-    slow, publisher = node.connect(), node.connect()
+    slow, publisher = Client(node), Client(node)
     slow("SSUBSCRIBE", "a")  # a client with only shard channels is a subscriber, too
     process = psutil.Process(node.pid)
     before = process.memory_info().rss
@@ -212,7 +210,7 @@ def test_many_small_messages_in_one_batch(start_node: StartServer) -> None:
 
 def test_the_soft_limit(start_node: StartServer) -> None:
     node = start_node("--client-output-buffer-limit", "pubsub", "0", "1mb", "1")
-    slow, publisher = node.connect(), node.connect()
+    slow, publisher = Client(node), Client(node)
     number = number_of(slow)
     slow("SUBSCRIBE", "a")
     message = b"x" * 100_000
@@ -231,8 +229,8 @@ def held(client: Client, number: int) -> int:
     return int(listing(client).get(number, {}).get("omem", 0))
 
 
-def test_normal_clients_have_no_limit_by_default(node: Server) -> None:
-    with node.connect() as slow, node.connect() as client:
+def test_normal_clients_have_no_limit_by_default(node: ServerProcess) -> None:
+    with Client(node) as slow, Client(node) as client:
         client("SET", "key", b"x" * MEGABYTE)
         number = number_of(slow)
         for _ in range(40):
@@ -250,8 +248,8 @@ def test_normal_clients_have_no_limit_by_default(node: Server) -> None:
         client("DEL", "key")
 
 
-def test_a_closing_client_that_does_not_read_costs_nothing(node: Server) -> None:
-    with node.connect() as slow, node.connect() as client:
+def test_a_closing_client_that_does_not_read_costs_nothing(node: ServerProcess) -> None:
+    with Client(node) as slow, Client(node) as client:
         client("SET", "key", b"x" * MEGABYTE)
         for _ in range(20):
             slow.send("GET", "key")
@@ -271,7 +269,7 @@ def test_a_closing_client_that_does_not_read_costs_nothing(node: Server) -> None
 
 
 @pytest.fixture
-def limited(start_node: StartServer) -> Server:
+def limited(start_node: StartServer) -> ServerProcess:
     """A node whose clients may use 8 MB in total."""
     return start_node("--maxmemory-clients", "8mb")
 
@@ -313,8 +311,8 @@ def grow_by_watches(client: Client) -> None:
 @pytest.mark.parametrize(
     "grow", [grow_by_query, grow_by_queue, grow_by_replies, grow_by_channels, grow_by_watches]
 )
-def test_a_large_client_is_evicted(limited: Server, grow: Callable[[Client], None]) -> None:
-    with limited.connect() as large, limited.connect() as small:
+def test_a_large_client_is_evicted(limited: ServerProcess, grow: Callable[[Client], None]) -> None:
+    with Client(limited) as large, Client(limited) as small:
         small("PING")
         with contextlib.suppress(OSError, Closed):
             grow(large)
@@ -325,8 +323,8 @@ def test_a_large_client_is_evicted(limited: Server, grow: Callable[[Client], Non
         assert small("DBSIZE") in (0, 1)
 
 
-def test_clients_that_are_spared(limited: Server) -> None:
-    with limited.connect() as spared, limited.connect() as other, limited.connect() as third:
+def test_clients_that_are_spared(limited: ServerProcess) -> None:
+    with Client(limited) as spared, Client(limited) as other, Client(limited) as third:
         assert spared("CLIENT", "NO-EVICT", "ON") == OK
         spared("MULTI")
         for _ in range(5):
@@ -342,12 +340,12 @@ def test_clients_that_are_spared(limited: Server) -> None:
 def test_the_largest_go_first(start_node: StartServer) -> None:
     node = start_node()
     sizes = [3, 9, 6]
-    clients = [node.connect() for _ in sizes]
+    clients = [Client(node) for _ in sizes]
     for client, size in zip(clients, sizes, strict=True):
         client("MULTI")
         for _ in range(size):
             client("SET", "key", b"x" * MEGABYTE)
-    with node.connect() as admin:
+    with Client(node) as admin:
         assert admin("CONFIG", "SET", "maxmemory-clients", "11mb") == OK
         assert info(admin, "evicted_clients") == 1
         assert is_cut(clients[1])
@@ -375,10 +373,10 @@ def test_a_pipeline_that_begins_with_auth(start_node: StartServer) -> None:
     ]
     whole = b"".join(requests)
     for cut in (len(whole), 20, len(requests[0]), len(requests[0]) + 1, 70_000):
-        with node.connect() as client:
+        with Client(node) as client:
             client.send_raw(whole[:cut])
             if cut < len(whole):
-                with node.connect() as other:
+                with Client(node) as other:
                     other("AUTH", "secret")
                     other("PING")
                 client.send_raw(whole[cut:])
@@ -398,7 +396,7 @@ def test_unauthenticated_clients_may_send_little(
 ) -> None:
     node = start_node("--requirepass", "secret")
     for words in ([], ["AUTH", "wrong"], ["AUTH", "secret"]):
-        with node.connect() as client:
+        with Client(node) as client:
             if words == ["AUTH", "secret"]:
                 assert client("AUTH", "secret") == OK
                 assert client("RESET") == Simple(b"RESET")
@@ -413,8 +411,8 @@ def test_unauthenticated_clients_may_send_little(
 # --- pauses, disconnects, messages ---------------------------------------------------------------
 
 
-def test_a_pipeline_in_a_pause(node: Server) -> None:
-    with node.connect() as client, node.connect() as admin:
+def test_a_pipeline_in_a_pause(node: ServerProcess) -> None:
+    with Client(node) as client, Client(node) as admin:
         number = number_of(client)
         assert admin("CLIENT", "PAUSE", 100_000, "WRITE") == OK
         client.send_raw(
@@ -430,8 +428,8 @@ def test_a_pipeline_in_a_pause(node: Server) -> None:
         assert [client.read() for _ in range(5000)] == list(range(2, 5002))
 
 
-def test_a_pause_ends_by_itself(node: Server) -> None:
-    with node.connect() as client, node.connect() as admin:
+def test_a_pause_ends_by_itself(node: ServerProcess) -> None:
+    with Client(node) as client, Client(node) as admin:
         began = time.monotonic()
         admin("CLIENT", "PAUSE", 150)
         assert client("SET", "key", "1") == OK
@@ -439,8 +437,8 @@ def test_a_pause_ends_by_itself(node: Server) -> None:
         assert admin("GET", "key") == b"1"
 
 
-def test_killing(node: Server) -> None:
-    with node.connect() as client, node.connect() as other:
+def test_killing(node: ServerProcess) -> None:
+    with Client(node) as client, Client(node) as other:
         number = number_of(other)
         assert client("CLIENT", "KILL", "ID", number) == 1
         assert other.read_rest() == b""
@@ -450,14 +448,14 @@ def test_killing(node: Server) -> None:
         )
         assert client.read() == 1
         assert client.read_rest() == b""
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("EXISTS", "after") == 0
 
 
 def test_a_client_on_a_unix_socket(start_node: StartServer, tmp_path: Path) -> None:
     path = str(tmp_path / "socket")
     node = start_node("--unixsocket", path)
-    with Client(path) as client, node.connect() as monitor:
+    with Client(path) as client, Client(node) as monitor:
         monitor("MONITOR")
         (about,) = [each for each in listing(client).values() if "U" in each["flags"]]
         assert about["addr"] == f"{path}:0"
@@ -470,14 +468,14 @@ def test_a_client_on_a_unix_socket(start_node: StartServer, tmp_path: Path) -> N
         assert client.read_rest() == b""
 
 
-def test_a_message_to_many(node: Server) -> None:
-    old = [node.connect() for _ in range(25)]
-    new = [node.connect(3) for _ in range(25)]
+def test_a_message_to_many(node: ServerProcess) -> None:
+    old = [Client(node) for _ in range(25)]
+    new = [Client(node, 3) for _ in range(25)]
     message = b"x" * 200_000
     for client in (*old, *new):
         client.send("SUBSCRIBE", "a")
         client.read()
-    with node.connect() as publisher:
+    with Client(node) as publisher:
         for _ in range(3):
             assert publisher("PUBLISH", "a", message) == 50
     for _ in range(3):
@@ -491,7 +489,7 @@ def test_a_message_to_many(node: Server) -> None:
 
 def test_events_of_active_expiry_reach_listeners(start_node: StartServer) -> None:
     node = start_node("--notify-keyspace-events", "Ex")
-    with node.connect() as listener, node.connect() as client:
+    with Client(node) as listener, Client(node) as client:
         listener("PSUBSCRIBE", "__keyevent@*__:expired")
         count = 500
         for number in range(count):

@@ -12,9 +12,8 @@ from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 
 from sentrio.cluster.machine.slots import key_slot
-from tests.clusters import run_tool
-from tests.formations import OURS, Cluster, ClusterNode
-from tests.replicas import wait_until
+from sentrio.testing import Cluster, ClusterNode, wait_until
+from tests.clusters import OURS, make_cluster, run_tool
 from tests.wire import OK, Client, Error, Push
 
 MOVED = 500  # slots
@@ -23,7 +22,7 @@ MOVED = 500  # slots
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Three masters. The first has a replica."""
-    with Cluster([OURS] * 4) as formed:
+    with make_cluster([OURS] * 4) as formed:
         yield formed.form(3, {3: 0})
 
 
@@ -52,7 +51,7 @@ def take_messages(client: Client) -> set[bytes]:
 def test_all_that_was_read_in_a_moved_slot_is_stale(cluster: Cluster) -> None:
     """Tell clients also about keys that did not exist: only the other node will know them."""
     source, target = cluster[1], cluster[2]
-    with source.connect(3) as reader, source.connect() as writer:
+    with Client(source, 3) as reader, Client(source) as writer:
         assert reader("CLIENT", "TRACKING", "ON") == OK
         read: set[bytes] = set()
         for number in range(1000):
@@ -62,7 +61,7 @@ def test_all_that_was_read_in_a_moved_slot_is_stale(cluster: Cluster) -> None:
             if not isinstance(reader("GET", key), Error):  # another node's key
                 read.add(key)
         move_slots(source, target)
-        gone = {key for key in read if cluster.master_of(key_slot(key)) is target}
+        gone = {key for key in read if cluster.owner_of(key_slot(key)) is target}
         assert 0 < len(gone) < len(read)
         told: set[bytes] = set()
 
@@ -100,11 +99,8 @@ def test_a_cache_stays_right(cluster: Cluster) -> None:
     move_slots(cluster[1], cluster[2])
     assert reads(b"before")
     change(b"moved")
-    process = cluster[0].process
-    assert process is not None
-    process.kill()
-    process.wait()
-    cluster.wait(lambda: cluster[3].is_master, "a new master")
+    cluster[0].kill()
+    cluster.wait_until(lambda: cluster[3].is_master, "a new master")
     change(b"after the failover")
     reader.close()
     writer.close()

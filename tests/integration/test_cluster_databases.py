@@ -8,11 +8,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
+from tests.clusters import OURS, REAL, list_keys, make_cluster
 from tests.conftest import require_program, require_valkey
-from tests.formations import OURS, REAL, Cluster, ClusterNode, list_keys
-from tests.replicas import wait_until
-from tests.wire import OK, Client, Error
+from tests.wire import OK, Client, Error, ask, call
 
 DATABASES = 3
 TAG = "{t}"
@@ -24,13 +23,13 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     kinds: list[str] = request.param
     valkey = require_valkey() if REAL in kinds else None
     words = ("--cluster-databases", str(DATABASES), "--appendonly", "yes")
-    with Cluster(kinds, valkey, words) as nodes:
+    with make_cluster(kinds, valkey, words) as nodes:
         yield nodes.form(2, {2: 0})
 
 
 def fill(node: ClusterNode, slots: range) -> None:
     """Set different keys in each database of a master of these slots."""
-    with node.connect() as client:
+    with Client(node) as client:
         for db in range(DATABASES):
             client("SELECT", db)
             for n in range(300):
@@ -41,7 +40,7 @@ def fill(node: ClusterNode, slots: range) -> None:
 
 def read_all(node: ClusterNode) -> dict[tuple[int, bytes], object]:
     found: dict[tuple[int, bytes], object] = {}
-    with node.connect() as client:
+    with Client(node) as client:
         client("READONLY")
         for db in range(DATABASES):
             client("SELECT", db)
@@ -52,9 +51,9 @@ def read_all(node: ClusterNode) -> dict[tuple[int, bytes], object]:
 
 def move_slot(cluster: Cluster, slot: int, source: ClusterNode, target: ClusterNode) -> None:
     """Hand over a slot with its keys in all databases."""
-    target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
-    source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
-    with source.connect() as client:
+    call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+    call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+    with Client(source) as client:
         for db in range(DATABASES):
             client("SELECT", db)
             keys = client("CLUSTER", "GETKEYSINSLOT", slot, 1000)
@@ -64,12 +63,12 @@ def move_slot(cluster: Cluster, slot: int, source: ClusterNode, target: ClusterN
             target_words = ("127.0.0.1", target.port, "", db, 5000, "KEYS")
             assert client("MIGRATE", *target_words, keys[0]) == OK  # type: ignore[arg-type]
             if db == 0:
-                refusal = source.ask("CLUSTER", "SETSLOT", slot, "NODE", target.id)
+                refusal = ask(source, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
                 assert b"while I still hold keys" in refusal.text  # type: ignore[union-attr]
             if keys[1:]:
                 assert client("MIGRATE", *target_words, *keys[1:]) == OK  # type: ignore[arg-type]
     for node in (target, source):
-        node.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
+        call(node, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
 
 
 def test_all_databases(cluster: Cluster) -> None:
@@ -78,26 +77,30 @@ def test_all_databases(cluster: Cluster) -> None:
         fill(node, slots)
     expected = {**read_all(first), **read_all(second)}
     assert len({db for db, _ in expected}) == DATABASES
-    cluster.wait(lambda: read_all(replica) == read_all(first), "the replica's having all keys")
+    cluster.wait_until(
+        lambda: read_all(replica) == read_all(first), "the replica's having all keys"
+    )
 
-    slot = second.do("CLUSTER", "KEYSLOT", TAG)
+    slot = call(second, "CLUSTER", "KEYSLOT", TAG)
     assert isinstance(slot, int)
     source, target = (second, first) if slot >= 8192 else (first, second)
     move_slot(cluster, slot, source, target)
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     assert {**read_all(first), **read_all(second)} == expected
     assert len(read_all(first)) + len(read_all(second)) == len(expected)
-    cluster.wait(lambda: read_all(replica) == read_all(first), "the replica's following the move")
+    cluster.wait_until(
+        lambda: read_all(replica) == read_all(first), "the replica's following the move"
+    )
 
     before = read_all(first)
     first.restart()  # from the append-only file
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     assert read_all(first) == before
-    first.do("CONFIG", "SET", "appendonly", "no")
-    first.do("SAVE")
+    call(first, "CONFIG", "SET", "appendonly", "no")
+    call(first, "SAVE")
     first.directives += ["--appendonly", "no"]
     first.restart()  # from the snapshot
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     assert read_all(first) == before
 
 
@@ -105,35 +108,35 @@ def test_all_databases(cluster: Cluster) -> None:
 def test_a_replica_that_leaves_has_no_data(how: str) -> None:
     """It does not find them again in its files, and gets all of them if it comes back."""
     words = ("--cluster-databases", str(DATABASES), "--appendonly", "yes")
-    with Cluster([OURS, OURS], directives=words) as cluster:
+    with make_cluster([OURS, OURS], directives=words) as cluster:
         master, replica = cluster.form(1, {1: 0}).nodes
         fill(master, range(16384))
         expected = read_all(master)
-        cluster.wait(lambda: read_all(replica) == expected, "the replica's having all keys")
+        cluster.wait_until(lambda: read_all(replica) == expected, "the replica's having all keys")
         if how == "detach":
-            assert replica.do("CLUSTER", "REPLICATE", "NO", "ONE") == OK
+            assert call(replica, "CLUSTER", "REPLICATE", "NO", "ONE") == OK
         else:
-            assert replica.do("CLUSTER", "RESET") == OK
+            assert call(replica, "CLUSTER", "RESET") == OK
         replica.restart()
-        assert replica.do("INFO", "keyspace") == b"# Keyspace\r\n"
+        assert call(replica, "INFO", "keyspace") == b"# Keyspace\r\n"
         if how == "reset":
             cluster.meet(replica)
-        cluster.await_members(2)
-        cluster.replicate(1, 0)
-        cluster.await_synchronized(replica)
-        cluster.wait(lambda: read_all(replica) == expected, "its having them again")
+        cluster.wait_for_members(2)
+        call(cluster[1], "CLUSTER", "REPLICATE", cluster[0].id)
+        replica.wait_until_synchronized()
+        cluster.wait_until(lambda: read_all(replica) == expected, "its having them again")
 
 
 def test_redis_cli_moves_slots_with_all_databases() -> None:
     """It asks for keys of database 0 only. The node moves the others, and logs in as nodes do."""
     words = ("--cluster-databases", str(DATABASES), "--masterauth", "secret")
-    with Cluster([OURS, OURS], directives=words) as cluster:
+    with make_cluster([OURS, OURS], directives=words) as cluster:
         source, target = cluster.form(2).nodes
         fill(source, range(8192))
         expected = read_all(source)
         names = ("--cluster-from", source.id, "--cluster-to", target.id)
         for node in cluster.nodes:
-            node.do("CONFIG", "SET", "requirepass", "secret")
+            call(node, "CONFIG", "SET", "requirepass", "secret")
         done = subprocess.run(
             [
                 *(require_program("redis-cli"), "-a", "secret", "--no-auth-warning"),
@@ -147,7 +150,7 @@ def test_redis_cli_moves_slots_with_all_databases() -> None:
         )
         assert done.returncode == 0, done.stdout + done.stderr
         for node in cluster.nodes:
-            with node.connect() as client:
+            with Client(node) as client:
                 assert client("AUTH", "secret") == OK
                 assert client("CONFIG", "SET", "requirepass", "") == OK
         kept, moved = read_all(source), read_all(target)
@@ -159,13 +162,13 @@ def test_redis_cli_moves_slots_with_all_databases() -> None:
 @contextmanager
 def importing() -> Iterator[tuple[ClusterNode, ClusterNode, int]]:
     """Start a node with a slot, and another one that imports it."""
-    with Cluster([OURS, OURS], directives=("--cluster-databases", str(DATABASES))) as cluster:
+    with make_cluster([OURS, OURS], directives=("--cluster-databases", str(DATABASES))) as cluster:
         source, target = cluster.form(2).nodes
-        slot = source.do("CLUSTER", "KEYSLOT", TAG)
+        slot = call(source, "CLUSTER", "KEYSLOT", TAG)
         assert isinstance(slot, int)
         if slot >= 8192:
             source, target = target, source
-        target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+        call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
         yield source, target, slot
 
 
@@ -181,7 +184,7 @@ def await_command(node: ClusterNode, name: bytes) -> None:
     """Wait until a client has sent this command last."""
 
     def is_sent() -> bool:
-        clients = node.do("CLIENT", "LIST")
+        clients = call(node, "CLIENT", "LIST")
         assert isinstance(clients, bytes)
         return b"cmd=%b " % name in clients
 
@@ -192,13 +195,13 @@ def test_another_client_moves_a_slots_keys_already() -> None:
     """The node does not move them a second time, which would fail or overwrite newer values."""
     with (
         importing() as (source, target, slot),
-        source.connect() as mover,
-        source.connect() as asker,
-        target.connect() as there,
+        Client(source) as mover,
+        Client(source) as asker,
+        Client(target) as there,
     ):
         mover("SELECT", 1)
         assert mover("SET", TAG, "value") == OK
-        source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
         there("CLIENT", "PAUSE", 600_000, "WRITE")
         mover.send("MIGRATE", "127.0.0.1", target.port, TAG, 1, 60_000)
         await_command(source, b"migrate")
@@ -215,19 +218,19 @@ def test_another_client_moves_a_slots_keys_already() -> None:
 def test_a_slot_whose_other_databases_cannot_move() -> None:
     with (
         importing() as (source, target, slot),
-        source.connect() as here,
-        target.connect() as there,
+        Client(source) as here,
+        Client(target) as there,
     ):
         set_differently(here, there)
-        source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
-        refusal = source.ask("CLUSTER", "GETKEYSINSLOT", slot, 10)
+        call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        refusal = ask(source, "CLUSTER", "GETKEYSINSLOT", slot, 10)
         assert isinstance(refusal, Error)
         assert b"other databases failed" in refusal.text
         assert b"BUSYKEY" in refusal.text
         assert here("GET", TAG) == b"old"
         there("ASKING")
         assert there("DEL", TAG) == 1
-        assert source.do("CLUSTER", "GETKEYSINSLOT", slot, 10) == []
+        assert call(source, "CLUSTER", "GETKEYSINSLOT", slot, 10) == []
         assert here("DBSIZE") == 0
         there("ASKING")
         assert there("GET", TAG) == b"old"
@@ -237,12 +240,12 @@ def test_a_failure_after_the_client_has_gone() -> None:
     """The next client is not told of it. The keys can be moved now."""
     with (
         importing() as (source, target, slot),
-        source.connect() as here,
-        source.connect() as asker,
-        target.connect() as there,
+        Client(source) as here,
+        Client(source) as asker,
+        Client(target) as there,
     ):
         set_differently(here, there)
-        source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
         there("CLIENT", "PAUSE", 600_000, "WRITE")
         number = asker("CLIENT", "ID")
         assert isinstance(number, int)
@@ -253,7 +256,7 @@ def test_a_failure_after_the_client_has_gone() -> None:
         assert here("GET", TAG) == b"old"  # waits for the end
         there("ASKING")
         assert there("DEL", TAG) == 1
-        assert source.ask("CLUSTER", "GETKEYSINSLOT", slot, 10) == []
+        assert ask(source, "CLUSTER", "GETKEYSINSLOT", slot, 10) == []
         assert here("DBSIZE") == 0
 
 
@@ -261,17 +264,17 @@ def test_a_slot_that_no_longer_migrates() -> None:
     """A tool must not take the reply for an empty slot, which it would give to the other node."""
     with (
         importing() as (source, target, slot),
-        source.connect() as here,
-        source.connect() as asker,
-        target.connect() as there,
+        Client(source) as here,
+        Client(source) as asker,
+        Client(target) as there,
     ):
         here("SELECT", 1)
         assert here("SET", TAG, "value") == OK
-        source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
         there("CLIENT", "PAUSE", 600_000, "WRITE")
         asker.send("CLUSTER", "GETKEYSINSLOT", slot, 10)
         await_command(source, b"cluster|getkeysinslot")
-        source.do("CLUSTER", "SETSLOT", slot, "STABLE")  # as after a failover
+        call(source, "CLUSTER", "SETSLOT", slot, "STABLE")  # as after a failover
         for words in (["PAUSE", 600_000, "WRITE"], ["UNPAUSE"]):
             here("CLIENT", *words)  # requests that wait are executed again
         assert here("CLUSTER", "COUNTKEYSINSLOT", slot) == 1

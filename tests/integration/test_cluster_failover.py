@@ -9,10 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import Cluster, ClusterNode, scale_timeout
+from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import require_oracle, require_valkey
-from tests.formations import OURS, REAL, Cluster, ClusterNode
-from tests.wire import OK, Client, Closed, Error, Reply
+from tests.wire import OK, Client, Closed, Error, Reply, ask, call
 
 KEY = "foo"  # slot 12182
 TIMEOUT = round(scale_timeout(1000))
@@ -51,7 +51,7 @@ class Writer:
         while not self._ended.is_set():
             try:
                 if client is None:
-                    client = self._nodes[self._port].connect(timeout=10)
+                    client = Client(self._nodes[self._port], timeout=10)
                 reply = client("INCR", KEY)
             except (OSError, Closed, TimeoutError):
                 unsure = True
@@ -86,7 +86,7 @@ def pairs() -> Iterator[Cluster]:
     # The first master's second replica must not move to a master whose only replica was killed:
     # it could win the next election there.
     directives += ["--cluster-allow-replica-migration", "no"]
-    with Cluster(kinds, require_oracle(), directives) as cluster:
+    with make_cluster(kinds, require_oracle(), directives) as cluster:
         yield cluster.form(3, {3: 2, 4: 2, 5: 1})
 
 
@@ -96,50 +96,52 @@ def test_hand_over_back_and_forth(pairs: Cluster, indices: tuple[int, int]) -> N
     nodes = [pairs[index] for index in indices]
     if not nodes[0].is_master:
         hand_over(pairs, nodes[0])
-    pairs.call(KEY, "DEL", KEY)
+    ask_owner(pairs, KEY, "DEL", KEY)
     with Writer(pairs) as writer:
         for turn in range(6):
             before = writer.acknowledged
             hand_over(pairs, nodes[(turn + 1) % 2])
-            pairs.wait(lambda before=before: writer.acknowledged > before + 5, "further writes")
+            pairs.wait_until(
+                lambda before=before: writer.acknowledged > before + 5, "further writes"
+            )
     assert not writer.wrong
-    assert pairs.call(KEY, "GET", KEY) == b"%d" % writer.acknowledged
-    pairs.await_agreement()
+    assert ask_owner(pairs, KEY, "GET", KEY) == b"%d" % writer.acknowledged
+    pairs.wait_for_agreement()
     for node in nodes:
         assert node.log.count(TIMED_OUT) <= MOST_TIMED_OUT
-    if all(node.kind == OURS for node in nodes):
+    if all(node.is_ours for node in nodes):
         # redis-server 7.0 has no shard IDs yet.
         first, second = nodes
-        pairs.wait(lambda: shard_of(first) == shard_of(second), "one name of the shard")
+        pairs.wait_until(lambda: shard_of(first) == shard_of(second), "one name of the shard")
 
 
 def shard_of(node: ClusterNode) -> Reply:
     """Return the ID of the node's shard."""
-    return node.do("CLUSTER", "MYSHARDID")
+    return call(node, "CLUSTER", "MYSHARDID")
 
 
 def hand_over(cluster: Cluster, node: ClusterNode) -> None:
     """Send CLUSTER FAILOVER to a replica, and wait until it is promoted."""
     # The voters must know which master the replica belongs to. They vote once per master in twice
     # the node timeout, and a replica requests votes once in four times the node timeout.
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     master = next(other for other in cluster.nodes if other.id == node.myself().master)
     voted = _voted.get(master.port, 0.0) + 2.1 * TIMEOUT / 1000
     elected = _elected.get(node.port, 0.0) + 4.1 * TIMEOUT / 1000
-    cluster.wait(lambda: time.monotonic() > max(voted, elected), "the right to vote")
+    cluster.wait_until(lambda: time.monotonic() > max(voted, elected), "the right to vote")
     failures = node.log.count(TIMED_OUT)
-    assert node.ask("CLUSTER", "FAILOVER") == OK
+    assert ask(node, "CLUSTER", "FAILOVER") == OK
 
     def is_promoted() -> bool:
         nonlocal failures
         if node.log.count(TIMED_OUT) > failures:
             failures += 1
-            assert node.ask("CLUSTER", "FAILOVER") == OK
+            assert ask(node, "CLUSTER", "FAILOVER") == OK
         return node.is_master
 
-    cluster.wait(is_promoted, f"the promotion of {node.name}")
+    cluster.wait_until(is_promoted, f"the promotion of {node.name}")
     _voted[master.port] = _elected[node.port] = time.monotonic()
-    cluster.await_synchronized(master)
+    master.wait_until_synchronized()
 
 
 @pytest.mark.parametrize("kind", ["FORCE", "TAKEOVER"])
@@ -147,40 +149,41 @@ def test_failover_without_the_master(pairs: Cluster, kind: str) -> None:
     """FORCE does without the master, TAKEOVER also without votes, on either kind of replica."""
     for _ in range(2):
         node = next(node for node in (pairs[1], pairs[5]) if not node.is_master)
-        pairs.await_agreement()
-        assert node.ask("CLUSTER", "FAILOVER", kind) == OK
-        pairs.wait(lambda node=node: node.is_master, "the promotion")
+        pairs.wait_for_agreement()
+        assert ask(node, "CLUSTER", "FAILOVER", kind) == OK
+        pairs.wait_until(lambda node=node: node.is_master, "the promotion")
         _elected[node.port] = time.monotonic()
-        pairs.await_agreement()
-        pairs.await_synchronized(next(node for node in (pairs[1], pairs[5]) if not node.is_master))
+        pairs.wait_for_agreement()
+        next(node for node in (pairs[1], pairs[5]) if not node.is_master).wait_until_synchronized()
 
 
 def test_killed_masters_are_replaced(pairs: Cluster) -> None:
     """A replica of the other kind is promoted; the old master returns as its replica."""
-    pairs.await_agreement()
+    pairs.wait_for_agreement()
     # Soon after an election, Redis 7.0 has been seen to win the next without asking for votes. The
     # old master then had the greater epoch, and took its slots back.
     forgotten = _elected.get(pairs[5].port, 0.0) + 2.1 * TIMEOUT / 1000
-    pairs.wait(lambda: time.monotonic() > forgotten, "the end of the last election")
+    pairs.wait_until(lambda: time.monotonic() > forgotten, "the end of the last election")
     for turn in range(2):
         old = next(node for node in (pairs[1], pairs[5]) if node.is_master)
         new = next(node for node in (pairs[1], pairs[5]) if node is not old)
-        with old.connect() as client:
+        with Client(old) as client:
             key = next(key for key in map(str, range(1000)) if client("SET", key, turn) == OK)
             assert client("WAIT", 1, 10000) == 1
         old.kill()
-        pairs.wait(lambda new=new: new.is_master, "the takeover")
-        pairs.wait(lambda new=new: new.is_up, "the cluster's being up")
-        assert new.ask("GET", key) == b"%d" % turn
-        assert new.ask("SET", key, "new") == OK
-        old.launch()
-        old.await_ready()
-        pairs.wait(lambda old=old: not old.is_master, "the old master's giving in")
-        pairs.await_synchronized(old)
-        pairs.await_agreement()
-        with old.connect() as client:
+        pairs.wait_until(lambda new=new: new.is_master, "the takeover")
+        pairs.wait_until(lambda new=new: new.is_up, "the cluster's being up")
+        assert ask(new, "GET", key) == b"%d" % turn
+        assert ask(new, "SET", key, "new") == OK
+        old.start()
+        pairs.wait_until(lambda old=old: not old.is_master, "the old master's giving in")
+        old.wait_until_synchronized()
+        pairs.wait_for_agreement()
+        with Client(old) as client:
             assert client("READONLY") == OK
-            pairs.wait(lambda client=client, key=key: client("GET", key) == b"new", "the new data")
+            pairs.wait_until(
+                lambda client=client, key=key: client("GET", key) == b"new", "the new data"
+            )
 
 
 @pytest.mark.parametrize(
@@ -191,55 +194,57 @@ def test_shutdown_failover(kinds: tuple[str, str]) -> None:
     real = require_valkey() if REAL in kinds else None
     # A master of Valkey is gone before it can vote, and two of three votes are needed.
     nodes = [kinds[0], *[REAL] * (2 if kinds[0] == REAL else 0), kinds[1]]
-    with Cluster(nodes, real, ["--cluster-node-timeout", "600000"]) as cluster:
+    with make_cluster(nodes, real, ["--cluster-node-timeout", "600000"]) as cluster:
         cluster.form(len(nodes) - 1, {len(nodes) - 1: 0})
         master, replica = cluster[0], cluster[-1]
-        master.do("SET", "b", "last")
+        call(master, "SET", "b", "last")
         with pytest.raises((Closed, OSError)):
-            master.ask("SHUTDOWN", "NOSAVE", "FAILOVER")
-        cluster.wait(lambda: replica.is_master, "the promotion")
-        assert replica.do("GET", "b") == b"last"
+            ask(master, "SHUTDOWN", "NOSAVE", "FAILOVER")
+        cluster.wait_until(lambda: replica.is_master, "the promotion")
+        assert call(replica, "GET", "b") == b"last"
 
 
 def test_shutdown_safe_waits_until_the_slots_are_handed_over() -> None:
-    with Cluster([OURS, OURS], None, ["--cluster-node-timeout", "600000"]) as cluster:
+    with make_cluster([OURS, OURS], None, ["--cluster-node-timeout", "600000"]) as cluster:
         master, replica = cluster.form(1, {1: 0}).nodes
-        refusal = master.ask("SHUTDOWN", "NOSAVE", "SAFE")
+        refusal = ask(master, "SHUTDOWN", "NOSAVE", "SAFE")
         assert refusal == Error(b"ERR Errors trying to SHUTDOWN. Check logs.")
-        master.do("SET", "b", "last")
+        call(master, "SET", "b", "last")
         with pytest.raises((Closed, OSError)):
-            master.ask("SHUTDOWN", "NOSAVE", "SAFE", "FAILOVER")
-        cluster.wait(lambda: replica.ask("GET", "b") == b"last", "the promotion")
+            ask(master, "SHUTDOWN", "NOSAVE", "SAFE", "FAILOVER")
+        cluster.wait_until(lambda: ask(replica, "GET", "b") == b"last", "the promotion")
 
 
 def test_a_restarted_master_serves_nothing_before_its_replica_could_object() -> None:
     directives = ["--cluster-node-timeout", "600000", "--cluster-allow-reads-when-down", "yes"]
-    with Cluster([OURS, OURS], None, [*directives, "--save", ""]) as cluster:
+    with make_cluster([OURS, OURS], None, [*directives, "--save", ""]) as cluster:
         master, replica = cluster.form(1, {1: 0}).nodes
         master.kill()
         replica.kill()
         master.start()
         for request in (("GET", KEY), ("SCAN", 0), ("DBSIZE",), ("FLUSHALL",)):
-            reply = master.ask(*request)
+            reply = ask(master, *request)
             assert reply == Error(b"CLUSTERDOWN The cluster is down"), request
-        cluster.wait(lambda: master.ask("DBSIZE") == 0, "the end of the wait")
+        cluster.wait_until(lambda: ask(master, "DBSIZE") == 0, "the end of the wait")
 
 
 def test_a_restarted_master_is_replaced_only_if_it_has_lost_writes() -> None:
     directives = ["--cluster-node-timeout", "600000", "--appendonly", "yes"]
-    with Cluster([OURS, OURS], None, directives) as cluster:
+    with make_cluster([OURS, OURS], None, directives) as cluster:
         master, replica = cluster.form(1, {1: 0}).nodes
 
         def restart(*, empty: bool) -> None:
-            cluster.call(KEY, "INCR", KEY)
-            cluster.wait(lambda: replica.do("DEBUG", "DIGEST") == master.do("DEBUG", "DIGEST"))
+            ask_owner(cluster, KEY, "INCR", KEY)
+            cluster.wait_until(
+                lambda: call(replica, "DEBUG", "DIGEST") == call(master, "DEBUG", "DIGEST")
+            )
             master.kill()
             if empty:
                 shutil.rmtree(master.folder / "appendonlydir")
             master.start()
 
         restart(empty=False)
-        cluster.wait(lambda: master.ask("GET", KEY) == b"1", "the master's return")
-        cluster.await_synchronized(replica)
+        cluster.wait_until(lambda: ask(master, "GET", KEY) == b"1", "the master's return")
+        replica.wait_until_synchronized()
         restart(empty=True)
-        cluster.wait(lambda: replica.ask("GET", KEY) == b"2", "the failover")
+        cluster.wait_until(lambda: ask(replica, "GET", KEY) == b"2", "the failover")

@@ -7,16 +7,18 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.node.protocol.slots import find_ranges
+from sentrio.testing import Cluster, ClusterNode, wait_until
+from sentrio.testing.cluster import summarize_topology
+from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_oracle
-from tests.formations import OURS, REAL, Cluster, ClusterNode
-from tests.replicas import wait_until
 from tests.servers import node_command
-from tests.wire import OK
+from tests.wire import OK, Client, call
 
 
 @pytest.fixture
 def mixed() -> Iterator[Cluster]:
-    with Cluster([OURS, REAL, OURS, REAL], require_oracle()) as cluster:
+    with make_cluster([OURS, REAL, OURS, REAL], require_oracle()) as cluster:
         yield cluster.form(2, {2: 1, 3: 0})
 
 
@@ -32,7 +34,7 @@ def end(node: ClusterNode) -> None:
 def test_either_kind_starts_from_the_file_of_the_other(mixed: Cluster) -> None:
     """A server that starts from the other kind's file continues as the same node."""
     real = require_oracle()
-    facts = sorted(row.fact for row in mixed[0].rows().values())
+    facts = summarize_topology(mixed[0].view())
     names = [node.id for node in mixed.nodes]
     ours, theirs = mixed[2], mixed[3]
     end(ours)
@@ -45,12 +47,12 @@ def test_either_kind_starts_from_the_file_of_the_other(mixed: Cluster) -> None:
     for node in (ours, theirs):
         node.launch()
     for node in (ours, theirs):
-        node.await_ready()
-    mixed.await_agreement()
+        node.wait_until_ready()
+    mixed.wait_for_agreement()
     assert [node.id for node in mixed.nodes] == names
-    assert sorted(row.fact for row in mixed[0].rows().values()) == facts
+    assert summarize_topology(mixed[0].view()) == facts
     for node in (ours, theirs):
-        mixed.await_synchronized(node)
+        node.wait_until_synchronized()
 
 
 def cut_address(word: str) -> str:
@@ -60,26 +62,26 @@ def cut_address(word: str) -> str:
 
 @pytest.fixture
 def alone() -> Iterator[ClusterNode]:
-    with Cluster([OURS]) as cluster:
+    with make_cluster([OURS]) as cluster:
         yield cluster[0]
 
 
 def test_a_second_node_may_not_use_it(alone: ClusterNode) -> None:
     other = ClusterNode(
-        OURS, node_command(), "--cluster-config-file", str(config_of(alone)), name="second"
+        node_command(), "--cluster-config-file", str(config_of(alone)), name="second"
     )
     try:
         other.launch()
-        assert other.await_end() == 1
+        assert other.wait_for_exit() == 1
         assert "is already used by a different Redis Cluster node" in other.log
     finally:
         other.stop()
-    assert alone.do("CLUSTER", "MYID")
+    assert call(alone, "CLUSTER", "MYID")
 
 
 @pytest.mark.parametrize("damage", ["half", "words", "bytes", "empty"])
 def test_a_damaged_one_ends_the_start(alone: ClusterNode, damage: str) -> None:
-    alone.do("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    call(alone, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     name = alone.id
     end(alone)
     content = config_of(alone).read_bytes()
@@ -92,57 +94,54 @@ def test_a_damaged_one_ends_the_start(alone: ClusterNode, damage: str) -> None:
     config_of(alone).write_bytes(damaged)
     alone.launch()
     if damage == "empty":
-        alone.await_ready()  # a new node, as with Redis
+        alone.wait_until_ready()  # a new node, as with Redis
         assert alone.id != name
         return
-    assert alone.await_end() == 1
+    assert alone.wait_for_exit() == 1
     assert "orrupt" in alone.log
     assert config_of(alone).read_bytes() == damaged
     config_of(alone).write_bytes(content)
-    alone.launch()
-    alone.await_ready()
+    alone.start()
     assert alone.id == name
-    assert alone.myself().slots == ("0-16383",)
+    assert find_ranges(alone.myself().slots) == [(0, 16383)]
 
 
 def test_what_is_acknowledged_is_on_disk(alone: ClusterNode) -> None:
     """A node that is killed right after its reply keeps its slots and its shard ID."""
-    shard = alone.do("CLUSTER", "MYSHARDID")
+    shard = call(alone, "CLUSTER", "MYSHARDID")
     assert isinstance(shard, bytes)
     assert len(bytes.fromhex(shard.decode())) == 20
     for turn in range(3):
-        with alone.connect() as client:
+        with Client(alone) as client:
             assert client("CLUSTER", "ADDSLOTS", turn) == OK
             alone.kill()
-        alone.launch()
-        alone.await_ready()
-        assert alone.myself().slots == (f"0-{turn}" if turn else "0",)
-        assert alone.do("CLUSTER", "MYSHARDID") == shard
+        alone.start()
+        assert find_ranges(alone.myself().slots) == [(0, turn)]
+        assert call(alone, "CLUSTER", "MYSHARDID") == shard
 
 
 def test_keys_found_at_the_start(alone: ClusterNode) -> None:
     """A node that finds keys of unassigned slots takes ownership of these slots."""
-    alone.do("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    call(alone, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     wait_until(lambda: alone.is_up, "the cluster's being up")
-    assert alone.do("SET", "foo", "bar") == OK
-    assert alone.do("SAVE") == OK
+    assert call(alone, "SET", "foo", "bar") == OK
+    assert call(alone, "SAVE") == OK
     end(alone)
     config_of(alone).unlink()
-    alone.launch()
-    alone.await_ready()
+    alone.start()
     assert "I have keys for unassigned slot 12182. Taking ownership of it." in alone.log
-    assert alone.myself().slots == ("12182",)
+    assert alone.myself().slot_set == {12182}
 
 
 def test_reset(alone: ClusterNode) -> None:
     name = alone.id
-    alone.do("CLUSTER", "SET-CONFIG-EPOCH", 7)
-    alone.do("CLUSTER", "ADDSLOTS", 1)
-    alone.do("CLUSTER", "RESET")
+    call(alone, "CLUSTER", "SET-CONFIG-EPOCH", 7)
+    call(alone, "CLUSTER", "ADDSLOTS", 1)
+    call(alone, "CLUSTER", "RESET")
     assert alone.id == name
-    assert alone.myself().slots == ()
+    assert alone.myself().slots == 0
     assert alone.myself().epoch == 7
-    alone.do("CLUSTER", "RESET", "HARD")
+    call(alone, "CLUSTER", "RESET", "HARD")
     assert alone.id != name
     assert alone.myself().epoch == 0
-    assert alone.fields()["cluster_current_epoch"] == "0"
+    assert alone.cluster_info()["cluster_current_epoch"] == "0"

@@ -11,8 +11,10 @@ import pytest
 
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.message import GossipEntry, Packet, encode
-from sentrio.testing import scale_timeout
-from tests.formations import OURS, Cluster, ClusterNode, parse_fields
+from sentrio.testing import Cluster, ClusterNode, scale_timeout
+from sentrio.testing.cluster import summarize_topology
+from tests.clusters import OURS, make_cluster
+from tests.wire import Client, call
 
 ROUNDS = 40
 PACKETS = 60
@@ -20,7 +22,7 @@ PACKETS = 60
 
 @pytest.fixture
 def pair() -> Iterator[Cluster]:
-    with Cluster([OURS, OURS]) as cluster:
+    with make_cluster([OURS, OURS]) as cluster:
         yield cluster.form(2)
 
 
@@ -75,8 +77,8 @@ def mutate(draw: random.Random, data: bytes) -> bytes:
 
 
 def assert_alive(node: ClusterNode) -> None:
-    assert node.is_alive
-    assert node.do("CLUSTER", "SHARDS")
+    assert node.is_running
+    assert call(node, "CLUSTER", "SHARDS")
     assert "Unexpected error" not in node.log
     assert "Traceback" not in node.log
 
@@ -88,8 +90,8 @@ def test_random_bytes(pair: Cluster) -> None:
         if draw.random() < 0.5:
             data = message.SIGNATURE + data
         send(pair[0], data)
-    pair.await_agreement()
-    assert len(pair[0].rows()) == 2
+    pair.wait_for_agreement()
+    assert len(pair[0].view().lines) == 2
     assert "Bad message length or signature received from Cluster bus." in pair[0].log
     assert_alive(pair[0])
 
@@ -97,14 +99,14 @@ def test_random_bytes(pair: Cluster) -> None:
 def test_packets_of_an_unknown_node(pair: Cluster) -> None:
     """They do not change what a node knows of its cluster."""
     draw = random.Random(2)
-    before = sorted(row.fact for row in pair[0].rows().values())
+    before = summarize_topology(pair[0].view())
     packets = make_packets("e" * 40, pair[1].id)
     del packets[message.MEET]  # which is accepted from unknown nodes
     for _ in range(ROUNDS):
         batch = [mutate(draw, draw.choice(packets)) for _ in range(PACKETS)]
         send(pair[0], b"".join(data for data in batch if data[10:12] != b"\0\2"))
-    pair.await_agreement()
-    facts = sorted(row.fact for row in pair[0].rows().values())
+    pair.wait_for_agreement()
+    facts = summarize_topology(pair[0].view())
     assert facts == before
     assert_alive(pair[0])
 
@@ -127,22 +129,22 @@ def test_little_is_buffered_for_an_unknown_peer(pair: Cluster) -> None:
     data = encode(long)
     with socket.create_connection(("127.0.0.1", node.bus_port), scale_timeout(20)) as line:
         line.sendall(data[:100_000])
-        pair.wait(lambda: measure_links(node) >= 100_000, "the count of the buffer")
+        pair.wait_until(lambda: measure_links(node) >= 100_000, "the count of the buffer")
         line.sendall(data[100_000:-1])
         assert measure_links(node) < 1_000_000
         line.sendall(data[-1:] + packets[message.PING])
         assert line.recv(4) == message.SIGNATURE
         with contextlib.suppress(ConnectionError):
             line.sendall(packets[message.PING] * 20_000)
-    pair.wait(lambda: "exceeded memory limit" in node.log, "the end of the link")
+    pair.wait_until(lambda: "exceeded memory limit" in node.log, "the end of the link")
 
 
 def test_long_messages_of_members_arrive(pair: Cluster) -> None:
-    with pair[1].connect() as subscriber:
+    with Client(pair[1]) as subscriber:
         subscriber("SUBSCRIBE", "channel")
-        pair[0].do("PUBLISH", "channel", b"x" * 1_000_000)
+        call(pair[0], "PUBLISH", "channel", b"x" * 1_000_000)
         assert subscriber.read() == [b"message", b"channel", b"x" * 1_000_000]
 
 
 def measure_links(node: ClusterNode) -> int:
-    return int(parse_fields(node.do("INFO", "memory"))["mem_cluster_links"])
+    return int(node.info("memory")["mem_cluster_links"])

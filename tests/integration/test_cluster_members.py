@@ -10,11 +10,20 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.chaos.proxy import Proxy
-from tests.clusters import run_tool
+from sentrio.node.client.topology import NodeLine
+from sentrio.testing import Cluster, ClusterNode, ProxiedPort
+from sentrio.testing.group import list_available
+from tests.clusters import (
+    NODE_TIMEOUT,
+    OURS,
+    REAL,
+    ask_owner,
+    connected,
+    make_cluster,
+    run_tool,
+)
 from tests.conftest import require_oracle
-from tests.formations import NODE_TIMEOUT, OURS, REAL, Cluster, ClusterNode, connected
-from tests.wire import OK, Error
+from tests.wire import OK, Error, ask, call
 
 KEYS = {0: "bar", 1: "foo"}  # by the index of the master: slots 5061 and 12182
 # Stands for the outer address of a NAT.
@@ -26,22 +35,23 @@ FLOOD = 60 * [b"x" * 200_000]
 @pytest.fixture(scope="module")
 def mixed() -> Iterator[Cluster]:
     """Two masters with slots, redis-server and ours; three without: ours, redis-server, ours."""
-    with Cluster([REAL, OURS, OURS, REAL, OURS], require_oracle()) as cluster:
+    with make_cluster([REAL, OURS, OURS, REAL, OURS], require_oracle()) as cluster:
         while cluster[2].id > cluster[3].id:
             # Of two replicas, the one with the smaller ID migrates; here it has to be ours.
-            assert cluster[2].do("CLUSTER", "RESET", "HARD") == OK
+            assert call(cluster[2], "CLUSTER", "RESET", "HARD") == OK
         yield cluster.form(2)
+
+
+def format_address(line: NodeLine) -> str:
+    return f"{line.address}@{line.bus_port}"
 
 
 def test_a_node_behind_a_nat(mixed: Cluster) -> None:
     """All nodes use the address that it announces, not the one that its connections come from."""
-    guest = ClusterNode(OURS, mixed[1].command, name="behind")
-    mixed.nodes.append(guest)
-    guest.launch()
-    guest.await_ready()
+    guest = mixed.add(mixed[1].command)
     with (
-        Proxy(guest.address, host=OUTSIDE) as clients,
-        Proxy(("127.0.0.1", guest.bus_port), host=OUTSIDE) as bus,
+        ProxiedPort(guest.port, host=OUTSIDE) as clients,
+        ProxiedPort(guest.bus_port, host=OUTSIDE) as bus,
     ):
         announced: dict[str, str | int] = {
             "ip": OUTSIDE,
@@ -49,66 +59,66 @@ def test_a_node_behind_a_nat(mixed: Cluster) -> None:
             "bus-port": bus.port,
         }
         for what, value in announced.items():
-            guest.do("CONFIG", "SET", f"cluster-announce-{what}", value)
-        mixed[0].do("CLUSTER", "MEET", OUTSIDE, clients.port, bus.port)
-        mixed.await_members(len(mixed.nodes))
+            call(guest, "CONFIG", "SET", f"cluster-announce-{what}", value)
+        call(mixed[0], "CLUSTER", "MEET", OUTSIDE, clients.port, bus.port)
+        mixed.wait_for_members(len(mixed.nodes))
         name = guest.id
         address = f"{OUTSIDE}:{clients.port}@{bus.port}"
         for node in mixed.nodes:
-            mixed.wait(
+            mixed.wait_until(
                 lambda node=node: (
-                    (row := node.rows()[name]).address.rstrip(",") == address and row.connected
+                    format_address(row := node.view().lines[name]) == address and row.is_connected
                 ),
                 f"the announced address on {node.name}",
             )
-        assert bus.accepted
+        assert bus.count().connections
         # Redirections and replicas use the announced address, too.
         slot, key = 5061, KEYS[0]
-        guest.do("CLUSTER", "SETSLOT", slot, "IMPORTING", mixed[0].id)
-        guest.do("CLUSTER", "SETSLOT", slot, "NODE", name)
+        call(guest, "CLUSTER", "SETSLOT", slot, "IMPORTING", mixed[0].id)
+        call(guest, "CLUSTER", "SETSLOT", slot, "NODE", name)
         moved = Error(f"MOVED {slot} {OUTSIDE}:{clients.port}".encode())
         for node in mixed.nodes[:-1]:
-            mixed.wait(lambda node=node: node.ask("GET", key) == moved, "a redirection")
+            mixed.wait_until(lambda node=node: ask(node, "GET", key) == moved, "a redirection")
         for node in (mixed[2], mixed[3]):
-            node.do("CLUSTER", "REPLICATE", name)
+            call(node, "CLUSTER", "REPLICATE", name)
         for node in (mixed[2], mixed[3]):
-            mixed.await_synchronized(node)
-        assert clients.accepted
+            node.wait_until_synchronized()
+        assert clients.count().connections
         # Take the slot and the replicas away from it again, in this order: replicas that become
         # masters collide with the config epoch of their former master, whose next one would win
         # the slot back.
-        guest.do("CLUSTER", "SETSLOT", slot, "MIGRATING", mixed[0].id)
-        mixed[0].do("CLUSTER", "SETSLOT", slot, "IMPORTING", name)
-        mixed[0].do("CLUSTER", "SETSLOT", slot, "NODE", mixed[0].id)
-        mixed.wait(lambda: guest.myself().slots == (), "the slot's return")
+        call(guest, "CLUSTER", "SETSLOT", slot, "MIGRATING", mixed[0].id)
+        call(mixed[0], "CLUSTER", "SETSLOT", slot, "IMPORTING", name)
+        call(mixed[0], "CLUSTER", "SETSLOT", slot, "NODE", mixed[0].id)
+        mixed.wait_until(lambda: guest.myself().slots == 0, "the slot's return")
         for node in (mixed[2], mixed[3]):
-            node.do("CLUSTER", "RESET")
+            call(node, "CLUSTER", "RESET")
         # Without an announcement, all nodes, itself included, use the address of its connections.
         for what in announced:
-            guest.do("CONFIG", "SET", f"cluster-announce-{what}", 0 if "port" in what else "")
+            call(guest, "CONFIG", "SET", f"cluster-announce-{what}", 0 if "port" in what else "")
         address = f"127.0.0.1:{guest.port}@{guest.bus_port}"
         for node in (mixed[0], mixed[1], guest):
-            mixed.wait(
-                lambda node=node: node.rows()[name].address.rstrip(",") == address,
+            mixed.wait_until(
+                lambda node=node: format_address(node.view().lines[name]) == address,
                 f"the real address on {node.name}",
             )
     guest.kill()
     mixed.nodes.remove(guest)
     guest.stop()
     for node in mixed.nodes:
-        node.ask("CLUSTER", "FORGET", name)
+        ask(node, "CLUSTER", "FORGET", name)
     for node in (mixed[2], mixed[3]):
         mixed.meet(node)
-    mixed.await_members(len(mixed.nodes))
+    mixed.wait_for_members(len(mixed.nodes))
     for node in (mixed[2], mixed[3]):
         # The other nodes recorded its master's config epoch for it, and accept no smaller one.
-        node.do("CLUSTER", "BUMPEPOCH")
-    mixed.await_agreement()
+        call(node, "CLUSTER", "BUMPEPOCH")
+    mixed.wait_for_agreement()
 
 
 def test_a_name_for_people(mixed: Cluster) -> None:
     """7.2 sends human-readable names to nodes that support them, and stores them in nodes.conf."""
-    mixed[1].do("CONFIG", "SET", "cluster-announce-human-nodename", "the-second")
+    call(mixed[1], "CONFIG", "SET", "cluster-announce-human-nodename", "the-second")
 
     def is_noted(node: ClusterNode, text: str) -> bool:
         lines = (node.folder / "nodes.conf").read_text().splitlines()
@@ -116,19 +126,19 @@ def test_a_name_for_people(mixed: Cluster) -> None:
         return text in line
 
     for node in (mixed[1], mixed[2], mixed[4]):
-        mixed.wait(lambda node=node: is_noted(node, ",nodename=the-second,"), "the name")
+        mixed.wait_until(lambda node=node: is_noted(node, ",nodename=the-second,"), "the name")
     # The 7.0 nodes are not affected, and CLUSTER NODES does not show the name.
     assert not any(b"the-second" in _nodes(node) for node in mixed.nodes)
     mixed[2].restart()
     assert is_noted(mixed[2], ",nodename=the-second,")
-    mixed[1].do("CONFIG", "SET", "cluster-announce-human-nodename", "")
+    call(mixed[1], "CONFIG", "SET", "cluster-announce-human-nodename", "")
     for node in (mixed[1], mixed[2], mixed[4]):
-        mixed.wait(lambda node=node: not is_noted(node, "nodename="), "namelessness")
-    mixed.await_agreement()
+        mixed.wait_until(lambda node=node: not is_noted(node, "nodename="), "namelessness")
+    mixed.wait_for_agreement()
 
 
 def _nodes(node: ClusterNode) -> bytes:
-    text = node.do("CLUSTER", "NODES")
+    text = call(node, "CLUSTER", "NODES")
     assert isinstance(text, bytes)
     return text
 
@@ -138,31 +148,30 @@ def test_keys_found_in_slots_of_others(mixed: Cluster, index: int) -> None:
     """The node marks the slot as importing, so clients can read the keys after ASKING."""
     holder, owner = mixed[index], mixed[1 - index]
     key = KEYS[index]
-    slot = holder.do("CLUSTER", "KEYSLOT", key)
+    slot = call(holder, "CLUSTER", "KEYSLOT", key)
     assert isinstance(slot, int)
-    assert holder.do("SET", key, "old") == OK
-    assert holder.do("SAVE") == OK
-    assert holder.do("DEL", key) == 1
-    owner.do("CLUSTER", "SETSLOT", slot, "IMPORTING", holder.id)
-    owner.do("CLUSTER", "SETSLOT", slot, "NODE", owner.id)
-    mixed.await_agreement()
-    holder.do("CLUSTER", "SAVECONFIG")
+    assert call(holder, "SET", key, "old") == OK
+    assert call(holder, "SAVE") == OK
+    assert call(holder, "DEL", key) == 1
+    call(owner, "CLUSTER", "SETSLOT", slot, "IMPORTING", holder.id)
+    call(owner, "CLUSTER", "SETSLOT", slot, "NODE", owner.id)
+    mixed.wait_for_agreement()
+    call(holder, "CLUSTER", "SAVECONFIG")
     holder.kill()
-    holder.launch()
-    holder.await_ready()
+    holder.start()
     text = f"I have keys for slot {slot}, but the slot is assigned to another node. "
     assert text + "Setting it to importing state." in holder.log
-    assert holder.myself().open_slots == (f"[{slot}-<-{owner.id}]",)
-    mixed.await_agreement()
+    assert (holder.myself().importing, holder.myself().migrating) == ({slot: owner.id}, {})
+    mixed.wait_for_agreement()
     with connected(holder) as (client,):
         assert client("GET", key) == Error(f"MOVED {slot} 127.0.0.1:{owner.port}".encode())
         assert client("ASKING") == OK
         assert client("GET", key) == b"old"
     # When the slot is assigned to the node again, it still has the keys.
-    holder.do("CLUSTER", "SETSLOT", slot, "NODE", holder.id)
+    call(holder, "CLUSTER", "SETSLOT", slot, "NODE", holder.id)
     (holder.folder / "dump.rdb").unlink()
-    mixed.await_agreement()
-    assert mixed.call(key, "GETDEL", key) == b"old"
+    mixed.wait_for_agreement()
+    assert ask_owner(mixed, key, "GETDEL", key) == b"old"
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["real", "ours"])
@@ -171,23 +180,23 @@ def test_what_links_hold_is_told(mixed: Cluster, index: int) -> None:
     sender, sleeper = mixed[index], mixed[4]
 
     def held() -> int:
-        stats = sender.do("MEMORY", "STATS")
+        stats = call(sender, "MEMORY", "STATS")
         assert isinstance(stats, list)
         value = stats[stats.index(b"cluster.links") + 1]
         assert isinstance(value, int)
         return value
 
-    mixed.wait(lambda: held() < 1_000_000, "empty links")
-    sleeper.process_stopped(True)
+    mixed.wait_until(lambda: held() < 1_000_000, "empty links")
+    sleeper.pause()
     try:
         with connected(sender) as (client,):
             for text in FLOOD:
                 client("PUBLISH", "flood", text)
-        mixed.wait(lambda: held() > 1_000_000, "links that hold much")
+        mixed.wait_until(lambda: held() > 1_000_000, "links that hold much")
     finally:
-        sleeper.process_stopped(False)
-    mixed.wait(lambda: held() < 1_000_000, "what was held being taken")
-    mixed.await_agreement()
+        sleeper.resume()
+    mixed.wait_until(lambda: held() < 1_000_000, "what was held being taken")
+    mixed.wait_for_agreement()
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["real", "ours"])
@@ -197,7 +206,7 @@ def test_links_that_are_cut_are_opened_again(mixed: Cluster, index: int) -> None
     def links() -> dict[object, object]:
         """Return when the links were opened, by direction."""
         found: dict[object, object] = {}
-        rows = node.do("CLUSTER", "LINKS")
+        rows = call(node, "CLUSTER", "LINKS")
         assert isinstance(rows, list)
         for row in rows:
             assert isinstance(row, list)
@@ -205,13 +214,13 @@ def test_links_that_are_cut_are_opened_again(mixed: Cluster, index: int) -> None
                 found[row[1]] = row[5]
         return found
 
-    mixed.wait(lambda: len(links()) == 2, "both links")
+    mixed.wait_until(lambda: len(links()) == 2, "both links")
     before = links()
-    assert node.do("DEBUG", "CLUSTERLINK", "KILL", "all", other.id) == OK
-    mixed.wait(
+    assert call(node, "DEBUG", "CLUSTERLINK", "KILL", "all", other.id) == OK
+    mixed.wait_until(
         lambda: len(links()) == 2 and not set(links().values()) & set(before.values()), "new links"
     )
-    mixed.await_agreement()
+    mixed.wait_for_agreement()
 
 
 def test_the_time_out_of_both_kinds(mixed: Cluster) -> None:
@@ -222,9 +231,8 @@ def test_the_time_out_of_both_kinds(mixed: Cluster) -> None:
     outcome = run_tool("set-timeout", entry, "2500", "--json")
     assert outcome.code == 1
     assert list(outcome.document["failed"]) == [name]
-    mixed[4].launch()
-    mixed[4].await_ready()
-    mixed.await_agreement()
+    mixed[4].start()
+    mixed.wait_for_agreement()
     assert run_tool("set-timeout", entry, "2000", "--dry-run").code == 0
     found = [_time_out(node) for node in mixed.nodes]
     assert found == [2500, 2500, 2500, 2500, NODE_TIMEOUT]
@@ -233,7 +241,7 @@ def test_the_time_out_of_both_kinds(mixed: Cluster) -> None:
 
 
 def _time_out(node: ClusterNode) -> int:
-    reply = node.do("CONFIG", "GET", "cluster-node-timeout")
+    reply = call(node, "CONFIG", "GET", "cluster-node-timeout")
     assert isinstance(reply, list)
     assert isinstance(reply[1], bytes)
     return int(reply[1])
@@ -243,21 +251,22 @@ def test_a_replica_moves_to_a_master_without_any(mixed: Cluster) -> None:
     """Our replica migrates to a redis-server master; the redis-server replica beside it stays."""
     mover, stayer, only = mixed[2], mixed[3], mixed[4]
     for replica, master in ((2, 1), (3, 1), (4, 0)):
-        mixed.replicate(replica, master)
+        call(mixed[replica], "CLUSTER", "REPLICATE", mixed[master].id)
     for node in (mover, stayer, only):
-        mixed.await_synchronized(node)
-    mixed.await_agreement()
+        node.wait_until_synchronized()
+    mixed.wait_for_agreement()
     orphan, giver = mixed[0].id, mixed[1].id
     only.kill()
-    mixed.wait(lambda: mover.myself().master == orphan, "the move")
-    mixed.await_synchronized(mover)
-    for node in mixed.alive:
-        mixed.wait(lambda node=node: node.rows()[mover.id].master == orphan, "its being known")
+    mixed.wait_until(lambda: mover.myself().master == orphan, "the move")
+    mover.wait_until_synchronized()
+    for node in list_available(mixed.nodes):
+        mixed.wait_until(
+            lambda node=node: node.view().lines[mover.id].master == orphan, "its being known"
+        )
     assert stayer.myself().master == giver
-    assert mixed.call(KEYS[0], "SET", KEYS[0], "there") == OK
+    assert ask_owner(mixed, KEYS[0], "SET", KEYS[0], "there") == OK
     with connected(mover) as (client,):
         assert client("READONLY") == OK
-        mixed.wait(lambda: client("GET", KEYS[0]) == b"there", "what is written there")
-    only.launch()
-    only.await_ready()
-    mixed.await_agreement()
+        mixed.wait_until(lambda: client("GET", KEYS[0]) == b"there", "what is written there")
+    only.start()
+    mixed.wait_for_agreement()

@@ -13,10 +13,11 @@ import redis
 import redis.asyncio
 from redis.cluster import LoadBalancingStrategy, RedisCluster
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import Cluster, ClusterNode, scale_timeout
+from tests.clusters import OURS, ask_owner, make_cluster
 from tests.conftest import StartServer, require_program
-from tests.formations import OURS, Cluster, ClusterNode
-from tests.wire import OK
+from tests.servers import node_command
+from tests.wire import OK, Client, call
 
 KEYS = 300
 
@@ -25,23 +26,23 @@ KEYS = 300
 def cluster() -> Iterator[Cluster]:
     """Three masters with a replica each, created by redis-cli, with keys of all types."""
     require_program("redis-cli")
-    with Cluster([OURS] * 6) as cluster:
+    with make_cluster([OURS] * 6) as cluster:
         addresses = [address(node) for node in cluster.nodes]
         said = manage("create", *addresses, "--cluster-replicas", "1")
         assert "[OK] All 16384 slots covered." in said
-        cluster.await_members(6)
-        cluster.await_agreement()
+        cluster.wait_for_members(6)
+        cluster.wait_for_agreement()
         with connect(cluster) as client:
             fill(client)
         # CLUSTER SLOTS lists replicas once they have received data.
-        cluster.wait(lambda: all(len(find_endpoints(node)) == 6 for node in cluster.nodes))
+        cluster.wait_until(lambda: all(len(find_endpoints(node)) == 6 for node in cluster.nodes))
         yield cluster
 
 
 def find_endpoints(node: ClusterNode) -> set[int]:
     """Return the ports in the reply of CLUSTER SLOTS."""
     found: set[int] = set()
-    ranges = node.do("CLUSTER", "SLOTS")
+    ranges = call(node, "CLUSTER", "SLOTS")
     assert isinstance(ranges, list)
     for each in ranges:
         assert isinstance(each, list)
@@ -98,8 +99,7 @@ def masters_of(cluster: Cluster) -> list[ClusterNode]:
 
 
 def slot_count(node: ClusterNode) -> int:
-    bounds = [word.partition("-") for word in node.myself().slots]
-    return sum(int(last or first) - int(first) + 1 for first, _, last in bounds)
+    return node.myself().slots.bit_count()
 
 
 def test_check_and_info(cluster: Cluster) -> None:
@@ -177,7 +177,7 @@ def test_benchmark(cluster: Cluster) -> None:
     ]
     with connect(cluster) as client:
         for node in masters_of(cluster):
-            with node.connect() as line:
+            with Client(node) as line:
                 found = line("KEYS", "*:*")
             assert isinstance(found, list)
             for key in found:
@@ -192,15 +192,15 @@ def test_reshard_and_rebalance(cluster: Cluster) -> None:
         *("reshard", address(cluster[2]), "--cluster-from", source.id, "--cluster-to", target.id),
         *("--cluster-slots", "200", "--cluster-pipeline", "20"),
     )
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     assert (slot_count(source), slot_count(target)) == (before[0] - 200, before[1] + 200)
     with connect(cluster) as client:
         verify(client)
     manage("rebalance", address(cluster[0]), "--cluster-weight", f"{source.id}=1.05")
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     assert slot_count(source) > 5600
     manage("rebalance", address(cluster[0]))
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     assert {slot_count(node) for node in masters_of(cluster)} <= {5461, 5462}
     with connect(cluster) as client:
         verify(client)
@@ -208,66 +208,66 @@ def test_reshard_and_rebalance(cluster: Cluster) -> None:
 
 def test_fix_closes_open_slots(cluster: Cluster) -> None:
     slot = 12182  # of foo
-    source = cluster.master_of(slot)
+    source = cluster.owner_of(slot)
     target = next(node for node in masters_of(cluster) if node is not source)
     for i in range(10):
-        assert source.do("SET", f"{{foo}}{i}", i) == OK
-    target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
-    source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
-    source.do("MIGRATE", "127.0.0.1", target.port, "", 0, 5000, "KEYS", "{foo}0", "{foo}1")
+        assert call(source, "SET", f"{{foo}}{i}", i) == OK
+    call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+    call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+    call(source, "MIGRATE", "127.0.0.1", target.port, "", 0, 5000, "KEYS", "{foo}0", "{foo}1")
     assert "has slots in" in manage("check", address(cluster[0]), code=1)
     assert "[OK] All 16384 slots covered." in manage("fix", address(cluster[0]))
     assert "[WARNING]" not in manage("check", address(cluster[0]))
     for i in range(10):
-        assert cluster.call("foo", "GET", f"{{foo}}{i}") == b"%d" % i
+        assert ask_owner(cluster, "foo", "GET", f"{{foo}}{i}") == b"%d" % i
     for i in range(10):
-        cluster.call("foo", "DEL", f"{{foo}}{i}")
+        ask_owner(cluster, "foo", "DEL", f"{{foo}}{i}")
 
 
 def test_nodes_come_and_go(cluster: Cluster) -> None:
-    new = cluster.add(OURS)
+    new = cluster.add(node_command())
     library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
     masters = [node for node in cluster.nodes if node is not new and node.is_master]
     for node in masters:
-        node.do("FUNCTION", "LOAD", library)
+        call(node, "FUNCTION", "LOAD", library)
     try:
         manage("add-node", address(new), address(cluster[0]))
-        assert new.do("FCALL", "one", 0) == 1  # copied from another node
-        cluster.await_members(7)
-        cluster.await_agreement()
+        assert call(new, "FCALL", "one", 0) == 1  # copied from another node
+        cluster.wait_for_members(7)
+        cluster.wait_for_agreement()
         manage(
             *("reshard", address(cluster[0]), "--cluster-from", "all", "--cluster-to", new.id),
             *("--cluster-slots", "60"),
         )
-        cluster.await_agreement()
+        cluster.wait_for_agreement()
         assert slot_count(new) in range(57, 61)  # redis-cli rounds each master's share
         with connect(cluster) as client:
             verify(client)
         assert "is not empty" in manage("del-node", address(cluster[0]), new.id, code=1)
         manage("rebalance", address(cluster[0]), "--cluster-weight", f"{new.id}=0")
-        cluster.await_agreement()
+        cluster.wait_for_agreement()
         assert slot_count(new) == 0
         manage("del-node", address(cluster[0]), new.id)
-        cluster.wait(lambda: new.fields()["cluster_known_nodes"] == "1", "the reset")
+        cluster.wait_until(lambda: new.cluster_info()["cluster_known_nodes"] == "1", "the reset")
         assert new.is_master
     finally:
         cluster.nodes.remove(new)
         new.stop()
-    cluster.await_members(6)
-    cluster.await_agreement()
+    cluster.wait_for_members(6)
+    cluster.wait_for_agreement()
     with connect(cluster) as client:
         verify(client)
 
 
 def test_import(cluster: Cluster, start_node: StartServer) -> None:
     source = start_node()
-    with source.connect() as client:
+    with Client(source) as client:
         for i in range(50):
             assert client("SET", f"import{i}", i) == OK
     manage("import", address(cluster[0]), "--cluster-from", f"127.0.0.1:{source.port}")
     for i in range(50):
         key = f"import{i}"
-        assert cluster.call(key, "GETDEL", key) == b"%d" % i
+        assert ask_owner(cluster, key, "GETDEL", key) == b"%d" % i
 
 
 def test_backup(cluster: Cluster, tmp_path: Path) -> None:

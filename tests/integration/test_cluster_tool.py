@@ -19,16 +19,15 @@ import pytest
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.structures.collection import Limits
-from sentrio.testing import scale_timeout
-from tests.clusters import Books, Node, Outcome, nodes_running, run_tool, wait_for_state
+from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
+from tests.clusters import Books, Outcome, nodes_running, read_keys, run_tool
 from tests.conftest import StartServer, require_oracle
 from tests.keyspaces import CODECS
-from tests.replicas import wait_until
-from tests.servers import SENTRIO, environment, node_command
+from tests.servers import node_command
 from tests.suites import long
 from tests.tags import tags_of
 from tests.terminals import Terminal, on_terminal
-from tests.wire import NULL_BULK, Error
+from tests.wire import NULL_BULK, Client, Error, ask, call
 
 COMMANDS = {"redis": require_oracle, "ours": node_command}
 KINDS = os.environ.get("SENTRIO_CLUSTER_KINDS", "redis").split(",")
@@ -41,47 +40,47 @@ def command(request: pytest.FixtureRequest) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def shared(command: list[str]) -> Iterator[list[Node]]:
+def shared(command: list[str]) -> Iterator[list[ClusterNode]]:
     """Six nodes, formed by `create` into three masters with a replica each; masters first."""
     with nodes_running(command, 6) as nodes:
-        outcome = run_tool("create", *(node.at for node in nodes), "--replicas", "1", "--yes")
+        outcome = run_tool("create", *(node.endpoint for node in nodes), "--replicas", "1", "--yes")
         assert outcome.code == 0, outcome
         assert "All 16384 slots are covered by 3 masters" in outcome.stdout
         yield nodes
 
 
 @pytest.fixture
-def masters(shared: list[Node]) -> list[Node]:
+def masters(shared: list[ClusterNode]) -> list[ClusterNode]:
     """The three masters of a healthy cluster without keys, in the order of their slots."""
     views = {node.id: node for node in shared}
     view = shared[0].view()
     found = [views[node_id] for node_id, line in view.lines.items() if line.is_master]
     for node in found:
-        node("FLUSHALL")
+        call(node, "FLUSHALL")
     if check(shared[0]).code != 0:
         # Repair what an earlier test has left, so that only that test fails.
-        run_tool("fix", shared[0].at, "--yes", "--conflicts", "owner")
+        run_tool("fix", shared[0].endpoint, "--yes", "--conflicts", "owner")
     return sorted(found, key=lambda node: min(node.view().own.slot_set, default=99999))
 
 
 @pytest.fixture(scope="module")
-def shared_small(command: list[str]) -> Iterator[list[Node]]:
+def shared_small(command: list[str]) -> Iterator[list[ClusterNode]]:
     """Three nodes, which each test connects as it needs them."""
     with nodes_running(command, 3, "--cluster-node-timeout", "1000") as nodes:
         yield nodes
 
 
 @pytest.fixture
-def small(shared_small: list[Node]) -> list[Node]:
+def small(shared_small: list[ClusterNode]) -> list[ClusterNode]:
     """Three empty nodes that do not know each other."""
     for node in shared_small:
-        node.client("FLUSHALL")
-        node("CLUSTER", "RESET", "HARD")
+        ask(node, "FLUSHALL")
+        call(node, "CLUSTER", "RESET", "HARD")
     return shared_small
 
 
-def check(node: Node, *words: str) -> Outcome:
-    return run_tool("check", node.at, *words)
+def check(node: ClusterNode, *words: str) -> Outcome:
+    return run_tool("check", node.endpoint, *words)
 
 
 def list_errors(outcome: Outcome) -> list[str]:
@@ -89,28 +88,29 @@ def list_errors(outcome: Outcome) -> list[str]:
     return [each["kind"] for each in outcome.document["findings"] if each["severity"] == "error"]
 
 
-def fill(node: Node, slots: Sequence[int], each: int) -> dict[bytes, bytes]:
+def fill(node: ClusterNode, slots: Sequence[int], each: int) -> dict[bytes, bytes]:
     """Write ``each`` keys to each of the slots, which the node must own; return the data."""
     keys: dict[bytes, bytes] = {}
     tags = tags_of(slots)
     for slot in slots:
         for n in range(each):
             keys[b"{%s}%d" % (tags[slot], n)] = b"value %d of %d" % (n, slot)
-    replies = node.client.pipeline([[b"SET", key, value] for key, value in keys.items()])
+    with Client(node) as client:
+        replies = client.pipeline([[b"SET", key, value] for key, value in keys.items()])
     assert not [reply for reply in replies if isinstance(reply, Error)]
     return keys
 
 
-def contents(nodes: Sequence[Node]) -> dict[bytes, bytes]:
+def contents(nodes: Sequence[ClusterNode]) -> dict[bytes, bytes]:
     """Return all keys, which must be strings, and check that none is on two nodes."""
     found: dict[bytes, bytes] = {}
     for node in nodes:
-        keys = sorted(node.list_keys())
-        for key, value in zip(
-            keys, node.client.pipeline([[b"GET", key] for key in keys]), strict=True
-        ):
+        keys = sorted(read_keys(node))
+        with Client(node) as client:
+            values = client.pipeline([[b"GET", key] for key in keys])
+        for key, value in zip(keys, values, strict=True):
             assert key not in found, key
-            assert isinstance(value, bytes), (node.at, key, value)
+            assert isinstance(value, bytes), (node.endpoint, key, value)
             found[key] = value
     return found
 
@@ -118,21 +118,21 @@ def contents(nodes: Sequence[Node]) -> dict[bytes, bytes]:
 # Commands that do not move slots.
 
 
-def test_create_again_is_done_already(shared: list[Node]) -> None:
-    words = ["create", *(node.at for node in shared), "--replicas", "1"]
+def test_create_again_is_done_already(shared: list[ClusterNode]) -> None:
+    words = ["create", *(node.endpoint for node in shared), "--replicas", "1"]
     outcome = run_tool(*words)
     assert outcome.code == 0, outcome
     assert "already form a cluster" in outcome.stdout
     assert run_tool(*words, "--json").document["changed"] is False
-    other = run_tool("create", *(node.at for node in shared))
+    other = run_tool("create", *(node.endpoint for node in shared))
     assert other.code == 4
     assert "has 3 masters and 3 replicas instead of 6 and 0" in other.stdout
-    less = run_tool("create", *(node.at for node in shared[:3]))
+    less = run_tool("create", *(node.endpoint for node in shared[:3]))
     assert less.code == 4
     assert "belongs to another cluster" in less.stdout
 
 
-def test_looking_around(shared: list[Node], masters: list[Node]) -> None:
+def test_looking_around(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     wait_until(lambda: check(shared[4], "--strict").code == 0, "the replicas")
     sound = check(shared[4])
     assert sound.code == 0, sound
@@ -142,31 +142,34 @@ def test_looking_around(shared: list[Node], masters: list[Node]) -> None:
     assert document["findings"] == []
     assert len(document["nodes"]) == 6
     fill(masters[0], [min(masters[0].view().own.slot_set)], 5)
-    info = run_tool("info", shared[0].at, "--json").document
+    info = run_tool("info", shared[0].endpoint, "--json").document
     assert info["keys"] == 5
     assert [len(master["replicas"]) for master in info["masters"]] == [1, 1, 1]
-    assert "5 keys in 3 masters" in run_tool("info", shared[0].at).stdout
-    nodes = run_tool("nodes", shared[0].at)
+    assert "5 keys in 3 masters" in run_tool("info", shared[0].endpoint).stdout
+    nodes = run_tool("nodes", shared[0].endpoint)
     assert nodes.code == 0
     assert all(node.id in nodes.stdout for node in shared)
 
 
-def test_call_and_set_timeout(shared: list[Node]) -> None:
-    everywhere = run_tool("call", shared[0].at, "ECHO", "--hello")
+def test_call_and_set_timeout(shared: list[ClusterNode]) -> None:
+    everywhere = run_tool("call", shared[0].endpoint, "ECHO", "--hello")
     assert everywhere.code == 0
     assert everywhere.stdout.count(": --hello\n") == 6
-    masters = run_tool("call", "--only-masters", "--json", shared[0].at, "ROLE")
+    masters = run_tool("call", "--only-masters", "--json", shared[0].endpoint, "ROLE")
     assert [reply["reply"][0] for reply in masters.document["replies"]] == ["master"] * 3
-    replicas = run_tool("call", "--only-replicas", shared[0].at, "SET", "x", "y")
+    replicas = run_tool("call", "--only-replicas", shared[0].endpoint, "SET", "x", "y")
     assert replicas.code == 1
     assert replicas.stdout.count("(error) MOVED") == 3
-    assert run_tool("set-timeout", shared[0].at, "50").code == 4
-    assert run_tool("set-timeout", shared[0].at, "4000").code == 0
+    assert run_tool("set-timeout", shared[0].endpoint, "50").code == 4
+    assert run_tool("set-timeout", shared[0].endpoint, "4000").code == 0
     for node in shared:
-        assert node("CONFIG", "GET", "cluster-node-timeout") == [b"cluster-node-timeout", b"4000"]
+        assert call(node, "CONFIG", "GET", "cluster-node-timeout") == [
+            b"cluster-node-timeout",
+            b"4000",
+        ]
 
 
-def test_what_does_not_answer(shared: list[Node], start_oracle: StartServer) -> None:
+def test_what_does_not_answer(shared: list[ClusterNode], start_oracle: StartServer) -> None:
     nobody = run_tool("check", "127.0.0.1:1", "--timeout", "5")
     assert nobody.code == 3
     assert "Connection refused" in nobody.stdout
@@ -185,12 +188,12 @@ def test_what_does_not_answer(shared: list[Node], start_oracle: StartServer) -> 
     assert "no answer within 0.2 s" in silent.stdout
 
 
-def test_backup(shared: list[Node], masters: list[Node], tmp_path: Path) -> None:
+def test_backup(shared: list[ClusterNode], masters: list[ClusterNode], tmp_path: Path) -> None:
     keys: dict[bytes, bytes] = {}
     for node in masters:
         keys |= fill(node, sorted(node.view().own.slot_set)[:3], 20)
     folder = tmp_path / "nightly" / "2026-12-19"  # is created
-    outcome = run_tool("backup", shared[5].at, str(folder), "--json")
+    outcome = run_tool("backup", shared[5].endpoint, str(folder), "--json")
     assert outcome.code == 0, outcome
     files = outcome.document["files"]
     assert sorted(path.name for path in folder.iterdir()) == sorted([*files.values(), "nodes.json"])
@@ -201,13 +204,13 @@ def test_backup(shared: list[Node], masters: list[Node], tmp_path: Path) -> None
     for name in files.values():
         found |= keys_of_file(folder / name)
     assert found == set(keys)
-    assert run_tool("backup", shared[5].at, str(folder)).code == 0
+    assert run_tool("backup", shared[5].endpoint, str(folder)).code == 0
     (folder / "redis-node-of-a-deposed-master.rdb").touch()
-    mixed = run_tool("backup", shared[5].at, str(folder))
+    mixed = run_tool("backup", shared[5].endpoint, str(folder))
     assert mixed.code == 4
     assert "redis-node-of-a-deposed-master.rdb" in mixed.stdout + mixed.stderr
     (tmp_path / "file").write_text("")
-    refused = run_tool("backup", shared[5].at, str(tmp_path / "file" / "backup"))
+    refused = run_tool("backup", shared[5].endpoint, str(tmp_path / "file" / "backup"))
     assert refused.code == 1
     assert "Cannot create" in refused.stdout + refused.stderr
 
@@ -223,11 +226,13 @@ def keys_of_file(path: Path) -> set[bytes]:
 # Moving slots.
 
 
-def test_reshard_under_load(shared: list[Node], masters: list[Node], tmp_path: Path) -> None:
+def test_reshard_under_load(
+    shared: list[ClusterNode], masters: list[ClusterNode], tmp_path: Path
+) -> None:
     with Books(masters) as books:
         for target, count in ((masters[1], 3000), (masters[0], 5000)):
             outcome = run_tool(
-                *("reshard", shared[0].at, "--from", "all", "--to", target.id),
+                *("reshard", shared[0].endpoint, "--from", "all", "--to", target.id),
                 *("--slots", str(count), "--yes", "--json"),
                 state=tmp_path,
             )
@@ -254,12 +259,12 @@ def busy_machine() -> Iterator[None]:
             hog.wait()
 
 
-def test_reshard_on_a_busy_machine(shared: list[Node], masters: list[Node]) -> None:
+def test_reshard_on_a_busy_machine(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     """Each MIGRATE takes long there, however few keys it has. It must not have only one."""
     source, target, _ = masters
     slots = sorted(source.view().own.slot_set)[:2]
     data = fill(source, slots, 3000)
-    words = ["reshard", shared[0].at, "--to", target.id, "--yes", "--json", "--slots"]
+    words = ["reshard", shared[0].endpoint, "--to", target.id, "--yes", "--json", "--slots"]
     started = time.monotonic()
     with busy_machine():
         outcome = run_tool(*words, f"{slots[0]}-{slots[1]}", "--from", source.id)
@@ -269,8 +274,8 @@ def test_reshard_on_a_busy_machine(shared: list[Node], masters: list[Node]) -> N
     assert contents(masters) == data
 
 
-def test_the_plan_and_the_answer(shared: list[Node], masters: list[Node]) -> None:
-    words = ["reshard", shared[0].at, "--to", masters[0].id, "--slots", "10", "--from", "all"]
+def test_the_plan_and_the_answer(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
+    words = ["reshard", shared[0].endpoint, "--to", masters[0].id, "--slots", "10", "--from", "all"]
     before = masters[0].view().ownership()
     planned = run_tool(*words, "--dry-run", "--json")
     assert planned.code == 0
@@ -279,13 +284,13 @@ def test_the_plan_and_the_answer(shared: list[Node], masters: list[Node]) -> Non
     assert declined.code == 5
     assert "Plan" in declined.stdout
     assert run_tool(*words).code == 4  # no input to confirm the plan
-    assert run_tool("reshard", shared[0].at, "--to", masters[0].id).code == 2
+    assert run_tool("reshard", shared[0].endpoint, "--to", masters[0].id).code == 2
     assert run_tool(*words[:4], "--slots", "16384", "--from", "all", "--yes").code == 4
     assert run_tool(*words[:4], "--slots", "10", "--from", shared[0].id[:7] + "x").code == 4
     assert masters[0].view().ownership() == before
 
 
-def test_questions_are_asked_again(masters: list[Node], tmp_path: Path) -> None:
+def test_questions_are_asked_again(masters: list[ClusterNode], tmp_path: Path) -> None:
     """A typing error at any question of `reshard` is explained, and does not end the command."""
     entry, target = masters[0], masters[1]
     had = len(target.view().own.slot_set)
@@ -316,7 +321,7 @@ def test_questions_are_asked_again(masters: list[Node], tmp_path: Path) -> None:
     ids=["end", "Ctrl-C"],
 )
 def test_questions_can_be_left(
-    masters: list[Node], key: str, text: str, code: int, tmp_path: Path
+    masters: list[ClusterNode], key: str, text: str, code: int, tmp_path: Path
 ) -> None:
     with tool_on_terminal(["reshard", str(masters[0].port)], tmp_path) as terminal:
         terminal.wait_for("Which master")
@@ -327,25 +332,25 @@ def test_questions_can_be_left(
 def tool_on_terminal(words: Sequence[str], folder: Path) -> AbstractContextManager[Terminal]:
     """Run `sentrio cluster` on a terminal."""
     command = [*SENTRIO, "cluster", *words]
-    return on_terminal(command, {**environment(), "XDG_STATE_HOME": str(folder)}, folder)
+    return on_terminal(command, {**os.environ, "XDG_STATE_HOME": str(folder)}, folder)
 
 
-def test_rebalance(shared: list[Node], masters: list[Node]) -> None:
+def test_rebalance(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     keys: dict[bytes, bytes] = {}
     for node in masters:
         keys |= fill(node, sorted(node.view().own.slot_set)[:40:4], 3)
     weights = ["--weight", f"{masters[0].id}=2", "--weight", f"{masters[1].port}=0"]
-    simulated = run_tool("rebalance", shared[0].at, *weights, "--simulate", "--json")
+    simulated = run_tool("rebalance", shared[0].endpoint, *weights, "--simulate", "--json")
     assert simulated.code == 0, simulated
     assert simulated.document["done"] is False
-    outcome = run_tool("rebalance", shared[0].at, *weights, "--yes")
+    outcome = run_tool("rebalance", shared[0].endpoint, *weights, "--yes")
     assert outcome.code == 0, outcome
     assert [len(node.view().own.slot_set) for node in masters] == [10923, 0, 5461]
-    again = run_tool("rebalance", shared[0].at, "--yes", "--threshold", "60")
+    again = run_tool("rebalance", shared[0].endpoint, "--yes", "--threshold", "60")
     assert "No slots to move" in again.stdout
-    refused = run_tool("rebalance", shared[0].at, "--weight", f"{masters[1].id}=1")
+    refused = run_tool("rebalance", shared[0].endpoint, "--weight", f"{masters[1].id}=1")
     assert refused.code == 4
-    back = run_tool("rebalance", shared[0].at, "--use-empty-masters", "--yes")
+    back = run_tool("rebalance", shared[0].endpoint, "--use-empty-masters", "--yes")
     assert back.code == 0, back
     assert sorted(len(node.view().own.slot_set) for node in masters) == [5461, 5461, 5462]
     assert contents(masters) == keys
@@ -380,8 +385,8 @@ def run_until(monkeypatch: pytest.MonkeyPatch, requests: int, *words: str, state
 @pytest.mark.parametrize("then", ["again", long("fix")])
 def test_stopped_after_any_request(
     then: str,
-    shared: list[Node],
-    masters: list[Node],
+    shared: list[ClusterNode],
+    masters: list[ClusterNode],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -391,14 +396,14 @@ def test_stopped_after_any_request(
     number = 0
     while True:
         slots = sorted(source.view().own.slot_set)[:3]
-        source("FLUSHALL")
-        target("FLUSHALL")
+        call(source, "FLUSHALL")
+        call(target, "FLUSHALL")
         keys = fill(source, slots, 4)
-        words = ["reshard", shared[0].at, "--from", source.id, "--to", target.id]
+        words = ["reshard", shared[0].endpoint, "--from", source.id, "--to", target.id]
         words += ["--slots", "3", "--pipeline", "2", "--yes"]
         done = run_until(monkeypatch, number, *words, state=tmp_path)
         if not done:
-            again = words if then == "again" else ["fix", shared[0].at, "--yes"]
+            again = words if then == "again" else ["fix", shared[0].endpoint, "--yes"]
             outcome = run_tool(*again, state=tmp_path)
             assert outcome.code == 0, (number, outcome)
         assert contents(masters) == keys
@@ -413,10 +418,12 @@ def test_stopped_after_any_request(
     assert number > 15
 
 
-def test_killed_under_load(shared: list[Node], masters: list[Node], tmp_path: Path) -> None:
+def test_killed_under_load(
+    shared: list[ClusterNode], masters: list[ClusterNode], tmp_path: Path
+) -> None:
     source, target = masters[2], masters[0]
     had = len(target.view().own.slot_set)
-    words = ["reshard", shared[0].at, "--from", source.id, "--to", target.id]
+    words = ["reshard", shared[0].endpoint, "--from", source.id, "--to", target.id]
     words += ["--slots", "1200", "--pipeline", "3", "--yes"]
     with Books(masters, keys=300) as books:
         wait_until(lambda: books.requests > 1500, "traffic", 60)
@@ -424,7 +431,7 @@ def test_killed_under_load(shared: list[Node], masters: list[Node], tmp_path: Pa
             process = subprocess.Popen(
                 [*SENTRIO, "cluster", *words],
                 stdout=subprocess.DEVNULL,
-                env={**environment(), "XDG_STATE_HOME": str(tmp_path)},
+                env={**os.environ, "XDG_STATE_HOME": str(tmp_path)},
             )
             wait_until(
                 lambda share=share: (  # type: ignore[misc]
@@ -445,7 +452,7 @@ def test_killed_under_load(shared: list[Node], masters: list[Node], tmp_path: Pa
 
 
 def test_a_master_fails_over_while_its_slots_move(
-    shared: list[Node], masters: list[Node], tmp_path: Path
+    shared: list[ClusterNode], masters: list[ClusterNode], tmp_path: Path
 ) -> None:
     """The same run continues to move the slots from the promoted replica."""
     source, target = masters[0], masters[1]
@@ -453,17 +460,17 @@ def test_a_master_fails_over_while_its_slots_move(
     replica = next(node for node in shared if view.lines[node.id].master == source.id)
     slots = sorted(source.view().own.slot_set)[:600]
     keys = fill(source, slots, 2)
-    words = ["reshard", shared[0].at, "--from", source.id, "--to", target.id]
+    words = ["reshard", shared[0].endpoint, "--from", source.id, "--to", target.id]
     words += ["--slots", "600", "--pipeline", "1", "--yes"]
     process = subprocess.Popen(
         [*SENTRIO, "cluster", *words],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
-        env={**environment(), "XDG_STATE_HOME": str(tmp_path)},
+        env={**os.environ, "XDG_STATE_HOME": str(tmp_path)},
     )
     try:
         wait_until(lambda: bool(source.view().own.migrating), "the move", 60)
-        failed_over = run_tool("failover", replica.at, "--yes")
+        failed_over = run_tool("failover", replica.endpoint, "--yes")
         assert failed_over.code == 0, failed_over
         text, _ = process.communicate(timeout=scale_timeout(90))
     finally:
@@ -471,57 +478,57 @@ def test_a_master_fails_over_while_its_slots_move(
         process.wait()
     assert process.returncode == 0, text.decode()
     assert set(slots) <= target.view().own.slot_set
-    repaired = run_tool("fix", shared[0].at, "--yes")
+    repaired = run_tool("fix", shared[0].endpoint, "--yes")
     assert repaired.code == 0, repaired
     assert contents([replica, target, masters[2]]) == keys
-    assert run_tool("failover", replica.at, "--yes").stdout.count("already") == 1
+    assert run_tool("failover", replica.endpoint, "--yes").stdout.count("already") == 1
 
 
 # Repairs, conflicts, members, imports and passwords.
 
 
-def other(masters: list[Node], *besides: Node) -> Node:
+def other(masters: list[ClusterNode], *besides: ClusterNode) -> ClusterNode:
     return next(node for node in masters if node not in besides)
 
 
-def test_fix_closes_and_finishes(shared: list[Node], masters: list[Node]) -> None:
+def test_fix_closes_and_finishes(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     a, b = masters[0], masters[1]
     slots = sorted(a.view().own.slot_set)[:4]
     keys = fill(a, slots, 3)
     only_source, only_target, both, foreign = slots
-    a("CLUSTER", "SETSLOT", only_source, "MIGRATING", b.id)
-    b("CLUSTER", "SETSLOT", only_target, "IMPORTING", a.id)
-    a("CLUSTER", "SETSLOT", both, "MIGRATING", b.id)
-    b("CLUSTER", "SETSLOT", both, "IMPORTING", a.id)
-    other(masters, a, b)("CLUSTER", "SETSLOT", foreign, "IMPORTING", a.id)
+    call(a, "CLUSTER", "SETSLOT", only_source, "MIGRATING", b.id)
+    call(b, "CLUSTER", "SETSLOT", only_target, "IMPORTING", a.id)
+    call(a, "CLUSTER", "SETSLOT", both, "MIGRATING", b.id)
+    call(b, "CLUSTER", "SETSLOT", both, "IMPORTING", a.id)
+    call(other(masters, a, b), "CLUSTER", "SETSLOT", foreign, "IMPORTING", a.id)
     found = check(shared[0], "--json")
     assert found.code == 1
     assert set(list_errors(found)) == {"open"}
-    refused = run_tool("add-node", "127.0.0.1:1", shared[0].at)
+    refused = run_tool("add-node", "127.0.0.1:1", shared[0].endpoint)
     assert refused.code == 4
     assert "sentrio cluster fix" in refused.stdout
-    shown = run_tool("fix", shared[0].at, "--dry-run")
+    shown = run_tool("fix", shared[0].endpoint, "--dry-run")
     assert shown.code == 1
     assert "unfinished migration" in shown.stdout
     assert check(shared[0]).code == 1
-    outcome = run_tool("fix", shared[0].at, "--yes")
+    outcome = run_tool("fix", shared[0].endpoint, "--yes")
     assert outcome.code == 0, outcome
     assert both in b.view().own.slot_set
     assert {only_source, only_target, foreign} <= a.view().own.slot_set
     assert contents(masters) == keys
-    assert "Nothing to fix" in run_tool("fix", shared[0].at).stdout
+    assert "Nothing to fix" in run_tool("fix", shared[0].endpoint).stdout
 
 
-def plant(node: Node, owner: Node, slot: int, keys: dict[bytes, bytes]) -> None:
+def plant(node: ClusterNode, owner: ClusterNode, slot: int, keys: dict[bytes, bytes]) -> None:
     """Write keys to a node that does not own their slot."""
-    node("CLUSTER", "SETSLOT", slot, "IMPORTING", owner.id)
+    call(node, "CLUSTER", "SETSLOT", slot, "IMPORTING", owner.id)
     for key, value in keys.items():
-        node("ASKING")
-        node("SET", key, value)
-    node("CLUSTER", "SETSLOT", slot, "STABLE")
+        call(node, "ASKING")
+        call(node, "SET", key, value)
+    call(node, "CLUSTER", "SETSLOT", slot, "STABLE")
 
 
-def test_fix_collects_stray_keys(shared: list[Node], masters: list[Node]) -> None:
+def test_fix_collects_stray_keys(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     a, b = masters[0], masters[1]
     slot = min(a.view().own.slot_set)
     keys = fill(a, [slot], 4)
@@ -530,30 +537,30 @@ def test_fix_collects_stray_keys(shared: list[Node], masters: list[Node]) -> Non
     plant(b, a, slot, {**strays, **dict(list(keys.items())[:2])})  # two are equal on both
     assert list_errors(check(shared[0], "--json")) == ["strays"]
     assert check(shared[0], "--no-strays").code == 0
-    outcome = run_tool("fix", shared[0].at, "--yes")
+    outcome = run_tool("fix", shared[0].endpoint, "--yes")
     assert outcome.code == 0, outcome
     assert contents(masters) == {**keys, **strays}
     # Keys with different values are only merged by an explicit choice.
     key = next(iter(keys))
     for choice, winner in (("owner", keys[key]), ("stray", b"another")):
         plant(b, a, slot, {key: b"another"})
-        refused = run_tool("fix", shared[0].at, "--yes")
+        refused = run_tool("fix", shared[0].endpoint, "--yes")
         assert refused.code == 1, refused
         assert "different values" in refused.stdout
-        assert b("CLUSTER", "COUNTKEYSINSLOT", slot) == 1
-        outcome = run_tool("fix", shared[0].at, "--yes", "--conflicts", choice)
+        assert call(b, "CLUSTER", "COUNTKEYSINSLOT", slot) == 1
+        outcome = run_tool("fix", shared[0].endpoint, "--yes", "--conflicts", choice)
         assert outcome.code == 0, outcome
         assert contents(masters) == {**keys, **strays, key: winner}
 
 
-def test_reshard_does_not_overwrite(shared: list[Node], masters: list[Node]) -> None:
+def test_reshard_does_not_overwrite(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     """A key that the target already has is merged only if the values are equal, or by --replace."""
     a, b = masters[0], masters[1]
     slot = min(a.view().own.slot_set)
     keys = fill(a, [slot], 3)
     key = next(iter(keys))
     plant(b, a, slot, {key: b"another"})
-    words = ["reshard", shared[0].at, "--to", b.id, "--slots", f"{slot}-{slot}", "--yes"]
+    words = ["reshard", shared[0].endpoint, "--to", b.id, "--slots", f"{slot}-{slot}", "--yes"]
     refused = run_tool(*words)
     assert refused.code == 1, refused
     assert "1 keys have different values" in refused.stdout
@@ -562,14 +569,14 @@ def test_reshard_does_not_overwrite(shared: list[Node], masters: list[Node]) -> 
     assert contents(masters) == keys
 
 
-def test_create_completes_what_had_begun(small: list[Node]) -> None:
-    addresses = [node.at for node in small]
+def test_create_completes_what_had_begun(small: list[ClusterNode]) -> None:
+    addresses = [node.endpoint for node in small]
     assert run_tool("create", *addresses, "--dry-run").code == 0
     assert run_tool("create", *addresses[:2], "--yes").code == 4
     assert run_tool("create", *addresses, input="n\n").code == 5
-    small[0]("CLUSTER", "ADDSLOTSRANGE", 0, 5000)
-    small[0]("CLUSTER", "SET-CONFIG-EPOCH", 1)
-    small[1]("CLUSTER", "MEET", "127.0.0.1", small[0].port, small[0].view().own.bus_port)
+    call(small[0], "CLUSTER", "ADDSLOTSRANGE", 0, 5000)
+    call(small[0], "CLUSTER", "SET-CONFIG-EPOCH", 1)
+    call(small[1], "CLUSTER", "MEET", "127.0.0.1", small[0].port, small[0].view().own.bus_port)
     wait_until(lambda: len(small[1].view().members()) == 2, "the meeting", 30)
     outcome = run_tool("create", *addresses, "--yes")
     assert outcome.code == 0, outcome
@@ -578,24 +585,26 @@ def test_create_completes_what_had_begun(small: list[Node]) -> None:
     assert [len(node.view().own.slot_set) for node in small] == [5461, 5462, 5461]
 
 
-def test_create_refuses_what_is_in_use(small: list[Node]) -> None:
-    addresses = [node.at for node in small]
-    small[2]("CLUSTER", "ADDSLOTS", 5)
+def test_create_refuses_what_is_in_use(small: list[ClusterNode]) -> None:
+    addresses = [node.endpoint for node in small]
+    call(small[2], "CLUSTER", "ADDSLOTS", 5)
     outcome = run_tool("create", *addresses, "--yes")
     assert outcome.code == 4
     assert "already has slots" in outcome.stdout
     assert all(len(node.view().lines) == 1 for node in small)
 
 
-def test_members_come_and_go(small: list[Node], shared: list[Node], masters: list[Node]) -> None:
+def test_members_come_and_go(
+    small: list[ClusterNode], shared: list[ClusterNode], masters: list[ClusterNode]
+) -> None:
     new, replica = small[0], small[1]
-    entry = shared[0].at
+    entry = shared[0].endpoint
     # By host name, which CLUSTER MEET would refuse.
     by_name = entry.replace("127.0.0.1", "localhost")
     added = run_tool("add-node", str(new.port), by_name, "--yes")
     assert added.code == 0, added
-    assert run_tool("add-node", new.at, entry, "--json").document["changed"] is False
-    added = run_tool("add-node", replica.at, entry, "--master-id", str(new.port), "--yes")
+    assert run_tool("add-node", new.endpoint, entry, "--json").document["changed"] is False
+    added = run_tool("add-node", replica.endpoint, entry, "--master-id", str(new.port), "--yes")
     assert added.code == 0, added
     assert replica.view().own.master == new.id
     moved = run_tool("reshard", entry, "--to", new.id, "--from", "all", "--slots", "7", "--yes")
@@ -608,7 +617,6 @@ def test_members_come_and_go(small: list[Node], shared: list[Node], masters: lis
     assert gone.code == 0, gone
     assert replica.view().own.master in {node.id for node in masters}
     assert contents(masters) == keys
-    replica.forget_client()
     replica.kill()
     # A node that is down can be deleted.
     assert run_tool("del-node", entry, str(replica.port), "--yes").code == 0
@@ -617,39 +625,40 @@ def test_members_come_and_go(small: list[Node], shared: list[Node], masters: lis
     replica.restart()
 
 
-def test_fix_without_masters_only_if_told(small: list[Node]) -> None:
-    addresses = [node.at for node in small]
+def test_fix_without_masters_only_if_told(small: list[ClusterNode]) -> None:
+    addresses = [node.endpoint for node in small]
     assert run_tool("create", *addresses, "--yes").code == 0
     keys = fill(small[0], [0, 1], 2)
     dead = small[2].id
-    small[2].forget_client()
     small[2].kill()
-    wait_for_state(small[:2], "fail")
+    wait_until(lambda: not any(node.is_up for node in small[:2]), "a cluster that is down")
     found = check(small[0], "--json")
     assert found.code == 1
     assert {finding["kind"] for finding in found.document["findings"]} >= {
         "uncovered",
         "unreachable",
     }
-    refused = run_tool("fix", small[0].at, "--yes")
+    refused = run_tool("fix", small[0].endpoint, "--yes")
     assert refused.code == 4
     assert "Masters with slots cannot be reached" in refused.stdout
-    outcome = run_tool("fix", small[0].at, "--yes", "--fix-with-unreachable-masters")
+    outcome = run_tool("fix", small[0].endpoint, "--yes", "--fix-with-unreachable-masters")
     assert outcome.code == 0, outcome
     assert contents(small[:2]) == keys
     assert abs(len(small[0].view().own.slot_set) - len(small[1].view().own.slot_set)) <= 2
-    assert run_tool("del-node", small[1].at, dead, "--yes").code == 0
+    assert run_tool("del-node", small[1].endpoint, dead, "--yes").code == 0
     assert check(small[0], "--strict").code == 0
     small[2].restart()
 
 
-def test_import(shared: list[Node], masters: list[Node], start_oracle: StartServer) -> None:
+def test_import(
+    shared: list[ClusterNode], masters: list[ClusterNode], start_oracle: StartServer
+) -> None:
     source = start_oracle("--requirepass", "secret")
-    client = source.connect()
+    client = Client(source)
     client("AUTH", "secret")
     keys = {b"key:%d" % n: b"value %d" % n for n in range(700)}
     client.pipeline([[b"SET", key, value] for key, value in keys.items()])
-    words = ["import", shared[0].at, "--from", f"127.0.0.1:{source.port}"]
+    words = ["import", shared[0].endpoint, "--from", f"127.0.0.1:{source.port}"]
     assert run_tool(*words, "--yes").code == 3
     words += ["--from-password", "secret"]
     copied = run_tool(*words, "--copy", "--yes", "--json")
@@ -670,37 +679,39 @@ def test_import(shared: list[Node], masters: list[Node], start_oracle: StartServ
     client.close()
 
 
-def test_import_copies_function_libraries(masters: list[Node], start_oracle: StartServer) -> None:
+def test_import_copies_function_libraries(
+    masters: list[ClusterNode], start_oracle: StartServer
+) -> None:
     def library(name: str, result: int) -> str:
         return (
             f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
         )
 
     source = start_oracle()
-    words = ["import", masters[0].at, "--from", str(source.port), "--yes"]
-    with source.connect() as client:
+    words = ["import", masters[0].endpoint, "--from", str(source.port), "--yes"]
+    with Client(source) as client:
         client("FUNCTION", "LOAD", library("cart", 1))
         client("FUNCTION", "LOAD", library("stock", 2))
-    masters[1]("FUNCTION", "LOAD", library("stock", 3))
+    call(masters[1], "FUNCTION", "LOAD", library("stock", 3))
     conflict = run_tool(*words)
     assert conflict.code == 1
     assert "1 function libraries already exist" in conflict.stdout
-    assert [node("FCALL", "cart", 0) for node in masters] == [1, 1, 1]
-    assert [node.client("FCALL", "stock", 0) == 3 for node in masters] == [False, True, False]
-    assert masters[0]("FUNCTION", "LIST", "LIBRARYNAME", "stock") == []
+    assert [call(node, "FCALL", "cart", 0) for node in masters] == [1, 1, 1]
+    assert [ask(node, "FCALL", "stock", 0) == 3 for node in masters] == [False, True, False]
+    assert call(masters[0], "FUNCTION", "LIST", "LIBRARYNAME", "stock") == []
     assert run_tool(*words, "--replace").code == 0
-    assert [node("FCALL", "stock", 0) for node in masters] == [2, 2, 2]
+    assert [call(node, "FCALL", "stock", 0) for node in masters] == [2, 2, 2]
     assert run_tool(*words, "--json").document["libraries"] == 2
     for node in masters:
-        node("FUNCTION", "FLUSH")
+        call(node, "FUNCTION", "FLUSH")
 
 
 def test_a_copied_key_is_no_conflict(
-    shared: list[Node], masters: list[Node], start_oracle: StartServer
+    shared: list[ClusterNode], masters: list[ClusterNode], start_oracle: StartServer
 ) -> None:
     """Also if it is the only one in a batch, as on a slow machine."""
     source = start_oracle()
-    with source.connect() as client:
+    with Client(source) as client:
         client("SET", "key", "value")
         words = ["import", str(shared[0].port), "--from", str(source.port), "--copy", "--yes"]
         for _ in range(2):
@@ -713,28 +724,36 @@ def test_a_copied_key_is_no_conflict(
 
 
 def test_a_password(
-    shared: list[Node], masters: list[Node], monkeypatch: pytest.MonkeyPatch
+    shared: list[ClusterNode], masters: list[ClusterNode], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, b = masters[0], masters[1]
     slot = min(a.view().own.slot_set)
     keys = fill(a, [slot], 5)
     for node in shared:
-        node("CONFIG", "SET", "requirepass", "secret", "masterauth", "secret")
-        node("AUTH", "secret")
+        call(node, "CONFIG", "SET", "requirepass", "secret", "masterauth", "secret")
+        call(node, "AUTH", "secret")
     try:
         assert check(shared[0]).code == 3
         assert check(shared[0], "-a", "wrong").code == 3
-        asked = run_tool("check", shared[0].at, "--askpass", input="wrong\nsecret\n")
+        asked = run_tool("check", shared[0].endpoint, "--askpass", input="wrong\nsecret\n")
         assert asked.code == 0, asked
         assert asked.stdout.count("WRONGPASS") == 1
-        assert run_tool("check", shared[0].at, "--askpass", input="wrong\n").code == 4
+        assert run_tool("check", shared[0].endpoint, "--askpass", input="wrong\n").code == 4
         monkeypatch.setenv("REDISCLI_AUTH", "secret")
-        words = ["reshard", shared[0].at, "--to", b.id, "--slots", f"{slot},{slot + 1}", "--yes"]
+        words = [
+            "reshard",
+            shared[0].endpoint,
+            "--to",
+            b.id,
+            "--slots",
+            f"{slot},{slot + 1}",
+            "--yes",
+        ]
         outcome = run_tool(*words)
         assert outcome.code == 0, outcome
         assert run_tool(*words, "--user", "default").code == 0
     finally:
         for node in shared:
-            node("CONFIG", "SET", "requirepass", "", "masterauth", "")
-    assert b("GET", next(iter(keys))) == keys[next(iter(keys))]
-    assert a.client("GET", next(iter(keys))) != NULL_BULK
+            call(node, "CONFIG", "SET", "requirepass", "", "masterauth", "")
+    assert call(b, "GET", next(iter(keys))) == keys[next(iter(keys))]
+    assert ask(a, "GET", next(iter(keys))) != NULL_BULK

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 from pathlib import Path
@@ -11,7 +12,6 @@ import pytest
 
 from tests.installation import ROOT
 from tests.pages import write_program
-from tests.servers import environment
 from tests.terminals import on_terminal
 
 FILES: Final = {"bash": ".bashrc", "zsh": ".zshrc", "fish": ".config/fish/config.fish"}
@@ -35,7 +35,7 @@ def test_completion(name: str, tmp_path: Path) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(f"{ABOVE.get(name, '')}{read_setup(name)}\necho started\n")
     variables = {
-        **environment(),
+        **os.environ,
         "HOME": str(tmp_path),
         "PATH": write_program(tmp_path),
         "TERM": "xterm",

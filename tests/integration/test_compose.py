@@ -18,11 +18,11 @@ import pytest
 import redis
 import redis.cluster
 
+from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.testing import wait_until
 from tests.conftest import require_program
 from tests.containers import read_compose
-from tests.formations import Row, parse_rows
 from tests.installation import ROOT
-from tests.replicas import wait_until
 from tests.wire import Client
 
 PROJECT = "sentrio-under-test"
@@ -128,10 +128,10 @@ def stack() -> Iterator[Stack]:
     stack.run("down", "-v", "--remove-orphans")
 
 
-def rows_of(port: int) -> dict[int, Row]:
+def rows_of(port: int) -> dict[int, NodeLine]:
     """Return the rows of CLUSTER NODES from the node at a port, by port."""
     with Client(("127.0.0.1", port)) as client:
-        return {row.port: row for row in parse_rows(client("CLUSTER", "NODES")).values()}
+        return {row.port: row for row in parse_view(client("CLUSTER", "NODES")).lines.values()}
 
 
 def write(start: int) -> None:
@@ -192,7 +192,7 @@ def test_the_life_of_a_cluster(stack: Stack) -> None:
     victim = next(
         row for row in rows_of(7001).values() if row.port != 7001 and "master" in row.flags
     )
-    heirs = {row.port for row in rows_of(7001).values() if row.master == victim.name}
+    heirs = {row.port for row in rows_of(7001).values() if row.master == victim.id}
     stack.signal(f"node-{victim.port - 7000}", "kill", "--signal", "KILL")
     wait_until(
         lambda: any("master" in rows_of(7001)[port].flags for port in heirs), "an heir", LIMIT
@@ -219,6 +219,6 @@ def test_the_life_of_a_cluster(stack: Stack) -> None:
         check(2 * KEYS, 7003)
         check_from_container(stack, 2 * KEYS)
         check_at_router(2 * KEYS)
-        assert all(row.connected for row in rows_of(7001).values())
+        assert all(row.is_connected for row in rows_of(7001).values())
     finally:
         subprocess.run(["docker", "network", "rm", f"{PROJECT}-squatter"], check=False)

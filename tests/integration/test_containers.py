@@ -11,13 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import free_port, scale_timeout, wait_until
 from tests.containers import CONTAINER, ContainerNode, Programs, read_compose
 from tests.installation import ROOT
-from tests.replicas import wait_until
-from tests.scraping import ask, find, scrape
-from tests.servers import free_port
-from tests.wire import OK, Client
+from tests.scraping import find, http_get, scrape
+from tests.wire import OK, Client, ask
 
 KEYS = 60
 
@@ -38,7 +36,7 @@ class Fleet:
     @property
     def names(self) -> str:
         """The value of the variable NODES."""
-        return " ".join(node.text for node in self.nodes)
+        return " ".join(node.endpoint for node in self.nodes)
 
     def start(self) -> None:
         """Start the nodes that do not run, and wait until they answer."""
@@ -46,10 +44,10 @@ class Fleet:
             node.port = node.port or free_port()
         for node in self.nodes:
             node.nodes = self.names
-            if not node.is_alive:
+            if not node.is_running:
                 node.launch()
         for node in self.nodes:
-            node.await_ready()
+            node.wait_until_ready()
 
     def form(self, replicas: int) -> str:
         """Run the one-shot service that forms the cluster, and return its output."""
@@ -69,10 +67,10 @@ class Fleet:
         """
         places = {node.address for node in self.nodes}
         for node in self.nodes:
-            rows = node.rows().values()
+            rows = node.view().lines.values()
             if not node.is_up or {(row.host, row.port) for row in rows} != places:
                 return False
-            if not all(row.connected for row in rows):
+            if not all(row.is_connected for row in rows):
                 return False
         return True
 
@@ -88,7 +86,7 @@ class Fleet:
 
     def _do(self, *words: str | int) -> object:
         for node in self.nodes:
-            reply = node.ask(*words)
+            reply = ask(node, *words)
             if reply == OK or isinstance(reply, bytes):
                 return reply
         raise AssertionError(words)
@@ -105,7 +103,7 @@ def fleet(request: pytest.FixtureRequest) -> Iterator[Fleet]:
 def test_forming_growing_and_other_addresses(fleet: Fleet) -> None:
     fleet.start()
     first = fleet.nodes[0]
-    assert ask(first.metrics_port, "/readyz") == (503, "not ready: cluster_state is fail\n")
+    assert http_get(first.metrics_port, "/readyz") == (503, "not ready: cluster_state is fail\n")
     ready = {"METRICS_PORT": str(first.metrics_port)}
     done = fleet.programs.run("ready", **ready)
     assert (done.returncode, done.stdout) == (1, "not ready: cluster_state is fail\n")
@@ -121,15 +119,16 @@ def test_forming_growing_and_other_addresses(fleet: Fleet) -> None:
     fleet.form(1)
     replica = fleet.nodes[3]
     assert "slave" in replica.myself().flags
-    wait_until(lambda: ask(replica.metrics_port, "/readyz")[0] == 200, "a replica that is ready")
+    wait_until(
+        lambda: http_get(replica.metrics_port, "/readyz")[0] == 200, "a replica that is ready"
+    )
 
     # As after `down` and `up`, all addresses are new, and the nodes find each other through NODES.
     before = {node.id for node in fleet.nodes}
     for node in fleet.nodes:
-        assert node.process is not None
-        node.process.send_signal(signal.SIGTERM)
+        node.send_signal(signal.SIGTERM)
     for number, node in enumerate(fleet.nodes):
-        assert node.await_end() == 0, node.log
+        assert node.wait_for_exit() == 0, node.log
         node.host = f"127.0.1.{number + 1}"
     fleet.start()
     wait_until(fleet.is_whole, "a cluster that has found itself again", 100)
@@ -146,7 +145,7 @@ def test_growing_that_was_interrupted_is_completed(fleet: Fleet) -> None:
     fleet.add()
     fleet.start()
     # The node is a member, but has no slots yet.
-    first, last = fleet.nodes[0].text, fleet.nodes[3].text
+    first, last = fleet.nodes[0].endpoint, fleet.nodes[3].endpoint
     done = fleet.programs.run("sentrio", "cluster", "add-node", last, first, "--yes")
     assert done.returncode == 0, done.stdout + done.stderr
     fleet.form(0)
@@ -208,7 +207,7 @@ def test_passwords_are_on_no_command_line(tmp_path: Path) -> None:
         wait_until(lambda: "Ready to accept connections" in node.log, "the node")
         command = Path(f"/proc/{node.pid}/cmdline").read_bytes()
         assert b"words" not in command
-        with node.connect() as client:
+        with Client(node) as client:
             assert b"NOAUTH" in bytes(repr(client("GET", "a")), "ascii")
             assert client("AUTH", 'two "words') == OK
     finally:
@@ -309,6 +308,6 @@ def test_a_sentinel_keeps_its_config_file(tmp_path: Path) -> None:
 def is_ready(port: int) -> bool:
     """Return whether the server with that metrics port is ready."""
     try:
-        return ask(port, "/readyz")[0] == 200
+        return http_get(port, "/readyz")[0] == 200
     except OSError:
         return False

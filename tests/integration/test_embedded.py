@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from sentrio.testing import wait_until
 from sentrio.testing.embedded import EmbeddedError, EmbeddedNode
-from tests.replicas import digest, info, wait_for_link, wait_until
+from tests.replicas import digest, info, wait_for_link
 from tests.wire import OK, PONG, Client, Closed, Error
 
 WORDS = ("--save", "", "--enable-debug-command", "yes")

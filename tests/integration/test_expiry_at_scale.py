@@ -28,7 +28,7 @@ def database_size(client: Client) -> int:
 @pytest.mark.long
 def test_a_million_keys_expire_with_bounded_waits(start_node: StartServer) -> None:
     node = start_node("--enable-debug-command", "yes")
-    with node.connect(timeout=60.0) as client:
+    with Client(node, timeout=60.0) as client:
         # Without active expiry, all keys are still in memory after they have expired.
         assert client("DEBUG", "SET-ACTIVE-EXPIRE", 0) == OK
         for start in range(0, KEYS, PER_BATCH):

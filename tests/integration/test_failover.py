@@ -9,9 +9,9 @@ from collections.abc import Generator
 
 import pytest
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import Traffic, info, wait_for_equality, wait_for_link, wait_until
-from tests.servers import Server
+from tests.replicas import Traffic, info, wait_for_equality, wait_for_link
 from tests.wire import OK, Argument, Client, Error, Reply
 
 QUICK = (
@@ -26,7 +26,7 @@ def state(client: Client) -> str:
     return info(client, "replication")["master_failover_state"]
 
 
-def follow(replica: Client, master: Server, upper: Client) -> None:
+def follow(replica: Client, master: ServerProcess, upper: Client) -> None:
     """Make a server a replica, and wait until the master reports it as online."""
     assert replica("REPLICAOF", "127.0.0.1", master.port) == OK
     wait_for_link(replica)
@@ -34,7 +34,7 @@ def follow(replica: Client, master: Server, upper: Client) -> None:
 
 
 @contextlib.contextmanager
-def stopped(server: Server) -> Generator[None]:
+def stopped(server: ServerProcess) -> Generator[None]:
     """Stop the process (SIGSTOP) for the duration of the context."""
     os.kill(server.pid, signal.SIGSTOP)
     try:
@@ -54,11 +54,11 @@ def test_they_change_places(
     first, second, third = (
         (start_oracle if kind == "redis" else start_node)(*QUICK) for kind in (*kinds, other_kind)
     )
-    with first.connect() as old, second.connect() as new, third.connect() as other:
+    with Client(first) as old, Client(second) as new, Client(third) as other:
         follow(new, first, old)
         follow(other, first, old)
         Traffic(old, 51).run(300)
-        with first.connect() as writer, first.connect() as waiting:
+        with Client(first) as writer, Client(first) as waiting:
             waiting.send("BLPOP", "nothing", 0)
             wait_until(lambda: info(old, "clients")["blocked_clients"] == "1")
             assert old("FAILOVER", "TO", "127.0.0.1", second.port, "TIMEOUT", 60_000) == OK
@@ -96,7 +96,7 @@ def test_what_is_refused(start_oracle: StartServer, start_node: StartServer) -> 
     """Our node checks arguments in the same order as Redis, and replies with the same errors."""
     servers = [start_oracle(*QUICK), start_node(*QUICK)]
     with contextlib.ExitStack() as stack:
-        masters = [stack.enter_context(server.connect()) for server in servers]
+        masters = [stack.enter_context(Client(server)) for server in servers]
 
         def both(*argv: Argument) -> Reply:
             replies = [master("FAILOVER", *argv) for master in masters]
@@ -113,7 +113,7 @@ def test_what_is_refused(start_oracle: StartServer, start_node: StartServer) -> 
             both(*argv)
         replicas = [start_oracle(*QUICK, "--replica-announce-port", "7") for _ in servers]
         for master, server, replica in zip(masters, servers, replicas, strict=True):
-            with replica.connect() as lower:
+            with Client(replica) as lower:
                 follow(lower, server, master)
         for argv in (*alone[1:], ("FORCE", "TIMEOUT", 5), ("TO", "127.0.0.1", 7, "FORCE")):
             assert isinstance(both(*argv), Error)
@@ -138,7 +138,7 @@ def test_what_is_refused(start_oracle: StartServer, start_node: StartServer) -> 
 def test_a_replica_that_lags(start_oracle: StartServer, start_node: StartServer) -> None:
     """The master waits for it until TIMEOUT, and postpones writes meanwhile."""
     master, replica = start_node(*QUICK), start_oracle(*QUICK)
-    with master.connect() as upper, replica.connect() as lower, master.connect() as writer:
+    with Client(master) as upper, Client(replica) as lower, Client(master) as writer:
         follow(lower, master, upper)
         with stopped(replica):
             upper("SET", "key", "1")
@@ -157,7 +157,7 @@ def test_a_replica_that_lags(start_oracle: StartServer, start_node: StartServer)
 def test_by_force(start_node: StartServer) -> None:
     """The failover goes ahead after TIMEOUT; if it is aborted, the node is the master again."""
     master, replica = start_node(*QUICK), start_node(*QUICK)
-    with master.connect() as upper, replica.connect() as lower, master.connect() as writer:
+    with Client(master) as upper, Client(replica) as lower, Client(master) as writer:
         follow(lower, master, upper)
         target = ("TO", "127.0.0.1", replica.port)
         with stopped(replica):
@@ -187,7 +187,7 @@ def test_by_force(start_node: StartServer) -> None:
 def test_a_target_that_refuses(start_node: StartServer) -> None:
     """If the target rejects the failover, the old master remains the master."""
     master, replica = start_node(*QUICK), start_node(*QUICK)
-    with master.connect() as upper, replica.connect() as lower:
+    with Client(master) as upper, Client(replica) as lower:
         follow(lower, master, upper)
         assert lower("CONFIG", "SET", "requirepass", "secret") == OK
         with stopped(replica):

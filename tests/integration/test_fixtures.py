@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conftest import StartServer, lend
-from tests.wire import OK
+from tests.conftest import StartServer, share
+from tests.wire import OK, Client
 
 
 def test_a_shared_server_that_ends_fails_one_test_only(start_node: StartServer) -> None:
     server = start_node()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("SET", "key", "of another test") == OK
-    loan = lend(server)
-    with next(loan).connect() as client:
+    use = share(server)
+    with Client(next(use)) as client:
         assert client("DBSIZE") == 0
     server.kill()
     with pytest.raises(AssertionError, match="ended with -9"):
-        next(loan)
-    for again in lend(server):
-        with again.connect() as client:
+        next(use)
+    for again in share(server):
+        with Client(again) as client:
             assert client("DBSIZE") == 0

@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.clusters import Node, nodes_running, run_tool, wait_for_state
+from sentrio.testing import ClusterNode, ServerProcess, wait_until
+from tests.clusters import nodes_running, run_tool, wait_until_up
 from tests.conftest import StartServer, require_program
-from tests.replicas import info, wait_for_link, wait_until
-from tests.servers import Server, node_command
-from tests.wire import OK, Client, Error
+from tests.replicas import info, wait_for_link
+from tests.servers import node_command
+from tests.wire import OK, Client, Error, call
 
 LIBRARY = """#!lua name=counting
 redis.register_function('count', function(keys, arguments)
@@ -40,16 +41,16 @@ def test_functions_survive_a_restart(
     start_node: StartServer, directives: list[str], rewritten: bool
 ) -> None:
     server = start_node(*directives)
-    with server.connect() as client:
+    with Client(server) as client:
         load(client)
         if rewritten and "--appendonly" in directives:
             client("BGREWRITEAOF")
             wait_until(lambda: "Background AOF rewrite finished successfully" in server.log)
         client.send("SHUTDOWN")
         assert client.read_rest() == b""
-    assert server.await_end() == 0
+    assert server.wait_for_exit() == 0
     server.start()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("FCALL", "count", 1, "n", 1) == 6
         assert client("FUNCTION", "DELETE", "counting") == OK
         assert isinstance(client("FCALL", "count", 1, "n", 1), Error)
@@ -67,11 +68,11 @@ def test_replicas_have_the_functions(start_node: StartServer, start_oracle: Star
     """A replica of our node gets them by a full synchronization and later, as does a real one."""
     master = start_node()
     host, port = master.address
-    with master.connect() as client:
+    with Client(master) as client:
         load(client)
         for start in (start_node, start_oracle):
             replica = start("--replicaof", f"{host} {port}")
-            with replica.connect() as reader:
+            with Client(replica) as reader:
                 wait_for_link(reader)
                 assert count_functions(reader) == 1
                 assert client("FUNCTION", "LOAD", LIBRARY.replace("count", "more")) == b"moreing"
@@ -80,9 +81,9 @@ def test_replicas_have_the_functions(start_node: StartServer, start_oracle: Star
                 wait_until(partial(has_functions, reader, 1))
 
 
-def test_redis_cli_saves_the_functions(node: Server, tmp_path: Path) -> None:
+def test_redis_cli_saves_the_functions(node: ServerProcess, tmp_path: Path) -> None:
     """A real server loads what `redis-cli --functions-rdb` writes."""
-    with node.connect() as client:
+    with Client(node) as client:
         load(client)
         path = tmp_path / "functions.rdb"
         command = [require_program("redis-cli"), "-p", str(node.port), "--functions-rdb", str(path)]
@@ -94,20 +95,20 @@ def test_redis_cli_saves_the_functions(node: Server, tmp_path: Path) -> None:
 def test_new_nodes_of_a_cluster_get_the_functions() -> None:
     with nodes_running(node_command(), 4) as nodes:
         first, second, third, fourth = nodes
-        run_tool("create", "--yes", *[node.at for node in (first, second, third)])
-        wait_for_state(nodes[:3])
+        run_tool("create", "--yes", *[node.endpoint for node in (first, second, third)])
+        wait_until_up(nodes[:3])
         for node in (first, second, third):
-            assert node("FUNCTION", "LOAD", LIBRARY) == b"counting"
-        assert run_tool("add-node", fourth.at, first.at, "--yes").code == 0
+            assert call(node, "FUNCTION", "LOAD", LIBRARY) == b"counting"
+        assert run_tool("add-node", fourth.endpoint, first.endpoint, "--yes").code == 0
         assert describe(fourth) == describe(first)
 
 
-def describe(node: Node) -> object:
-    return node("FUNCTION", "LIST", "WITHCODE")
+def describe(node: ClusterNode) -> object:
+    return call(node, "FUNCTION", "LIST", "WITHCODE")
 
 
-def test_refused_libraries_leave_nothing_behind(node: Server) -> None:
-    with node.connect() as client:
+def test_refused_libraries_leave_nothing_behind(node: ServerProcess) -> None:
+    with Client(node) as client:
         for number in range(200):
             text = f"{number} ".ljust(100_000, "x")
             function = f"redis.register_function('f', function() return '{text}' end)\n"

@@ -7,22 +7,28 @@ from functools import partial
 
 import pytest
 
-from tests.conftest import require_oracle
-from tests.formations import OURS, REAL, ClusterNode
-from tests.guarded import DOWN_AFTER, NAME, Guarded, fields_of, guarded_cluster
-from tests.servers import Server, free_port, node_command
-from tests.wire import OK, Error
+from sentrio.testing import Cluster, ClusterNode, ServerProcess, free_port
+from tests.clusters import OURS, REAL
+from tests.sentinels import (
+    DOWN_AFTER,
+    NAME,
+    fields,
+    find_leaders,
+    monitored_cluster,
+    wait_for_cluster,
+)
+from tests.servers import node_command
+from tests.wire import OK, Client, Error, call
 
 
 @pytest.fixture(scope="module", params=[REAL, OURS])
-def guarded(request: pytest.FixtureRequest) -> Iterator[Guarded]:
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three masters with a replica each. Each test leaves the cluster healthy."""
-    real = require_oracle() if request.param == REAL else None
-    with guarded_cluster([request.param] * 6, 3, {3: 0, 4: 1, 5: 2}, real) as formation:
-        yield formation
+    with monitored_cluster(request.param, 3) as formed:
+        yield formed
 
 
-only_real = pytest.mark.parametrize("guarded", [REAL], indirect=True)
+only_real = pytest.mark.parametrize("cluster", [REAL], indirect=True)
 
 
 def follows(node: ClusterNode, master: str) -> bool:
@@ -30,32 +36,40 @@ def follows(node: ClusterNode, master: str) -> bool:
     return node.myself().master == master
 
 
-def fail_over(guarded: Guarded, victims: list[ClusterNode]) -> None:
+def name_shard(cluster: Cluster, master: ClusterNode) -> str:
+    """Return the name that the first sentinel has for a master's shard."""
+    return {port: name for name, port in find_leaders(cluster.sentinels[0]).items()}[master.port]
+
+
+def find_replica(cluster: Cluster, master: ClusterNode) -> ClusterNode:
+    """Return a running node that considers itself a replica of the master."""
+    return next(node for node in cluster.nodes if node.is_running and follows(node, master.id))
+
+
+def fail_over(cluster: Cluster, victims: list[ClusterNode]) -> None:
     """Kill masters at the same time; each must be replaced by its replica, and then follow it."""
-    names = {victim.name: guarded.shard_of(victim) for victim in victims}
-    heirs = {victim.name: guarded.replica_of(victim) for victim in victims}
+    names = {victim.name: name_shard(cluster, victim) for victim in victims}
+    heirs = {victim.name: find_replica(cluster, victim) for victim in victims}
     ids = {victim.name: victim.id for victim in victims}
     for victim in victims:
         victim.kill()
-    guarded.await_whole()
+    wait_for_cluster(cluster)
     for victim in victims:
-        for sentinel in guarded.sentinels:
-            assert guarded.leaders(sentinel)[names[victim.name]] == heirs[victim.name].port
-            address = guarded.ask(
-                sentinel, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", names[victim.name]
-            )
+        for sentinel in cluster.sentinels:
+            assert find_leaders(sentinel)[names[victim.name]] == heirs[victim.name].port
+            address = call(sentinel, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", names[victim.name])
             assert address == [b"127.0.0.1", b"%d" % heirs[victim.name].port]
     for victim in victims:
         victim.launch()
     for victim in victims:
-        victim.await_ready()
+        victim.wait_until_ready()
         heir = heirs[victim.name].id
-        guarded.wait(partial(follows, victim, heir), "the return of the old master")
+        cluster.wait_until(partial(follows, victim, heir), "the return of the old master")
         assert victim.id == ids[victim.name]
 
     def is_watched() -> bool:
-        for sentinel in guarded.sentinels:
-            shards = guarded.shards(sentinel)
+        for sentinel in cluster.sentinels:
+            shards = sentinel.describe_shards(NAME)
             for victim in victims:
                 replicas = shards[names[victim.name]]["replicas"]
                 known = [r for r in replicas if int(r["port"]) == victim.port]
@@ -63,28 +77,28 @@ def fail_over(guarded: Guarded, victims: list[ClusterNode]) -> None:
                     return False
         return True
 
-    guarded.wait(is_watched, "the old masters as replicas at all sentinels")
+    cluster.wait_until(is_watched, "the old masters as replicas at all sentinels")
     for victim in victims:
-        guarded.cluster.await_synchronized(victim)
-    guarded.await_whole()
+        victim.wait_until_synchronized()
+    wait_for_cluster(cluster)
 
 
 @only_real
-def test_what_the_sentinels_say(guarded: Guarded) -> None:
-    first = guarded.describe(guarded.sentinels[0])
+def test_what_the_sentinels_say(cluster: Cluster) -> None:
+    first = fields(call(cluster.sentinels[0], "SENTINEL", "CLUSTER", NAME))
     assert (first["name"], first["num-shards"], first["num-nodes"]) == (NAME, 3, 6)
     assert first["slots-covered"] == 16384
     assert first["num-other-sentinels"] == 2
-    for name, shard in guarded.shards(guarded.sentinels[1]).items():
+    for name, shard in cluster.sentinels[1].describe_shards(NAME).items():
         assert name.startswith(f"{NAME}/")
         assert len(shard["replicas"]) == 1
-        row = fields_of(guarded.ask(guarded.sentinels[1], "SENTINEL", "MASTER", name))
+        row = fields(call(cluster.sentinels[1], "SENTINEL", "MASTER", name))
         assert row["cluster"] == NAME
         assert row["node-id"] == shard["master"]["id"]
         assert row["down-after-milliseconds"] == str(DOWN_AFTER[REAL])
-    reply = guarded.ask(guarded.sentinels[2], "SENTINEL", "CKQUORUM", NAME)
-    assert reply == guarded.ask(guarded.sentinels[2], "SENTINEL", "CKQUORUM", name)
-    with guarded.sentinels[0].connect() as client:
+    reply = call(cluster.sentinels[2], "SENTINEL", "CKQUORUM", NAME)
+    assert reply == call(cluster.sentinels[2], "SENTINEL", "CKQUORUM", name)
+    with Client(cluster.sentinels[0]) as client:
         assert client("SENTINEL", "CLUSTER", "other") == Error(
             b"ERR No such cluster with that name"
         )
@@ -93,104 +107,100 @@ def test_what_the_sentinels_say(guarded: Guarded) -> None:
         )
 
 
-def test_a_master_is_killed(guarded: Guarded) -> None:
-    fail_over(guarded, [guarded.cluster.master_of(0)])
+def test_a_master_is_killed(cluster: Cluster) -> None:
+    fail_over(cluster, [cluster.owner_of(0)])
 
 
-def test_a_majority_of_the_masters_is_killed_at_once(guarded: Guarded) -> None:
+def test_a_majority_of_the_masters_is_killed_at_once(cluster: Cluster) -> None:
     """Redis Cluster alone cannot fail over without a majority of its masters."""
-    fail_over(guarded, [guarded.cluster.master_of(0), guarded.cluster.master_of(16383)])
+    fail_over(cluster, [cluster.owner_of(0), cluster.owner_of(16383)])
 
 
-def test_others_fail_over_and_move_slots(guarded: Guarded) -> None:
+def test_others_fail_over_and_move_slots(cluster: Cluster) -> None:
     """The sentinels follow a failover and moves of slots that they did not start."""
-    cluster = guarded.cluster
-    old = cluster.master_of(8000)
-    name = guarded.shard_of(old)
-    new = guarded.replica_of(old)
-    new.do("CLUSTER", "FAILOVER")
-    guarded.wait(
-        lambda: all(guarded.leaders(s)[name] == new.port for s in guarded.sentinels),
+    old = cluster.owner_of(8000)
+    name = name_shard(cluster, old)
+    new = find_replica(cluster, old)
+    call(new, "CLUSTER", "FAILOVER")
+    cluster.wait_until(
+        lambda: all(find_leaders(s)[name] == new.port for s in cluster.sentinels),
         "the new master at all sentinels",
     )
-    guarded.await_whole()
-    target = cluster.master_of(0)
-    before = guarded.shards(guarded.sentinels[0])[name]["slots-count"]
+    wait_for_cluster(cluster)
+    target = cluster.owner_of(0)
+    before = cluster.sentinels[0].describe_shards(NAME)[name]["slots-count"]
     for slot in range(8000, 8010):
-        target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", new.id)
-        new.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
-        target.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
-        new.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
-    guarded.wait(
+        call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", new.id)
+        call(new, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        call(target, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
+        call(new, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
+    cluster.wait_until(
         lambda: all(
-            guarded.shards(s)[name]["slots-count"] == before - 10 for s in guarded.sentinels
+            s.describe_shards(NAME)[name]["slots-count"] == before - 10 for s in cluster.sentinels
         ),
         "the moved slots at all sentinels",
     )
-    guarded.await_whole()
+    wait_for_cluster(cluster)
 
 
 @only_real
-def test_failover_on_request(guarded: Guarded) -> None:
+def test_failover_on_request(cluster: Cluster) -> None:
     """A healthy master hands over by a manual failover, and becomes a replica."""
-    old = guarded.cluster.master_of(0)
-    name = guarded.shard_of(old)
-    new = guarded.replica_of(old)
-    known = len(guarded.sentinels[0].log)
-    assert guarded.ask(guarded.sentinels[0], "SENTINEL", "FAILOVER", name) == OK
-    guarded.wait(lambda: old.myself().master == new.id, "the handover")
-    guarded.await_whole()
-    told = guarded.sentinels[0].log[known:]
+    old = cluster.owner_of(0)
+    name = name_shard(cluster, old)
+    new = find_replica(cluster, old)
+    known = len(cluster.sentinels[0].log)
+    assert call(cluster.sentinels[0], "SENTINEL", "FAILOVER", name) == OK
+    cluster.wait_until(lambda: old.myself().master == new.id, "the handover")
+    wait_for_cluster(cluster)
+    told = cluster.sentinels[0].log[known:]
     assert "+handover-sent" in told
     assert "+takeover-sent" not in told
 
 
-def test_a_node_at_another_address_is_the_same_one(guarded: Guarded) -> None:
-    cluster = guarded.cluster
-    master = cluster.master_of(0)
-    replica = guarded.replica_of(master)
-    name = guarded.shard_of(master)
+def test_a_node_at_another_address_is_the_same_one(cluster: Cluster) -> None:
+    master = cluster.owner_of(0)
+    replica = find_replica(cluster, master)
+    name = name_shard(cluster, master)
     node_id = replica.id
     replica.kill()
     replica.port = free_port()
-    replica.launch()
-    replica.await_ready()
+    replica.start()
 
     def is_known() -> bool:
-        for sentinel in guarded.sentinels:
-            known = guarded.shards(sentinel)[name]["replicas"]
+        for sentinel in cluster.sentinels:
+            known = sentinel.describe_shards(NAME)[name]["replicas"]
             if [(r["id"], int(r["port"]), r["flags"]) for r in known] != [
                 (node_id, replica.port, "slave")
             ]:
                 return False
         return True
 
-    guarded.wait(is_known, "the replica at its new address")
-    cluster.await_synchronized(replica)
-    guarded.await_whole()
+    cluster.wait_until(is_known, "the replica at its new address")
+    replica.wait_until_synchronized()
+    wait_for_cluster(cluster)
     # The replica can be promoted at its new address.
-    fail_over(guarded, [master])
+    fail_over(cluster, [master])
 
 
 @only_real
-def test_a_sentinel_that_starts_again_knows_its_cluster(guarded: Guarded) -> None:
-    sentinel = guarded.sentinels[2]
-    before = guarded.leaders(sentinel)
+def test_a_sentinel_that_starts_again_knows_its_cluster(cluster: Cluster) -> None:
+    sentinel = cluster.sentinels[2]
+    before = find_leaders(sentinel)
     for path in ("known-cluster-node", "config-epoch", "leader-epoch", "known-sentinel"):
         assert sentinel.file.read_text().count(f"sentinel {path} ") >= 3
     sentinel.kill()
-    sentinel.launch()
-    sentinel.await_ready()
-    assert guarded.leaders(sentinel) == before
-    guarded.await_whole()
-    assert guarded.leaders(sentinel) == before
-    fail_over(guarded, [guarded.cluster.master_of(5461)])
+    sentinel.start()
+    assert find_leaders(sentinel) == before
+    wait_for_cluster(cluster)
+    assert find_leaders(sentinel) == before
+    fail_over(cluster, [cluster.owner_of(5461)])
 
 
 @only_real
-def test_a_plain_master_beside_it(guarded: Guarded) -> None:
-    sentinel = guarded.sentinels[0]
-    with Server(node_command()) as server, sentinel.connect() as client:
+def test_a_plain_master_beside_it(cluster: Cluster) -> None:
+    sentinel = cluster.sentinels[0]
+    with ServerProcess(node_command()) as server, Client(sentinel) as client:
         assert client("SENTINEL", "MONITOR", "single", "127.0.0.1", server.port, 1) == OK
         assert client("SENTINEL", "MONITOR", NAME, "127.0.0.1", server.port, 1) == Error(
             b"ERR Duplicate master name."
@@ -199,53 +209,52 @@ def test_a_plain_master_beside_it(guarded: Guarded) -> None:
         assert isinstance(role, list)
         assert isinstance(role[1], list)
         names = [name.decode() for name in role[1] if isinstance(name, bytes)]
-        assert sorted(names) == sorted(["single", *guarded.leaders(sentinel)])
+        assert sorted(names) == sorted(["single", *find_leaders(sentinel)])
         assert client("SENTINEL", "SET", NAME, "failover-timeout", 6000) == OK
-        for name in guarded.leaders(sentinel):
-            row = fields_of(client("SENTINEL", "MASTER", name))
+        for name in find_leaders(sentinel):
+            row = fields(client("SENTINEL", "MASTER", name))
             assert row["failover-timeout"] == "6000"
         assert client("SENTINEL", "REMOVE", "single") == OK
-    guarded.await_whole()
+    wait_for_cluster(cluster)
 
 
 @only_real
-def test_it_is_removed_and_guarded_again(guarded: Guarded) -> None:
-    sentinel = guarded.sentinels[1]
-    before = guarded.leaders(sentinel)
-    with sentinel.connect() as client:
+def test_it_is_removed_and_guarded_again(cluster: Cluster) -> None:
+    sentinel = cluster.sentinels[1]
+    before = find_leaders(sentinel)
+    with Client(sentinel) as client:
         assert client("SENTINEL", "REMOVE", NAME) == OK
         assert client("SENTINEL", "MASTERS") == []
         assert client("SENTINEL", "CLUSTERS") == []
-        entry = guarded.cluster[5].port
+        entry = cluster[5].port
         assert client("SENTINEL", "MONITOR-CLUSTER", "a/b", "127.0.0.1", entry, 2) == Error(
             b"ERR The name of a cluster cannot contain '/'."
         )
         assert client("SENTINEL", "MONITOR-CLUSTER", NAME, "127.0.0.1", entry, 2) == OK
         assert client("SENTINEL", "SET", NAME, "down-after-milliseconds", DOWN_AFTER[REAL]) == OK
-    guarded.await_whole()
-    assert guarded.leaders(sentinel) == before  # with the peers' names of the shards
+    wait_for_cluster(cluster)
+    assert find_leaders(sentinel) == before  # with the peers' names of the shards
 
 
 @only_real
-def test_a_master_that_comes_back_without_its_data_is_not_the_master(guarded: Guarded) -> None:
+def test_a_master_that_comes_back_without_its_data_is_not_the_master(cluster: Cluster) -> None:
     """It restarts before its failure is noticed, but with a new ID, so its replica is promoted.
 
     This has to be the last test that uses the cluster.
     """
-    master = guarded.cluster.master_of(0)
-    name = guarded.shard_of(master)
-    heir = guarded.replica_of(master)
+    master = cluster.owner_of(0)
+    name = name_shard(cluster, master)
+    heir = find_replica(cluster, master)
     master.kill()
     (master.folder / "nodes.conf").unlink()
-    master.launch()
-    master.await_ready()
-    guarded.wait(lambda: heir.myself().slots, "the replica as master")
-    guarded.wait(
-        lambda: all(guarded.leaders(s)[name] == heir.port for s in guarded.sentinels),
+    master.start()
+    cluster.wait_until(lambda: heir.myself().slots, "the replica as master")
+    cluster.wait_until(
+        lambda: all(find_leaders(s)[name] == heir.port for s in cluster.sentinels),
         "the new master at all sentinels",
     )
 
 
 def test_a_cluster_of_one_master() -> None:
-    with guarded_cluster([OURS, OURS], 1, {1: 0}) as guarded:
-        fail_over(guarded, [guarded.cluster[0]])
+    with monitored_cluster(OURS, 1) as cluster:
+        fail_over(cluster, [cluster[0]])

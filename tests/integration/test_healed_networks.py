@@ -14,8 +14,8 @@ from typing import Final
 import pytest
 
 from sentrio.node.system.network import TCP_RTO_MAX_MS
-from tests.hosts import HostedCluster, Network, find_obstacle
-from tests.wire import OK
+from tests.hosts import Network, find_obstacle, make_hosted_cluster
+from tests.wire import OK, Client
 
 CUT_SECONDS: Final = 14.0
 # Seconds after the cut. At the default intervals, a lost SYN would be sent again only after 6 s,
@@ -44,16 +44,16 @@ def resumes_soon() -> bool:
 
 def test_all_is_well_soon_after_a_cut(network: Network) -> None:
     """During the cut, one master is replaced, and the replica of another one misses a write."""
-    with HostedCluster(network.hosts) as cluster:
+    with make_hosted_cluster(network.hosts) as cluster:
         cluster.form(3, {3: 0, 4: 1, 5: 2})
         network.cut([network.hosts[0], network.hosts[4]])
         time.sleep(CUT_SECONDS)
         assert cluster[3].is_master
-        with cluster[1].connect() as client:
+        with Client(cluster[1]) as client:
             assert client("SET", KEY, "missed") == OK
             network.heal()
             healed_at = time.monotonic()
             if resumes_soon():
                 assert client("WAIT", 1, int(LIMIT * 1000)) == 1
-        cluster.wait(cluster.agree, "agreement", healed_at + LIMIT - time.monotonic())
+        cluster.wait_for_agreement(healed_at + LIMIT - time.monotonic())
         assert not cluster[0].is_master

@@ -11,7 +11,7 @@ from typing import Final
 import psutil
 import pytest
 
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import OK, Client, Closed, Error, encode
 
 # None of these requests, even after random changes, may turn into a valid one that harms the test:
@@ -158,10 +158,10 @@ def still_serves(client: Client, number: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_random_and_mutated_requests(start_node: Callable[..., Server], seed: int) -> None:
+def test_random_and_mutated_requests(start_node: Callable[..., ServerProcess], seed: int) -> None:
     node = start_node()
     chance = random.Random(seed)
-    bystander = node.connect()
+    bystander = Client(node)
     still_serves(bystander, -1)
     process = psutil.Process(node.pid)
     before = process.memory_info().rss
@@ -205,15 +205,15 @@ def test_random_and_mutated_requests(start_node: Callable[..., Server], seed: in
         (b"*1\r\n$" + b"1" * 70_000, b"ERR Protocol error: too big bulk count string"),
     ],
 )
-def test_protocol_errors_close(node: Server, data: bytes, text: bytes) -> None:
-    with node.connect() as client:
+def test_protocol_errors_close(node: ServerProcess, data: bytes, text: bytes) -> None:
+    with Client(node) as client:
         client.send_raw(data)
         assert client.read() == Error(text)
         assert client.read_rest() == b""
 
 
-def test_what_came_before_a_protocol_error_is_answered(node: Server) -> None:
-    with node.connect() as client:
+def test_what_came_before_a_protocol_error_is_answered(node: ServerProcess) -> None:
+    with Client(node) as client:
         client.send_raw(encode([b"SET", b"k", b"v"]) + encode([b"GET", b"k"]) + b"*x\r\n")
         assert client.read() == OK
         assert client.read() == b"v"
@@ -223,33 +223,33 @@ def test_what_came_before_a_protocol_error_is_answered(node: Server) -> None:
 
 
 @pytest.mark.parametrize("word", [b"POST / HTTP/1.1\r\n", b"Host: somewhere\r\n"])
-def test_http_requests_are_dropped(node: Server, word: bytes) -> None:
-    with node.connect() as client:
+def test_http_requests_are_dropped(node: ServerProcess, word: bytes) -> None:
+    with Client(node) as client:
         client.send_raw(word + b"SET crossed 1\r\n")
         assert client.read_rest() == b""
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("EXISTS", "crossed") == 0
 
 
-def test_empty_and_null_requests_are_passed_over(node: Server) -> None:
-    with node.connect() as client:
+def test_empty_and_null_requests_are_passed_over(node: ServerProcess) -> None:
+    with Client(node) as client:
         client.send_raw(b"\r\n\r\n*0\r\n*-1\r\n" + encode([b"ECHO", b"x"]))
         assert client.read() == b"x"
 
 
-def test_byte_by_byte(node: Server) -> None:
-    with node.connect() as client:
+def test_byte_by_byte(node: ServerProcess) -> None:
+    with Client(node) as client:
         for byte in encode([b"SET", b"key", b"a\r\nb"]) + b"GET key\r\n":
             client.send_raw(bytes([byte]))
         assert client.read() == OK
         assert client.read() == b"a\r\nb"
 
 
-def test_long_pipeline_with_a_slow_reader(node: Server) -> None:
+def test_long_pipeline_with_a_slow_reader(node: ServerProcess) -> None:
     count = 30_000
     value = b"v" * 100
     whole = b"$%d\r\n%s\r\n" % (len(value), value)
-    with node.connect(timeout=60.0) as client:
+    with Client(node, timeout=60.0) as client:
         assert client("SET", "key", value) == OK
         # All requests are sent before any reply is read, so the server must buffer the replies.
         client.send_raw(encode([b"GET", b"key"]) * count)
@@ -261,16 +261,16 @@ def test_long_pipeline_with_a_slow_reader(node: Server) -> None:
     assert received == whole * count
 
 
-def test_half_closed_socket_gets_its_replies(node: Server) -> None:
-    with node.connect() as client:
+def test_half_closed_socket_gets_its_replies(node: ServerProcess) -> None:
+    with Client(node) as client:
         client.send_raw(encode([b"PING"]) * 100)
         client.socket.shutdown(socket.SHUT_WR)
         assert client.read_rest() == b"+PONG\r\n" * 100
 
 
-def test_big_values(node: Server) -> None:
+def test_big_values(node: ServerProcess) -> None:
     value = bytes(range(256)) * 40_000
-    with node.connect(timeout=60.0) as client:
+    with Client(node, timeout=60.0) as client:
         assert client("SET", "big", value) == OK
         assert client("GET", "big") == value
         assert client("STRLEN", "big") == len(value)

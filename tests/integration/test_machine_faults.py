@@ -12,11 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import faults
+from sentrio.testing import ServerProcess, faults, wait_until
 from sentrio.testing.faults import NotPossible, fill_disk, free_disk, prepare_clock, shift_clock
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.replicas import wait_until
-from tests.servers import Server, node_command
+from tests.servers import node_command
 from tests.wire import OK, Client, Error, Null
 
 COMMANDS = {
@@ -28,29 +27,11 @@ COMMANDS = {
 ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
 
 
-class Prepared(Server):
-    """A server whose process ignores SIGXFSZ, and that has further environment variables."""
-
-    variables: dict[str, str]
-
-    def _spawn(self, command: list[str], variables: dict[str, str]) -> None:
-        with self.log_path.open("ab") as log:
-            self.process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                cwd=self.folder,
-                env={**variables, **self.variables},
-                restore_signals=False,
-            )
-
-
 @contextmanager
-def running(kind: str, *words: str, clock: bool = False) -> Iterator[tuple[Server, Client]]:
-    server = Prepared(COMMANDS[kind](), *words, name=kind)
+def running(kind: str, *words: str, clock: bool = False) -> Iterator[tuple[ServerProcess, Client]]:
+    server = ServerProcess(COMMANDS[kind](), *words, name=kind)
     server.variables = prepare_clock(server.folder, ours=kind == "ours") if clock else {}
-    with server, server.connect() as client:
+    with server, Client(server) as client:
         yield server, client
 
 

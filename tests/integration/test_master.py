@@ -18,13 +18,12 @@ from hypothesis import strategies as st
 
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.handshake import Continue, FullSync
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer, require_oracle, require_program
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import Step, steps
 from tests.integration.test_replication_protocol import Link
-from tests.replicas import wait_until
-from tests.servers import Server, node_command
+from tests.servers import node_command
 from tests.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode
 
 DEBUG: Final = ("--enable-debug-command", "yes")
@@ -64,10 +63,10 @@ def await_same(master: Client, replica: Client) -> None:
     wait_until(lambda: same_data(master, replica))
 
 
-def follow(start_oracle: StartServer, master: Server, *directives: str) -> Server:
+def follow(start_oracle: StartServer, master: ServerProcess, *directives: str) -> ServerProcess:
     """Start a redis-server as a replica of ``master``, and wait until it is connected."""
     replica = start_oracle(*DEBUG, "--replicaof", f"127.0.0.1 {master.port}", *directives)
-    with replica.connect() as client:
+    with Client(replica) as client:
         wait_until(lambda: info(client)["master_link_status"] == "up")
     return replica
 
@@ -107,8 +106,8 @@ def fill(client: Client, keys: int = 300) -> None:
 class Writer:
     """A thread that writes continuously until the end of the block."""
 
-    def __init__(self, server: Server) -> None:
-        self._client = server.connect()
+    def __init__(self, server: ServerProcess) -> None:
+        self._client = Client(server)
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._write)
         self.count = 0
@@ -139,10 +138,10 @@ def test_everything_is_there_and_stays_the_same(
     start_node: StartServer, start_oracle: StartServer, diskless: str
 ) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--repl-diskless-sync", diskless)
-    with node.connect() as master:
+    with Client(node) as master:
         fill(master)
         replica = follow(start_oracle, node)
-        with replica.connect() as other:
+        with Client(replica) as other:
             await_same(master, other)
             with Writer(node) as writer:
                 wait_until(lambda: writer.count > 200)
@@ -179,13 +178,13 @@ def test_changes_while_a_snapshot_is_made(
         *(*DEBUG, *AT_ONCE, "--repl-diskless-sync", diskless),
         *("--rdb-key-save-delay", "2000", "--repl-backlog-size", "16kb"),
     )
-    with node.connect() as master:
+    with Client(node) as master:
         fill(master)
         with Writer(node):
             replica = follow(start_oracle, node)
-            with replica.connect() as other:
+            with Client(replica) as other:
                 wait_until(lambda: len(master_replicas(master)) == 1)
-        with replica.connect() as other:
+        with Client(replica) as other:
             await_same(master, other)
         assert info(master, "stats")["sync_full"] == "1"
 
@@ -198,10 +197,10 @@ def test_one_child_for_several_replicas(
         *(*DEBUG, "--repl-diskless-sync", diskless, "--repl-diskless-sync-delay", "60"),
         *("--repl-diskless-sync-max-replicas", "2", "--rdb-key-save-delay", "3000"),
     )
-    with node.connect() as master:
+    with Client(node) as master:
         fill(master)
         replicas = [start_oracle(*DEBUG, "--replicaof", f"127.0.0.1 {node.port}") for _ in range(2)]
-        clients = [replica.connect() for replica in replicas]
+        clients = [Client(replica) for replica in replicas]
         with contextlib.ExitStack() as stack:
             for client in clients:
                 stack.enter_context(client)
@@ -218,7 +217,7 @@ def test_one_child_for_several_replicas(
 def test_redis_cli_fetches_a_snapshot(start_node: StartServer) -> None:
     program = require_program("redis-cli")
     node = start_node(*DEBUG, *AT_ONCE, "--enable-protected-configs", "yes")
-    with node.connect() as client:
+    with Client(node) as client:
         fill(client)
         digest = client("DEBUG", "DIGEST")
         for option, name in (("--rdb", "all.rdb"), ("--functions-rdb", "functions.rdb")):
@@ -244,13 +243,13 @@ def test_a_killed_child_is_followed_by_another(
 ) -> None:
     """FLUSHALL kills the child that writes the snapshot; the replica then requests another one."""
     node = start_node(*DEBUG, *AT_ONCE, "--rdb-key-save-delay", "20000")
-    with node.connect() as master:
+    with Client(node) as master:
         fill(master)
         replica = start_oracle(*DEBUG, "--replicaof", f"127.0.0.1 {node.port}")
         wait_until(lambda: info(master, "persistence")["rdb_bgsave_in_progress"] == "1")
         master("FLUSHALL")
         master("SET", "new", "1")
-        with replica.connect() as other:
+        with Client(replica) as other:
             await_link(other)
             await_same(master, other)
         assert "SYNC failed. BGSAVE child returned an error" in node.log
@@ -263,12 +262,12 @@ def test_a_killed_child_is_followed_by_another(
 def pair() -> Iterator[tuple[Client, Client]]:
     """Our node, and a redis-server that is its replica."""
     with (
-        Server(node_command(), *DEBUG, *AT_ONCE) as node,
-        Server(
+        ServerProcess(node_command(), *DEBUG, *AT_ONCE) as node,
+        ServerProcess(
             require_oracle(), *DEBUG, "--replicaof", f"127.0.0.1 {node.port}", name="oracle"
         ) as replica,
-        node.connect() as master,
-        replica.connect() as other,
+        Client(node) as master,
+        Client(replica) as other,
     ):
         await_link(other)
         yield master, other
@@ -290,7 +289,7 @@ def test_random_traffic(pair: tuple[Client, Client], taken: list[Step]) -> None:
 def test_the_stream_by_the_byte(start_node: StartServer) -> None:
     """It has writes, messages and whole transactions, and SELECT only if the database changes."""
     node = start_node(*DEBUG, *AT_ONCE, "--repl-ping-replica-period", "3600")
-    with node.connect() as client:
+    with Client(node) as client:
         client("SET", "before", "1")
         link = Link(node.address)
         outcome = link.handshake.outcome
@@ -334,7 +333,7 @@ def test_the_stream_begins_at_once_for_a_replica_quicker_than_the_child(
 ) -> None:
     """Its first acknowledgement arrives before the child has exited, and no other follows soon."""
     node = start_node(*DEBUG, *AT_ONCE, "--rdb-key-save-delay", "300000")
-    with node.connect() as master:
+    with Client(node) as master:
         master("SET", "before", "1")
         link = Link(node.address)
         link.sock.sendall(encode_request([b"REPLCONF", b"ACK", b"0"]))
@@ -371,7 +370,7 @@ def test_messages_reach_those_who_listen_to_a_replica(pair: tuple[Client, Client
 
 def test_messages_are_not_logged(start_node: StartServer, start_oracle: StartServer) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--appendonly", "yes")
-    with node.connect() as client:
+    with Client(node) as client:
         follow(start_oracle, node)
         client("SET", "a", "1")
         client("PUBLISH", "news", "it rains")
@@ -387,7 +386,7 @@ def test_messages_are_not_logged(start_node: StartServer, start_oracle: StartSer
         assert b"rains" not in log.read_bytes()
         assert b"still" not in log.read_bytes()
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("DEBUG", "DIGEST") == digest
 
 
@@ -403,7 +402,7 @@ def test_a_replica_that_reads_nothing_is_dropped(
         *("--repl-backlog-size", "1mb"),
     )
     replica = follow(start_oracle, node)
-    with node.connect() as master, replica.connect() as other:
+    with Client(node) as master, Client(replica) as other:
         idle = Link(node.address)
         assert isinstance(idle.handshake.outcome, FullSync)
         idle.fetch()
@@ -425,7 +424,7 @@ def test_a_replica_that_is_too_slow_for_the_snapshot_is_dropped(start_node: Star
         *(*DEBUG, *AT_ONCE, "--client-output-buffer-limit", *LIMIT),
         *("--repl-backlog-size", "1mb"),
     )
-    with node.connect() as master:
+    with Client(node) as master:
         for n in range(200):
             master("SET", f"key:{n}", os.urandom(50_000))
         slow = Link(node.address)  # does not read the snapshot
@@ -447,7 +446,7 @@ def backlog_size(client: Client) -> int:
 @either_way
 def test_silent_replicas_are_dropped(start_node: StartServer, diskless: str) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--repl-timeout", "2", "--repl-diskless-sync", diskless)
-    with node.connect() as master:
+    with Client(node) as master:
         link = Link(node.address)
         link.fetch()
         link.sock.sendall(encode_request([b"REPLCONF", b"ACK", b"0"]))
@@ -469,7 +468,7 @@ def test_a_replica_that_is_busy_loading_is_not_silent(start_node: StartServer) -
     # Long enough that the newlines below arrive in time, even on a busy machine.
     silence = round(scale_timeout(2))
     node = start_node(*DEBUG, *AT_ONCE, "--repl-timeout", str(silence))
-    with node.connect() as master:
+    with Client(node) as master:
         link = Link(node.address)
         link.fetch()
         link.sock.sendall(encode_request([b"REPLCONF", b"ACK", b"0"]))
@@ -500,7 +499,7 @@ def test_signs_of_life(start_node: StartServer) -> None:
 
 def test_a_backlog_that_nobody_wants(start_node: StartServer, start_oracle: StartServer) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--repl-backlog-ttl", "1")
-    with node.connect() as master:
+    with Client(node) as master:
         replica = follow(start_oracle, node)
         before = info(master)
         assert before["repl_backlog_active"] == "1"
@@ -512,7 +511,7 @@ def test_a_backlog_that_nobody_wants(start_node: StartServer, start_oracle: Star
         master("SET", "a", "1")
         assert info(master)["master_repl_offset"] == after["master_repl_offset"]
         other = follow(start_oracle, node)
-        with other.connect() as client:
+        with Client(other) as client:
             await_same(master, client)
 
 
@@ -521,7 +520,7 @@ def test_a_backlog_that_nobody_wants(start_node: StartServer, start_oracle: Star
 
 def test_wait(start_node: StartServer, start_oracle: StartServer) -> None:
     node = start_node(*DEBUG, *AT_ONCE)
-    with node.connect() as master, node.connect() as another:
+    with Client(node) as master, Client(node) as another:
         assert master("WAIT", 0, 0) == 0
         assert master("WAIT", 1, 10) == 0
         replica = follow(start_oracle, node)
@@ -562,7 +561,7 @@ def client_id(client: Client, command: bytes) -> bytes:
 def test_too_few_replicas(start_node: StartServer, start_oracle: StartServer) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--min-replicas-to-write", "1")
     refusal = Error(b"NOREPLICAS Not enough good replicas to write.")
-    with node.connect() as master:
+    with Client(node) as master:
         assert master("SET", "a", "1") == refusal
         assert master("MULTI") == OK
         assert master("SET", "a", "1") == refusal
@@ -597,7 +596,7 @@ def test_info_and_role(start_node: StartServer, start_oracle: StartServer) -> No
     node = start_node(*AT_ONCE)
     oracle = start_oracle(*AT_ONCE)
     replicas = [follow(start_oracle, server) for server in (node, oracle)]
-    with node.connect() as ours, oracle.connect() as theirs:
+    with Client(node) as ours, Client(oracle) as theirs:
         assert list(info(ours)) == list(info(theirs))
         ours("SET", "a", "1")
         for client, replica in zip((ours, theirs), replicas, strict=True):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.telemetry.catalogue import METRICS, PREFIX
+from sentrio.testing import SentinelProcess, ServerProcess, free_port, wait_until
+from tests.clusters import OURS, make_cluster
 from tests.conftest import StartServer
-from tests.formations import OURS, Cluster
-from tests.replicas import wait_for_link, wait_until
-from tests.scraping import Series, ask, find, run_exporter, scrape
-from tests.sentinels import Sentinel
-from tests.servers import Server, free_port, node_command, sentinel_command
-from tests.wire import Error
+from tests.replicas import wait_for_link
+from tests.scraping import Series, find, http_get, run_exporter, scrape
+from tests.servers import node_command, sentinel_command
+from tests.wire import Client, Error, call
 
 # Metrics about the exporter itself, or about features that Sentrio does not have.
 FOREIGN = (
@@ -39,8 +39,8 @@ def base(name: str) -> str:
     return name.removeprefix(PREFIX).removesuffix("_sum").removesuffix("_count")
 
 
-def test_off_unless_wanted(node: Server) -> None:
-    with node.connect() as client:
+def test_off_unless_wanted(node: ServerProcess) -> None:
+    with Client(node) as client:
         assert client("CONFIG", "GET", "metrics-*") == [
             *(b"metrics-port", b"0", b"metrics-bind", b"127.0.0.1 -::1")
         ]
@@ -49,27 +49,27 @@ def test_off_unless_wanted(node: Server) -> None:
 def test_the_port_moves(start_node: StartServer) -> None:
     first, second = free_port(), free_port()
     node = start_node("--metrics-port", str(first))
-    assert ask(first, "/readyz") == (200, "ok\n")
-    with node.connect() as client:
+    assert http_get(first, "/readyz") == (200, "ok\n")
+    with Client(node) as client:
         client("CONFIG", "SET", "metrics-port", second)
-        assert ask(second, "/healthz") == (200, "ok\n")
+        assert http_get(second, "/healthz") == (200, "ok\n")
         with pytest.raises(OSError, match="refused"):
-            ask(first, "/healthz")
+            http_get(first, "/healthz")
         # A port that is in use is refused, and the old one remains open.
         reply = client("CONFIG", "SET", "metrics-port", node.port)
         assert isinstance(reply, Error)
         assert b"Unable to listen for metrics" in reply.text
-        assert ask(second, "/healthz") == (200, "ok\n")
+        assert http_get(second, "/healthz") == (200, "ok\n")
         client("CONFIG", "SET", "metrics-port", 0)
         with pytest.raises(OSError, match="refused"):
-            ask(second, "/healthz")
+            http_get(second, "/healthz")
 
 
-def test_a_taken_port_stops_the_start(node: Server) -> None:
-    other = Server(node_command(), "--metrics-port", str(node.port), name="unlucky")
+def test_a_taken_port_stops_the_start(node: ServerProcess) -> None:
+    other = ServerProcess(node_command(), "--metrics-port", str(node.port), name="unlucky")
     try:
         other.launch()
-        assert other.await_end() == 1
+        assert other.wait_for_exit() == 1
         assert f"METRICS listening socket 127.0.0.1:{node.port}" in other.log
     finally:
         other.stop()
@@ -78,23 +78,23 @@ def test_a_taken_port_stops_the_start(node: Server) -> None:
 def test_ready_when_loaded(start_node: StartServer) -> None:
     port = free_port()
     node = start_node("--metrics-port", str(port), "--save", "3600 1")
-    with node.connect() as client:
+    with Client(node) as client:
         for number in range(300):
             client("SET", f"key:{number}", number)
     node.directives += ["--key-load-delay", "3000"]
-    with node.connect() as client:
+    with Client(node) as client:
         client.send("SHUTDOWN", "SAVE")
-    node.await_end()
+    node.wait_for_exit()
     node.launch()
     seen: list[tuple[int, str]] = []
 
     def is_ready() -> bool:
         try:
-            seen.append(ask(port, "/readyz"))
+            seen.append(http_get(port, "/readyz"))
         except OSError:
             return False
         if seen[-1][0] != 200:
-            assert ask(port, "/healthz") == (200, "ok\n")
+            assert http_get(port, "/healthz") == (200, "ok\n")
             assert find(scrape(port), "redis_loading_dump_file") in (0, 1)
         return seen[-1][0] == 200
 
@@ -106,10 +106,10 @@ def test_a_replica_is_ready_while_its_master_is_there(start_node: StartServer) -
     ports = free_port(), free_port()
     master = start_node("--metrics-port", str(ports[0]), "--repl-diskless-sync-delay", "0")
     replica = start_node("--metrics-port", str(ports[1]))
-    with replica.connect() as client:
+    with Client(replica) as client:
         client("REPLICAOF", "127.0.0.1", master.port)
         wait_for_link(client)
-    assert ask(ports[1], "/readyz") == (200, "ok\n")
+    assert http_get(ports[1], "/readyz") == (200, "ok\n")
     wait_until(
         lambda: find(scrape(ports[0]), "redis_connected_slaves") == 1, "a replica that is counted"
     )
@@ -125,20 +125,20 @@ def test_a_replica_is_ready_while_its_master_is_there(start_node: StartServer) -
     assert find(found, "redis_master_link_up", master_port=str(master.port)) == 1
     assert find(found, "redis_instance_info", role="slave") == 1
     master.stop()
-    wait_until(lambda: ask(ports[1], "/readyz")[0] == 503, "a replica that is not ready")
-    assert ask(ports[1], "/readyz")[1] == (
+    wait_until(lambda: http_get(ports[1], "/readyz")[0] == 503, "a replica that is not ready")
+    assert http_get(ports[1], "/readyz")[1] == (
         f"not ready: the master 127.0.0.1:{master.port} is not connected\n"
     )
-    assert ask(ports[1], "/healthz") == (200, "ok\n")
+    assert http_get(ports[1], "/healthz") == (200, "ok\n")
 
 
 def test_a_node_in_a_cluster_is_ready_while_that_is_up() -> None:
     port = free_port()
-    with Cluster([OURS] * 3, directives=["--cluster-require-full-coverage", "yes"]) as cluster:
-        cluster[0].do("CONFIG", "SET", "metrics-port", port)
-        assert ask(port, "/readyz") == (503, "not ready: cluster_state is fail\n")
+    with make_cluster([OURS] * 3, directives=["--cluster-require-full-coverage", "yes"]) as cluster:
+        call(cluster[0], "CONFIG", "SET", "metrics-port", port)
+        assert http_get(port, "/readyz") == (503, "not ready: cluster_state is fail\n")
         cluster.form(3)
-        assert ask(port, "/readyz") == (200, "ok\n")
+        assert http_get(port, "/readyz") == (200, "ok\n")
         found = scrape(port)
         assert find(found, "redis_cluster_state") == 1
         assert find(found, "redis_cluster_known_nodes") == 3
@@ -151,7 +151,7 @@ def test_exporter(start_node: StartServer) -> None:
     ports = free_port(), free_port()
     master = start_node("--metrics-port", str(ports[0]), "--repl-diskless-sync-delay", "0")
     replica = start_node("--metrics-port", str(ports[1]), "--appendonly", "yes")
-    with master.connect() as client, replica.connect() as other:
+    with Client(master) as client, Client(replica) as other:
         other("REPLICAOF", "127.0.0.1", master.port)
         wait_for_link(other)
         client("SET", "a", 1)
@@ -170,7 +170,7 @@ def test_exporter(start_node: StartServer) -> None:
         assert find(theirs, "redis_aof_enabled") == 1
 
 
-def test_exporter_finds_what_a_real_server_has(node: Server, oracle: Server) -> None:
+def test_exporter_finds_what_a_real_server_has(node: ServerProcess, oracle: ServerProcess) -> None:
     found: list[set[str]] = []
     for server in (node, oracle):
         with run_exporter(server.port) as exporter:
@@ -179,10 +179,10 @@ def test_exporter_finds_what_a_real_server_has(node: Server, oracle: Server) -> 
     assert theirs - {"redis_errors_total"} <= ours
 
 
-def test_exporter_of_a_sentinel(node: Server) -> None:
+def test_exporter_of_a_sentinel(node: ServerProcess) -> None:
     port = free_port()
     statements = (f"monitor shop 127.0.0.1 {node.port} 1",)
-    with Sentinel(sentinel_command(), statements, "--metrics-port", str(port)) as sentinel:
+    with SentinelProcess(sentinel_command(), statements, "--metrics-port", str(port)) as sentinel:
         wait_until(
             lambda: find(scrape(port), "redis_sentinel_master_status", master_name="shop") == 1,
             "a master that is well",
@@ -199,7 +199,7 @@ def test_exporter_of_a_sentinel(node: Server) -> None:
         assert {name for name, _ in theirs if not foreign(name)} <= {name for name, _ in ours}
 
 
-def compare_with_exporter(server: Server, port: int) -> dict[Series, float]:
+def compare_with_exporter(server: ServerProcess, port: int) -> dict[Series, float]:
     """Check that the node has all series of the exporter; return those of the exporter."""
     with run_exporter(
         server.port, "-check-single-keys", "db1=list", "-export-client-list"

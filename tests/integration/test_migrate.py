@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, free_port, scale_timeout, wait_until
 from tests.conftest import StartServer, require_oracle
 from tests.integration.test_master import fill
-from tests.replicas import digest, info, wait_for_equality, wait_for_link, wait_until
-from tests.servers import Server, free_port, node_command
+from tests.replicas import digest, info, wait_for_equality, wait_for_link
+from tests.servers import node_command
 from tests.wire import Argument, Client, Error, Null, Reply, Simple
 
 OK = Simple(b"OK")
@@ -19,13 +19,13 @@ DIRECTIVES = ["--enable-debug-command", "yes", "--notify-keyspace-events", "KEA"
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[dict[str, Server]]:
+def servers() -> Iterator[dict[str, ServerProcess]]:
     """Two nodes of ours and two redis-servers."""
     with (
-        Server(node_command(), *DIRECTIVES, name="node-a") as node_a,
-        Server(node_command(), *DIRECTIVES, name="node-b") as node_b,
-        Server(require_oracle(), *DIRECTIVES, name="oracle-a") as oracle_a,
-        Server(require_oracle(), *DIRECTIVES, name="oracle-b") as oracle_b,
+        ServerProcess(node_command(), *DIRECTIVES, name="node-a") as node_a,
+        ServerProcess(node_command(), *DIRECTIVES, name="node-b") as node_b,
+        ServerProcess(require_oracle(), *DIRECTIVES, name="oracle-a") as oracle_a,
+        ServerProcess(require_oracle(), *DIRECTIVES, name="oracle-b") as oracle_b,
     ):
         yield {
             "node": node_a,
@@ -77,7 +77,7 @@ MULTI | MIGRATE 127.0.0.1 1 z 0 1000 | EXEC
 """
 
 
-def words(line: str, target: Server) -> list[Argument]:
+def words(line: str, target: ServerProcess) -> list[Argument]:
     found: list[Argument] = []
     for word in line.split():
         if word == "@":
@@ -87,10 +87,10 @@ def words(line: str, target: Server) -> list[Argument]:
     return found
 
 
-def play(source: Server, target: Server) -> list[tuple[str, Reply]]:
+def play(source: ServerProcess, target: ServerProcess) -> list[tuple[str, Reply]]:
     """Send the script's requests; return all replies, the source's events, and both digests."""
     told: list[tuple[str, Reply]] = []
-    with source.connect() as here, target.connect() as there, source.connect() as listener:
+    with Client(source) as here, Client(target) as there, Client(source) as listener:
         here("FLUSHALL")
         there("FLUSHALL")
         listener("PSUBSCRIBE", "__keyevent@*:del", "__keyevent@*:expired")
@@ -117,7 +117,7 @@ def play(source: Server, target: Server) -> list[tuple[str, Reply]]:
 
 
 @pytest.mark.parametrize("target", ["node's target", "oracle's target"])
-def test_it_is_as_between_real_servers(servers: dict[str, Server], target: str) -> None:
+def test_it_is_as_between_real_servers(servers: dict[str, ServerProcess], target: str) -> None:
     expected = play(servers["oracle"], servers[target])
     found = play(servers["node"], servers[target])
     assert found == expected
@@ -125,9 +125,11 @@ def test_it_is_as_between_real_servers(servers: dict[str, Server], target: str) 
 
 @pytest.mark.parametrize("source", ["node", "oracle"])
 @pytest.mark.parametrize("target", ["node's target", "oracle's target"])
-def test_all_types_arrive_whole(servers: dict[str, Server], source: str, target: str) -> None:
+def test_all_types_arrive_whole(
+    servers: dict[str, ServerProcess], source: str, target: str
+) -> None:
     here, there = servers[source], servers[target]
-    with here.connect() as client, there.connect() as other:
+    with Client(here) as client, Client(there) as other:
         client("FLUSHALL")
         other("FLUSHALL")
         fill(client)
@@ -199,7 +201,7 @@ def waiting(client: Client) -> bool:
 
 def test_others_are_served_and_keys_under_way_are_not(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES)
-    with Target() as target, node.connect() as mover, node.connect() as other:
+    with Target() as target, Client(node) as mover, Client(node) as other:
         other("MSET", "a", 1, "b", 2, "c", 3)
         mover.send("MIGRATE", "127.0.0.1", target.port, "", 0, 60_000, "KEYS", "a", "b")
         mover.send("GET", "a")  # its own pipeline waits
@@ -207,7 +209,7 @@ def test_others_are_served_and_keys_under_way_are_not(start_node: StartServer) -
         read_until(link, b"\r\n")
         assert other("SET", "c", 4) == OK
         assert other("CLIENT", "UNBLOCK", mover_id(other, "migrate")) == 0
-        held = [node.connect() for _ in range(6)]
+        held = [Client(node) for _ in range(6)]
         held[0].send("GET", "a")
         held[1].send("SET", "b", "late")
         held[2].send("MSET", "c", 5, "b", "later")
@@ -251,7 +253,7 @@ def test_partial_success_and_a_target_that_falls_silent(
     start_node: StartServer, start_oracle: StartServer, kind: str, in_transaction: bool
 ) -> None:
     server = (start_node if kind == "node" else start_oracle)(*DIRECTIVES)
-    with Target() as target, server.connect() as mover:
+    with Target() as target, Client(server) as mover:
 
         def move(timeout: int, *options: Argument) -> None:
             if in_transaction:
@@ -290,7 +292,7 @@ def test_partial_success_and_a_target_that_falls_silent(
 
 def test_a_second_try_where_the_connection_was_an_old_one(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES)
-    with Target() as target, node.connect() as mover:
+    with Target() as target, Client(node) as mover:
         mover("MSET", "a", 1, "b", 2, "c", 3)
         mover.send("MIGRATE", "127.0.0.1", target.port, "a", 5, 5000)
         link = target.accept()
@@ -317,15 +319,15 @@ def test_a_client_that_has_gone_and_a_source_that_becomes_a_replica(
     start_node: StartServer,
 ) -> None:
     node = start_node(*DIRECTIVES)
-    with Target() as target, node.connect() as client:
+    with Target() as target, Client(node) as client:
         client("MSET", "a", 1, "b", 2)
-        with node.connect() as mover:
+        with Client(node) as mover:
             mover.send("MIGRATE", "127.0.0.1", target.port, "a", 0, 20_000)
             link = target.accept()
             read_until(link, b"\r\n")
         link.sendall(b"+OK\r\n+OK\r\n")
         wait_until(lambda: client("EXISTS", "a") == 0)
-        with node.connect() as mover:
+        with Client(node) as mover:
             mover.send("MIGRATE", "127.0.0.1", target.port, "b", 0, 20_000)
             read_until(link, b"\r\n")
             assert client("REPLICAOF", "127.0.0.1", free_port()) == OK
@@ -336,7 +338,7 @@ def test_a_client_that_has_gone_and_a_source_that_becomes_a_replica(
 
 def test_a_pause_puts_the_end_off(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES)
-    with Target() as target, node.connect() as client, node.connect() as mover:
+    with Target() as target, Client(node) as client, Client(node) as mover:
         client("MSET", "a", 1)
         mover.send("MIGRATE", "127.0.0.1", target.port, "a", 0, 20_000)
         link = target.accept()
@@ -356,7 +358,7 @@ def test_what_the_replica_and_the_log_file_are_told(start_node: StartServer) -> 
     node = start_node(*DIRECTIVES, "--appendonly", "yes", "--appendfsync", "always")
     replica = start_node(*DIRECTIVES, "--replicaof", "127.0.0.1", str(node.port))
     target = start_node(*DIRECTIVES)
-    with node.connect() as client, replica.connect() as other, target.connect() as there:
+    with Client(node) as client, Client(replica) as other, Client(target) as there:
         wait_for_link(other)
         for n in range(300):
             client("SET", f"key:{n}", n)
@@ -381,5 +383,5 @@ def test_what_the_replica_and_the_log_file_are_told(start_node: StartServer) -> 
     assert log.count(b"\r\nDEL\r\n") == 2
     assert b"MIGRATE" not in log
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert digest(client) == left

@@ -8,9 +8,9 @@ import time
 
 import pytest
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import Traffic, info, wait_for_equality, wait_for_link, wait_until
-from tests.servers import Server
+from tests.replicas import Traffic, info, wait_for_equality, wait_for_link
 from tests.wire import Client, Closed, Error
 
 LEAST = 200
@@ -23,7 +23,7 @@ class Writer:
     increments a counter, which must never return the same value again.
     """
 
-    def __init__(self, servers: list[Server]) -> None:
+    def __init__(self, servers: list[ServerProcess]) -> None:
         self._servers = servers
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -60,7 +60,7 @@ class Writer:
         while not self._stop.is_set():
             try:
                 if client is None:
-                    client = self._servers[place].connect(timeout=30)
+                    client = Client(self._servers[place], timeout=30)
                 number += 1
                 reply = client("SADD", "members", number)
                 if reply == 1:
@@ -98,19 +98,19 @@ class Writer:
 
 
 @pytest.fixture
-def pair(start_oracle: StartServer, start_node: StartServer) -> tuple[Server, Server]:
+def pair(start_oracle: StartServer, start_node: StartServer) -> tuple[ServerProcess, ServerProcess]:
     """A redis-server with data of all types, and an empty node."""
     quick = ("--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes")
     redis, sentrio = start_oracle(*quick), start_node(*quick)
-    with redis.connect() as client:
+    with Client(redis) as client:
         client("SELECT", 3)
         Traffic(client, 7).run(2000)
     return redis, sentrio
 
 
-def hand_over(old: Server, new: Server) -> None:
+def hand_over(old: ServerProcess, new: ServerProcess) -> None:
     """Do the two steps of the page: replicate, then FAILOVER."""
-    with old.connect() as master, new.connect() as replica:
+    with Client(old) as master, Client(new) as replica:
         if info(replica, "replication")["role"] == "master":
             assert not isinstance(replica("REPLICAOF", "127.0.0.1", old.port), Error)
         wait_for_link(replica)
@@ -123,7 +123,7 @@ def hand_over(old: Server, new: Server) -> None:
         wait_for_link(master)
 
 
-def test_there_and_back_while_somebody_writes(pair: tuple[Server, Server]) -> None:
+def test_there_and_back_while_somebody_writes(pair: tuple[ServerProcess, ServerProcess]) -> None:
     redis, sentrio = pair
     with Writer([redis, sentrio]) as writer:
         writer.await_more()
@@ -133,7 +133,7 @@ def test_there_and_back_while_somebody_writes(pair: tuple[Server, Server]) -> No
         hand_over(sentrio, redis)
         writer.await_more()
         assert writer.moves > moves > 0
-    with redis.connect() as client, sentrio.connect() as other:
+    with Client(redis) as client, Client(sentrio) as other:
         wait_for_equality(client, other)  # keys may expire meanwhile
         writer.check(client)
         # The client has noticed no more than a pause.

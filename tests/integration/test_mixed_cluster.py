@@ -12,33 +12,42 @@ import pytest
 from click.testing import CliRunner
 
 from sentrio.cluster.operator.tool.commands import cluster as tool
-from sentrio.node.protocol.slots import SLOTS
-from sentrio.testing import scale_timeout
+from sentrio.node.protocol.slots import SLOTS, find_ranges
+from sentrio.testing import Cluster, ClusterNode, scale_timeout
+from sentrio.testing.cluster import summarize_topology
+from sentrio.testing.waiting import TIMEOUT
+from tests.clusters import (
+    NODE_TIMEOUT,
+    OURS,
+    REAL,
+    ask_owner,
+    connected,
+    make_cluster,
+)
 from tests.conftest import require_oracle
-from tests.formations import LIMIT, NODE_TIMEOUT, OURS, REAL, Cluster, ClusterNode, connected
-from tests.wire import OK, PONG, Error, Reply, render
+from tests.servers import node_command
+from tests.wire import OK, PONG, Client, Error, Reply, ask, call, render
 
 
 @pytest.fixture(scope="module")
 def mixed() -> Iterator[Cluster]:
     """Masters: ours, redis-server, ours. The first has a redis-server replica, the second ours."""
-    with Cluster([OURS, REAL, OURS, OURS, REAL], require_oracle()) as cluster:
+    with make_cluster([OURS, REAL, OURS, OURS, REAL], require_oracle()) as cluster:
         yield cluster.form(3, {3: 1, 4: 0})
 
 
 def free_slot(node: ClusterNode) -> int:
     """Return a slot of the node that has no keys."""
-    for word in node.myself().slots:
-        first, _, last = word.partition("-")
-        for slot in range(int(first), int(last or first) + 1):
-            if node.do("CLUSTER", "COUNTKEYSINSLOT", slot) == 0:
+    for first, last in find_ranges(node.myself().slots):
+        for slot in range(first, last + 1):
+            if call(node, "CLUSTER", "COUNTKEYSINSLOT", slot) == 0:
                 return slot
     raise LookupError
 
 
 def key_in(slot: int, node: ClusterNode) -> str:
     """Return a key that belongs to the slot."""
-    with node.connect() as client:
+    with Client(node) as client:
         requests = [[b"CLUSTER", b"KEYSLOT", b"k%d" % i] for i in range(200000)]
         for start in range(0, len(requests), 5000):
             replies = client.pipeline(requests[start : start + 5000])
@@ -49,10 +58,10 @@ def key_in(slot: int, node: ClusterNode) -> str:
 
 def assign(cluster: Cluster, slot: int, source: ClusterNode, target: ClusterNode) -> None:
     """Assign a slot without keys to another master."""
-    target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
-    source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
-    target.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
-    source.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
+    call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+    call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+    call(target, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
+    call(source, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
 
 
 def without_offsets(reply: Reply) -> str:
@@ -65,20 +74,20 @@ def without_offsets(reply: Reply) -> str:
 
 
 def test_all_tell_the_same(mixed: Cluster) -> None:
-    mixed.await_agreement()
+    mixed.wait_for_agreement()
     for what in ("SLOTS", "SHARDS"):
-        mixed.wait(
+        mixed.wait_until(
             lambda what=what: (
-                len({without_offsets(node.do("CLUSTER", what)) for node in mixed.nodes}) == 1
+                len({without_offsets(call(node, "CLUSTER", what)) for node in mixed.nodes}) == 1
             ),
             f"the same {what} everywhere",
         )
     for node in mixed.nodes:
-        mixed.wait(
-            lambda node=node: len(node.do("CLUSTER", "LINKS")) == 2 * 4,
+        mixed.wait_until(
+            lambda node=node: len(call(node, "CLUSTER", "LINKS")) == 2 * 4,
             "a link in each direction to every other node",
         )
-        with node.connect() as client:
+        with Client(node) as client:
             info = client("INFO", "clients", "memory", "cluster", "server")
             assert isinstance(info, bytes)
             assert b"cluster_connections:8" in info
@@ -91,7 +100,7 @@ def test_all_tell_the_same(mixed: Cluster) -> None:
             listed = client("CLIENT", "LIST", "ID", number)
             assert isinstance(listed, bytes)
             assert b" flags=r " in listed
-        assert node.fields()["cluster_size"] == "3"
+        assert node.cluster_info()["cluster_size"] == "3"
 
 
 def test_messages_reach_all_nodes(mixed: Cluster) -> None:
@@ -100,7 +109,7 @@ def test_messages_reach_all_nodes(mixed: Cluster) -> None:
             assert listener("SUBSCRIBE", "news")
         for node in mixed.nodes:
             text = node.name.encode()
-            node.do("PUBLISH", "news", text)
+            call(node, "PUBLISH", "news", text)
             for listener in listeners:
                 assert listener.read() == [b"message", b"news", text]
 
@@ -114,7 +123,7 @@ def test_shard_messages_reach_the_shard(mixed: Cluster) -> None:
                 assert listener("SSUBSCRIBE", channel) == [b"ssubscribe", channel, 1]
             for node in (master, replica):
                 text = node.name.encode()
-                assert node.do("SPUBLISH", channel, text) == 1
+                assert call(node, "SPUBLISH", channel, text) == 1
                 for listener in listeners:
                     assert listener.read() == [b"smessage", channel, text]
 
@@ -127,16 +136,18 @@ def test_a_slot_that_moves_takes_clients_along(mixed: Cluster) -> None:
         with connected(source, source, target) as (listener, waiter, other):
             assert listener("SSUBSCRIBE", key) == [b"ssubscribe", key, 1]
             waiter.send("BLPOP", key, 0)
-            mixed.wait(lambda source=source: b"blocked_clients:1" in bytes_of(source), "the wait")
+            mixed.wait_until(
+                lambda source=source: b"blocked_clients:1" in bytes_of(source), "the wait"
+            )
             assign(mixed, slot, source, target)
             assert listener.read() == [b"sunsubscribe", key, 0]
             assert waiter.read() == Error(b"MOVED %d 127.0.0.1:%d" % (slot, target.port))
             assert other("SSUBSCRIBE", key) == [b"ssubscribe", key, 1]
-    mixed.await_agreement()
+    mixed.wait_for_agreement()
 
 
 def bytes_of(node: ClusterNode) -> bytes:
-    info = node.do("INFO", "clients")
+    info = call(node, "INFO", "clients")
     assert isinstance(info, bytes)
     return info
 
@@ -149,13 +160,13 @@ def test_keys_that_an_old_target_cannot_read_are_named(
     mixed: Cluster, tmp_path: Path, write: str, kind: str, is_foreseen: bool
 ) -> None:
     ours, old = mixed.nodes[:2]
-    ours.do(*write.split())  # slot 3300
+    call(ours, *write.split())  # slot 3300
     words = ["reshard", f"127.0.0.1:{ours.port}", "--to", old.id, "--slots", "3300-3300", "--yes"]
     result = CliRunner().invoke(tool, words, env={"XDG_STATE_HOME": str(tmp_path)})
-    is_open = "->-" in render(ours.do("CLUSTER", "NODES"))
+    is_open = "->-" in render(call(ours, "CLUSTER", "NODES"))
     for node in (ours, old):
-        node.do("CLUSTER", "SETSLOT", 3300, "STABLE")
-    assert ours.do("DEL", "b") == 1
+        call(node, "CLUSTER", "SETSLOT", 3300, "STABLE")
+    assert call(ours, "DEL", "b") == 1
     assert result.exit_code
     assert f"'b' ({kind})" in " ".join(result.output.split())
     assert is_open is not is_foreseen
@@ -171,7 +182,7 @@ def test_slots_move_under_load(mixed: Cluster) -> None:
     failures: list[str] = []
 
     def count() -> None:
-        clients = {node.port: node.connect() for node in mixed.nodes[:3]}
+        clients = {node.port: Client(node) for node in mixed.nodes[:3]}
         port = mixed[0].port
         while not ended.is_set():
             for key in keys:
@@ -200,21 +211,21 @@ def test_slots_move_under_load(mixed: Cluster) -> None:
     try:
         path = [mixed[0], mixed[1], mixed[2], mixed[1], mixed[0]]
         for source, target in pairwise(path):
-            target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
-            source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
-            while found := source.do("CLUSTER", "GETKEYSINSLOT", slot, 7):
+            call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+            call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+            while found := call(source, "CLUSTER", "GETKEYSINSLOT", slot, 7):
                 assert isinstance(found, list)
                 names = [name for name in found if isinstance(name, bytes)]
-                source.do(*("MIGRATE", "127.0.0.1", target.port, "", 0, 5000, "KEYS"), *names)
-            target.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
-            source.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
+                call(source, *("MIGRATE", "127.0.0.1", target.port, "", 0, 5000, "KEYS"), *names)
+            call(target, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
+            call(source, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
     finally:
         ended.set()
-        thread.join(scale_timeout(LIMIT))
+        thread.join(scale_timeout(TIMEOUT))
     assert not failures
-    mixed.await_agreement()
+    mixed.wait_for_agreement()
     for key in keys:
-        assert mixed.call(key, "GETDEL", key) == b"%d" % counts[key]
+        assert ask_owner(mixed, key, "GETDEL", key) == b"%d" % counts[key]
 
 
 def test_keys_of_a_slot_that_was_taken_are_deleted(mixed: Cluster) -> None:
@@ -223,38 +234,38 @@ def test_keys_of_a_slot_that_was_taken_are_deleted(mixed: Cluster) -> None:
     # claimant, because it cannot tell a new claim from an old one.
     for loser, winner, slot in ((mixed[0], mixed[1], 5000), (mixed[1], mixed[0], 10000)):
         key = key_in(slot, loser)
-        assert loser.do("SET", key, "stranded") == OK
-        winner.do("CLUSTER", "SETSLOT", slot, "IMPORTING", loser.id)
-        winner.do("CLUSTER", "SETSLOT", slot, "NODE", winner.id)
-        mixed.wait(
-            lambda loser=loser, slot=slot: loser.do("CLUSTER", "COUNTKEYSINSLOT", slot) == 0,
+        assert call(loser, "SET", key, "stranded") == OK
+        call(winner, "CLUSTER", "SETSLOT", slot, "IMPORTING", loser.id)
+        call(winner, "CLUSTER", "SETSLOT", slot, "NODE", winner.id)
+        mixed.wait_until(
+            lambda loser=loser, slot=slot: call(loser, "CLUSTER", "COUNTKEYSINSLOT", slot) == 0,
             "the keys' end",
         )
-        assert loser.ask("GET", key) == Error(b"MOVED %d 127.0.0.1:%d" % (slot, winner.port))
-        if loser.kind == OURS:  # redis-server 7.0 does not replicate these deletions
-            mixed.wait(
-                lambda slot=slot: mixed[4].do("CLUSTER", "COUNTKEYSINSLOT", slot) == 0,
+        assert ask(loser, "GET", key) == Error(b"MOVED %d 127.0.0.1:%d" % (slot, winner.port))
+        if loser.is_ours:  # redis-server 7.0 does not replicate these deletions
+            mixed.wait_until(
+                lambda slot=slot: call(mixed[4], "CLUSTER", "COUNTKEYSINSLOT", slot) == 0,
                 "the keys' end on the replica",
             )
-    mixed.await_agreement()
+    mixed.wait_for_agreement()
 
 
 def test_links_that_hold_too_much_are_freed(mixed: Cluster) -> None:
     """A node that does not read its packets loses the link at `cluster-link-sendbuf-limit`."""
-    mixed[0].do("CONFIG", "SET", "cluster-link-sendbuf-limit", 2_000_000)
-    mixed[1].process_stopped(True)
+    call(mixed[0], "CONFIG", "SET", "cluster-link-sendbuf-limit", 2_000_000)
+    mixed[1].pause()
     try:
-        with mixed[0].connect() as client:
+        with Client(mixed[0]) as client:
             for _ in range(60):
                 client("PUBLISH", "large", b"x" * 200_000)
         field = "total_cluster_links_buffer_limit_exceeded"
-        mixed.wait(lambda: mixed[0].fields()[field] != "0", "a link's end")
+        mixed.wait_until(lambda: mixed[0].cluster_info()[field] != "0", "a link's end")
         assert "exceeded memory limit" in mixed[0].log
     finally:
-        mixed[1].process_stopped(False)
-        mixed[0].do("CONFIG", "SET", "cluster-link-sendbuf-limit", 0)
-    mixed.wait(lambda: mixed[1].ask("PING") == PONG, "an answer")
-    mixed.await_agreement()
+        mixed[1].resume()
+        call(mixed[0], "CONFIG", "SET", "cluster-link-sendbuf-limit", 0)
+    mixed.wait_until(lambda: ask(mixed[1], "PING") == PONG, "an answer")
+    mixed.wait_for_agreement()
 
 
 @pytest.mark.parametrize("sender", [0, 1], ids=[OURS, REAL])
@@ -265,7 +276,7 @@ def test_links_show_what_waits(mixed: Cluster, sender: int) -> None:
 
     def waiting() -> dict[bytes, int]:
         """Return the allocated bytes of each link from the sender, by node."""
-        reply = node.do("CLUSTER", "LINKS")
+        reply = call(node, "CLUSTER", "LINKS")
         assert isinstance(reply, list)
         found = {}
         for link in reply:
@@ -279,12 +290,12 @@ def test_links_show_what_waits(mixed: Cluster, sender: int) -> None:
                 found[peer] = allocated
         return found
 
-    mixed.wait(lambda: len(waiting()) == 4, "all links")
+    mixed.wait_until(lambda: len(waiting()) == 4, "all links")
     # After half of this time without an answer, the sender replaces the link by an empty one.
-    node.do("CONFIG", "SET", "cluster-node-timeout", 60_000)
-    other.process_stopped(True)
+    call(node, "CONFIG", "SET", "cluster-node-timeout", 60_000)
+    other.pause()
     try:
-        with node.connect() as client:
+        with Client(node) as client:
             # The system's buffers take the first 3 to 10 MB, and may take more at any time.
             size = 0
             for _ in range(60):
@@ -293,74 +304,78 @@ def test_links_show_what_waits(mixed: Cluster, sender: int) -> None:
                     break
             assert 4_000_000 < size < 20_000_000
     finally:
-        other.process_stopped(False)
-        node.do("CONFIG", "SET", "cluster-node-timeout", NODE_TIMEOUT)
-    mixed.wait(lambda: len(waiting()) == 4 and max(waiting().values()) < 1000, "empty links")
-    mixed.await_agreement()
+        other.resume()
+        call(node, "CONFIG", "SET", "cluster-node-timeout", NODE_TIMEOUT)
+    mixed.wait_until(lambda: len(waiting()) == 4 and max(waiting().values()) < 1000, "empty links")
+    mixed.wait_for_agreement()
 
 
 def test_names_and_addresses_are_told(mixed: Cluster) -> None:
     # A 7.0 node supports host names, but announces that only when it has one itself.
     for node in mixed.nodes:
-        node.do("CONFIG", "SET", "cluster-announce-hostname", f"{node.name}.example")
-    mixed[2].do("CONFIG", "SET", "cluster-announce-human-nodename", "third")
-    mixed.wait(
+        call(node, "CONFIG", "SET", "cluster-announce-hostname", f"{node.name}.example")
+    call(mixed[2], "CONFIG", "SET", "cluster-announce-human-nodename", "third")
+    mixed.wait_until(
         lambda: all(
-            row.address.endswith(f",{mixed.by_port(row.port).name}.example")
+            row.hostname == f"{mixed.node_at(row.port).name}.example"
             for node in mixed.nodes
-            for row in node.rows().values()
+            for row in node.view().lines.values()
         ),
         "everybody's knowing the hosts",
     )
     port = mixed[2].port
-    mixed[2].do("CONFIG", "SET", "cluster-announce-port", 7777)
+    call(mixed[2], "CONFIG", "SET", "cluster-announce-port", 7777)
     for node in mixed.nodes:
-        mixed.wait(lambda node=node: node.rows()[mixed[2].id].port == 7777, "the announced port")
-    mixed[2].do("CONFIG", "SET", "cluster-announce-port", 0)
+        mixed.wait_until(
+            lambda node=node: node.view().lines[mixed[2].id].port == 7777, "the announced port"
+        )
+    call(mixed[2], "CONFIG", "SET", "cluster-announce-port", 0)
     for node in mixed.nodes:
-        mixed.wait(lambda node=node: node.rows()[mixed[2].id].port == port, "the real port")
+        mixed.wait_until(
+            lambda node=node: node.view().lines[mixed[2].id].port == port, "the real port"
+        )
     # For clients that connect through a TLS proxy. 7.0 does not report this port.
     for tls_port in (7443, 0):
-        mixed[2].do("CONFIG", "SET", "cluster-announce-tls-port", tls_port)
+        call(mixed[2], "CONFIG", "SET", "cluster-announce-tls-port", tls_port)
         for node in (mixed[0], mixed[3]):
-            mixed.wait(
+            mixed.wait_until(
                 lambda node=node, tls_port=tls_port: (
-                    render(node.do("CLUSTER", "SHARDS")).count(f"'tls-port', {tls_port}")
+                    render(call(node, "CLUSTER", "SHARDS")).count(f"'tls-port', {tls_port}")
                     == (tls_port != 0)
                 ),
                 "the announced port with TLS",
             )
     for node in mixed.nodes:
-        node.do("CONFIG", "SET", "cluster-announce-hostname", "")
+        call(node, "CONFIG", "SET", "cluster-announce-hostname", "")
     # A 7.0 node without a host name announces nothing about host names.
     for node in (mixed[0], mixed[2], mixed[3]):
-        mixed.wait(lambda node=node: b"ours-0.example" not in rows_of(node), "namelessness")
+        mixed.wait_until(lambda node=node: b"node-1.example" not in rows_of(node), "namelessness")
 
 
 def rows_of(node: ClusterNode) -> bytes:
-    rows = node.do("CLUSTER", "NODES")
+    rows = call(node, "CLUSTER", "NODES")
     assert isinstance(rows, bytes)
     return rows
 
 
 def test_a_node_is_forgotten_by_all_of_ours(mixed: Cluster) -> None:
     """CLUSTER FORGET spreads to nodes that support this (7.2); each 7.0 node needs the command."""
-    guest = mixed.add(OURS)
+    guest = mixed.add(node_command())
     mixed.meet(guest)
-    mixed.await_members(6)
+    mixed.wait_for_members(6)
     name = guest.id
     guest.kill()
     mixed.nodes.remove(guest)
     guest.stop()
-    mixed[0].do("CLUSTER", "FORGET", name)
+    call(mixed[0], "CLUSTER", "FORGET", name)
     for node in (mixed[0], mixed[2], mixed[3]):
-        mixed.wait(lambda node=node: name not in node.rows(), "forgetting")
+        mixed.wait_until(lambda node=node: name not in node.view().lines, "forgetting")
     for node in (mixed[1], mixed[4]):
-        node.do("CLUSTER", "FORGET", name)
+        call(node, "CLUSTER", "FORGET", name)
     for node in (mixed[0], mixed[2]):
-        assert node.do("CLUSTER", "FORGET", name) == OK
-    mixed.await_members(5)
-    mixed.await_agreement()
+        assert call(node, "CLUSTER", "FORGET", name) == OK
+    mixed.wait_for_members(5)
+    mixed.wait_for_agreement()
 
 
 def test_a_dead_node_is_reported(mixed: Cluster) -> None:
@@ -369,37 +384,34 @@ def test_a_dead_node_is_reported(mixed: Cluster) -> None:
         name = victim.id
         others = [node for node in mixed.nodes if node is not victim]
         victim.kill()
-        mixed.wait(
+        mixed.wait_until(
             lambda name=name: any(
-                node.do("CLUSTER", "COUNT-FAILURE-REPORTS", name) for node in mixed.nodes[:3]
+                call(node, "CLUSTER", "COUNT-FAILURE-REPORTS", name) for node in mixed.nodes[:3]
             ),
             "a report",
         )
         for node in others:
-            mixed.wait(lambda node=node, name=name: "fail" in node.rows()[name].flags, "FAIL")
-        victim.launch()
-        victim.await_ready()
-        mixed.await_agreement()
-        mixed.await_synchronized(victim)
+            mixed.wait_until(
+                lambda node=node, name=name: "fail" in node.view().lines[name].flags, "FAIL"
+            )
+        victim.start()
+        mixed.wait_for_agreement()
+        victim.wait_until_synchronized()
 
 
 def test_restart_keeps_all_that_is_known(mixed: Cluster) -> None:
     before = {node.name: node.id for node in mixed.nodes}
     # No replica may be promoted, however long a restart takes.
     for node in mixed.nodes:
-        node.do("CONFIG", "SET", "cluster-node-timeout", 60_000)
-    mixed.await_agreement()
-    facts = sorted(row.fact for row in mixed[0].rows().values())
+        call(node, "CONFIG", "SET", "cluster-node-timeout", 60_000)
+    mixed.wait_for_agreement()
+    facts = summarize_topology(mixed[0].view())
     for node in (mixed[0], mixed[3]):
         # A restart uses the directives of the command line, not those of CONFIG SET.
         node.directives += ["--cluster-node-timeout", "60000"]
         node.restart()
-    mixed.await_agreement()
+    mixed.wait_for_agreement()
     assert {node.name: node.id for node in mixed.nodes} == before
-    assert sorted(row.fact for row in mixed[0].rows().values()) == facts
-    total = sum(
-        int(last or first) - int(first) + 1
-        for row in mixed[3].rows().values()
-        for first, _, last in (word.partition("-") for word in row.slots)
-    )
+    assert summarize_topology(mixed[0].view()) == facts
+    total = sum(row.slots.bit_count() for row in mixed[3].view().lines.values())
     assert total == SLOTS

@@ -6,9 +6,9 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import wait_for_link, wait_until
-from tests.servers import Server
+from tests.replicas import wait_for_link
 from tests.wire import Client
 
 # By section, because RedisInsight looks for each field in its section.
@@ -68,10 +68,10 @@ def read(client: Client) -> dict[str, dict[str, str]]:
 
 
 @pytest.fixture
-def replica(node: Server, start_node: StartServer) -> Server:
+def replica(node: ServerProcess, start_node: StartServer) -> ServerProcess:
     """A replica with an append-only file, which has all fields that the tools read."""
     server = start_node("--appendonly", "yes")
-    with server.connect() as client:
+    with Client(server) as client:
         client("REPLICAOF", "127.0.0.1", node.port)
         wait_for_link(client)
         # The full resync starts a new append-only file.
@@ -79,8 +79,8 @@ def replica(node: Server, start_node: StartServer) -> Server:
     return server
 
 
-def test_all_that_is_read_is_there(replica: Server) -> None:
-    with replica.connect() as client:
+def test_all_that_is_read_is_there(replica: ServerProcess) -> None:
+    with Client(replica) as client:
         sections = read(client)
     for title, wanted in REDIS_INSIGHT.items():
         assert wanted <= {*sections[title]}, title
@@ -92,8 +92,8 @@ def test_all_that_is_read_is_there(replica: Server) -> None:
             float(fields[name])
 
 
-def test_commands_and_databases_are_as_they_are_parsed(node: Server) -> None:
-    with node.connect() as client:
+def test_commands_and_databases_are_as_they_are_parsed(node: ServerProcess) -> None:
+    with Client(node) as client:
         client("SET", "key", "value", "EX", 100)
         text = client("INFO", "commandstats", "keyspace")
     assert isinstance(text, bytes)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.replicas import wait_until
-from tests.servers import Server, free_port, node_command, sentinel_command
+from sentrio.testing import ServerProcess, free_port, wait_until
+from tests.servers import node_command, sentinel_command
 from tests.wire import OK, Client, Error
 
 APART = ("unshare", "--map-root-user", "--mount")
@@ -30,7 +30,7 @@ def _namespaces() -> None:
         pytest.skip("needs unshare (util-linux) and the right to make mount namespaces")
 
 
-def mount(server: Server, file: Path, content: str, how: str = BIND) -> Path:
+def mount(server: ServerProcess, file: Path, content: str, how: str = BIND) -> Path:
     """Mount a file with ``content`` at ``file`` for the server; return the file's path outside."""
     file.parent.mkdir(parents=True, exist_ok=True)
     file.touch()
@@ -43,11 +43,11 @@ def mount(server: Server, file: Path, content: str, how: str = BIND) -> Path:
 
 
 def test_config_rewrite_of_a_file_that_is_a_mount() -> None:
-    server = Server(node_command())
+    server = ServerProcess(node_command())
     path = server.folder / "etc" / "redis.conf"
     server.command.append(str(path))
     outside = mount(server, path, "# ours\nmaxclients 100\n")
-    with server, server.connect() as client:
+    with server, Client(server) as client:
         assert client("CONFIG", "SET", "maxclients", 99) == OK
         assert client("CONFIG", "REWRITE") == OK
         assert outside.read_text().startswith("# ours\nmaxclients 99\n")
@@ -56,19 +56,20 @@ def test_config_rewrite_of_a_file_that_is_a_mount() -> None:
 
 @pytest.mark.parametrize("how", [BIND, FROZEN], ids=["mount", "frozen"])
 def test_the_state_of_a_cluster_in_a_file_that_cannot_be_replaced(how: str) -> None:
-    server = Server(node_command(), "--cluster-enabled", "yes", "--cluster-port", str(free_port()))
+    server = ServerProcess(
+        node_command(), "--cluster-enabled", "yes", "--cluster-port", str(free_port())
+    )
     server.directives += ["--cluster-config-file", "etc/nodes.conf"]
     outside = mount(server, server.folder / "etc" / "nodes.conf", "", how)
     with server:
-        with server.connect() as client:
+        with Client(server) as client:
             myself = client("CLUSTER", "MYID")
             assert client("CLUSTER", "ADDSLOTS", 1, 2, 3) == OK
             assert client("CLUSTER", "BUMPEPOCH") != OK
         wait_until(lambda: " 1-3\n" in outside.read_text())
         server.kill()
-        server.launch()
-        server.await_ready()
-        with server.connect() as client:
+        server.start()
+        with Client(server) as client:
             assert client("CLUSTER", "MYID") == myself
             assert b"cluster_slots_assigned:3" in bytes(client("CLUSTER", "INFO"))  # type: ignore[arg-type]
 
@@ -80,11 +81,11 @@ def vote(client: Client) -> object:
 
 @pytest.mark.parametrize("how", [BIND, FROZEN, FULL], ids=["mount", "frozen", "full"])
 def test_a_sentinel_whose_file_cannot_be_replaced_remembers_its_vote(how: str) -> None:
-    server = Server(sentinel_command(), name="sentinel")
+    server = ServerProcess(sentinel_command(), name="sentinel")
     path = server.folder / "etc" / "sentinel.conf"
     server.command.append(str(path))
     outside = mount(server, path, "sentinel monitor m 127.0.0.1 1 1\n", how)
-    with server, server.connect() as client:
+    with server, Client(server) as client:
         assert vote(client) == [0, CANDIDATE.encode(), 7]
         inside = Path(f"/proc/{server.pid}/root{path}")
         assert "sentinel leader-epoch m 7\n" in inside.read_text()
@@ -93,36 +94,34 @@ def test_a_sentinel_whose_file_cannot_be_replaced_remembers_its_vote(how: str) -
 
 
 def test_the_manifest_of_the_log_as_a_mount() -> None:
-    server = Server(node_command(), "--appendonly", "yes")
+    server = ServerProcess(node_command(), "--appendonly", "yes")
     with server:
-        with server.connect() as client:
+        with Client(server) as client:
             assert client("SET", "a", 1) == OK
         server.kill()
         manifest = server.folder / "appendonlydir" / "appendonly.aof.manifest"
         mount(server, manifest, manifest.read_text())
-        server.launch()
-        server.await_ready()
-        with server.connect() as client:
+        server.start()
+        with Client(server) as client:
             client("BGREWRITEAOF")
             wait_until(lambda: "Background AOF rewrite finished successfully" in server.log)
             assert client("SET", "b", 2) == OK
         server.restart()
-        with server.connect() as client:
+        with Client(server) as client:
             assert client("MGET", "a", "b") == [b"1", b"2"]
 
 
 def test_a_snapshot_that_is_a_mount_is_not_overwritten() -> None:
-    server = Server(node_command(), "--save", "900 1")
-    with server, server.connect() as client:
+    server = ServerProcess(node_command(), "--save", "900 1")
+    with server, Client(server) as client:
         assert client("SAVE") == OK
         server.kill()
         snapshot = server.folder / "dump.rdb"
         outside = mount(server, snapshot, "")
         outside.write_bytes(snapshot.read_bytes())
         before = outside.read_bytes()
-        server.launch()
-        server.await_ready()
-        with server.connect() as again:
+        server.start()
+        with Client(server) as again:
             assert isinstance(again("SAVE"), Error)
             assert outside.read_bytes() == before
             assert "mount its folder instead" in server.log

@@ -5,15 +5,15 @@ from __future__ import annotations
 import grp
 import os
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import info, wait_for_link, wait_until
-from tests.servers import Server
+from tests.replicas import info, wait_for_link
 from tests.wire import OK, Client, Error, Map, Simple, render
 
 
 def test_a_cancelled_save_leaves_the_previous_snapshot(start_node: StartServer) -> None:
     node = start_node("--save", "3600 1")
-    with node.connect() as client:
+    with Client(node) as client:
         client("SET", "key", "old")
         client("SAVE")
         before = (node.folder / "dump.rdb").read_bytes()
@@ -31,8 +31,8 @@ def test_a_failover_redirects_clients_that_can_follow(start_node: StartServer) -
     master = start_node("--repl-diskless-sync-delay", "0")
     replica = start_node("--replicaof", *map(str, master.address))
     redirect = Error(b"REDIRECT 127.0.0.1:%d" % replica.port)
-    with master.connect() as admin, master.connect() as blocked, master.connect() as queued:
-        with replica.connect() as client:
+    with Client(master) as admin, Client(master) as blocked, Client(master) as queued:
+        with Client(replica) as client:
             wait_for_link(client)
         for client in (blocked, queued):
             client("CLIENT", "CAPA", "redirect")
@@ -47,14 +47,14 @@ def test_a_failover_redirects_clients_that_can_follow(start_node: StartServer) -
         assert admin("CLIENT", "KILL", "CAPA", "r") == 2
 
 
-def test_the_availability_zone(node: Server) -> None:
-    with node.connect(3) as client:
+def test_the_availability_zone(node: ServerProcess) -> None:
+    with Client(node, 3) as client:
         for zone in ("eu-1a", ""):
             client("CONFIG", "SET", "availability-zone", zone)
             hello = client("HELLO")
             assert isinstance(hello, Map)
             assert dict(hello.pairs).get(b"availability_zone") == (zone.encode() or None)
-            with node.connect() as other:
+            with Client(node) as other:
                 assert info(other, "server").get("availability_zone") == (zone or None)
 
 
@@ -68,7 +68,7 @@ def test_the_size_of_entries_in_the_slow_log(start_node: StartServer) -> None:
         *("--slowlog-log-slower-than", "0"),
         *("--slowlog-entry-max-argc", "3", "--slowlog-entry-max-string-len", "4"),
     )
-    with node.connect() as client:
+    with Client(node) as client:
         client("MGET", "longer", "b", "c")
         entries = client("SLOWLOG", "GET", 1)
     assert isinstance(entries, list)

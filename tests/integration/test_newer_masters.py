@@ -10,41 +10,42 @@ from click.testing import CliRunner
 from sentrio.cluster.operator.deployment.errors import EXIT_REFUSED
 from sentrio.cluster.operator.tool.commands import cluster as tool
 from sentrio.node.replication.master_side import DIVERGED
+from sentrio.testing import Cluster, ClusterNode, ServerProcess
+from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_newest
-from tests.formations import OURS, REAL, Cluster, ClusterNode, parse_fields
-from tests.servers import Server
-from tests.wire import OK, Error
+from tests.servers import node_command
+from tests.wire import OK, Client, Error, ask, call
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters of Redis, the first of which has a replica of ours."""
-    with Cluster([REAL, REAL, OURS], require_newest()) as nodes:
+    with make_cluster([REAL, REAL, OURS], require_newest()) as nodes:
         yield nodes.form(2, {2: 0})
 
 
 def count_failures(node: ClusterNode) -> int:
-    return int(parse_fields(node.do("INFO", "replication"))["slave_failed_commands"])
+    return int(node.info("replication")["slave_failed_commands"])
 
 
 def test_a_replica_follows_slots_that_move_away_and_back(cluster: Cluster) -> None:
     first, second, replica = cluster.nodes
-    assert first.do("MSET", "{b}1", 1, "{b}2", 2) == OK  # slot 3300
+    assert call(first, "MSET", "{b}1", 1, "{b}2", 2) == OK  # slot 3300
     for target, keys in ((second, 0), (first, 2)):
-        cluster.wait(lambda keys=keys: replica.do("DBSIZE") == 2 - keys, "the keys")
-        target.do("CLUSTER", "MIGRATION", "IMPORT", 3300, 3300)
-        cluster.wait(lambda target=target: cluster.master_of(3300) is target, "the move")
-        cluster.wait(lambda keys=keys: replica.do("DBSIZE") == keys, "the replica")
-        cluster.await_agreement()
+        cluster.wait_until(lambda keys=keys: call(replica, "DBSIZE") == 2 - keys, "the keys")
+        call(target, "CLUSTER", "MIGRATION", "IMPORT", 3300, 3300)
+        cluster.wait_until(lambda target=target: cluster.owner_of(3300) is target, "the move")
+        cluster.wait_until(lambda keys=keys: call(replica, "DBSIZE") == keys, "the replica")
+        cluster.wait_for_agreement()
     assert count_failures(replica) == 0
 
 
 def test_a_replica_that_has_missed_a_write_is_not_promoted(cluster: Cluster) -> None:
     first, _, replica = cluster.nodes
-    first.do("ARSET", "{b}array", 0, "x")
-    cluster.wait(lambda: count_failures(replica), "the failure")
+    call(first, "ARSET", "{b}array", 0, "x")
+    cluster.wait_until(lambda: count_failures(replica), "the failure")
     for how in ([], ["FORCE"]):
-        assert replica.ask("CLUSTER", "FAILOVER", *how) == Error(DIVERGED)
+        assert ask(replica, "CLUSTER", "FAILOVER", *how) == Error(DIVERGED)
     entry = f"127.0.0.1:{replica.port}"
     for words in (["check", entry], ["failover", entry, "--yes"]):
         result = CliRunner().invoke(tool, words)
@@ -54,11 +55,11 @@ def test_a_replica_that_has_missed_a_write_is_not_promoted(cluster: Cluster) -> 
 
 def test_keys_of_unknown_types_are_named_before_a_move(cluster: Cluster) -> None:
     first, second, _ = cluster.nodes
-    second.do("ARSET", "{foo}array", 0, "x")  # slot 12182
-    target = cluster.add(OURS)
+    call(second, "ARSET", "{foo}array", 0, "x")  # slot 12182
+    target = cluster.add(node_command())
     cluster.meet(target)
-    cluster.await_members(4)
-    cluster.await_agreement()
+    cluster.wait_for_members(4)
+    cluster.wait_for_agreement()
     words = ["reshard", f"127.0.0.1:{first.port}", "--from", second.id, "--to", target.id]
     result = CliRunner().invoke(tool, [*words, "--slots", "8192", "--yes"])
     assert result.exit_code == EXIT_REFUSED
@@ -66,25 +67,25 @@ def test_keys_of_unknown_types_are_named_before_a_move(cluster: Cluster) -> None
     assert "(array)" in result.output
     assert not target.myself().slots
     # `fix` does not continue such a move either.
-    target.do("CLUSTER", "SETSLOT", 12182, "IMPORTING", second.id)
-    second.do("CLUSTER", "SETSLOT", 12182, "MIGRATING", target.id)
+    call(target, "CLUSTER", "SETSLOT", 12182, "IMPORTING", second.id)
+    call(second, "CLUSTER", "SETSLOT", 12182, "MIGRATING", target.id)
     result = CliRunner().invoke(tool, ["fix", f"127.0.0.1:{first.port}", "--yes"])
     for node in (second, target):
-        node.do("CLUSTER", "SETSLOT", 12182, "STABLE")
+        call(node, "CLUSTER", "SETSLOT", 12182, "STABLE")
     assert result.exit_code == EXIT_REFUSED
     assert "'{foo}array' (array)" in " ".join(result.output.split())
 
 
 def test_a_replica_that_cannot_load_the_data_is_not_promoted(cluster: Cluster) -> None:
     second = cluster.nodes[1]
-    second.do("ARSET", "{foo}array", 0, "x")
-    new = cluster.add(OURS)
+    call(second, "ARSET", "{foo}array", 0, "x")
+    new = cluster.add(node_command())
     entry, address = (f"127.0.0.1:{node.port}" for node in (second, new))
     result = CliRunner().invoke(tool, ["add-node", address, entry, "--master-id", entry, "--yes"])
     assert result.exit_code == EXIT_REFUSED
     assert "'{foo}array' (array)" in " ".join(result.output.split())
     cluster.meet(new)
-    cluster.wait(lambda: new.ask("CLUSTER", "REPLICATE", second.id) == OK, "the master")
+    cluster.wait_until(lambda: ask(new, "CLUSTER", "REPLICATE", second.id) == OK, "the master")
     for words in (["check", address, "--strict"], ["failover", address, "--yes", "--wait", "0.1"]):
         result = CliRunner().invoke(tool, words)
         assert result.exit_code
@@ -93,9 +94,9 @@ def test_a_replica_that_cannot_load_the_data_is_not_promoted(cluster: Cluster) -
 
 def test_keys_of_unknown_types_are_named_before_an_import() -> None:
     with (
-        Server(require_newest()) as source,
-        source.connect() as client,
-        Cluster([OURS], None) as ours,
+        ServerProcess(require_newest()) as source,
+        Client(source) as client,
+        make_cluster([OURS], None) as ours,
     ):
         (target,) = ours.form(1).nodes
         assert client("SET", "string", "x") == OK
@@ -104,4 +105,4 @@ def test_keys_of_unknown_types_are_named_before_an_import() -> None:
         result = CliRunner().invoke(tool, [*words, "--yes"])
         assert result.exit_code == EXIT_REFUSED, result.output
         assert "'array' (array)" in " ".join(result.output.split())
-        assert (client("DBSIZE"), target.do("DBSIZE")) == (2, 0)
+        assert (client("DBSIZE"), call(target, "DBSIZE")) == (2, 0)

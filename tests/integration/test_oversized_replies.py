@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import ServerProcess
 from tests.conftest import StartServer
-from tests.servers import Server
 from tests.wire import OK, Argument, Client, Closed, Error
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads peak memory from /proc")
@@ -38,7 +38,7 @@ def fill(client: Client) -> None:
 
 
 @contextmanager
-def bounded_growth(node: Server, megabytes: int) -> Iterator[None]:
+def bounded_growth(node: ServerProcess, megabytes: int) -> Iterator[None]:
     """Fail if the peak of the node's resident memory grows by more than ``megabytes``."""
 
     def read_peak() -> int:
@@ -61,14 +61,14 @@ def test_oversized_reply_is_never_built(
     start_node: StartServer, directive: str, value: str, counter: str
 ) -> None:
     node = start_node()
-    with node.connect() as admin:
+    with Client(node) as admin:
         fill(admin)
         assert admin("CONFIG", "SET", directive, value) == OK
         with bounded_growth(node, 60):
             for request in REQUESTS:
-                with node.connect() as client, pytest.raises(Closed):
+                with Client(node) as client, pytest.raises(Closed):
                     client(*request)
-            with node.connect() as client:
+            with Client(node) as client:
                 client("MULTI")
                 for _ in range(COPIES):
                     client("XRANGE", "stream", "-", "+")
@@ -84,7 +84,7 @@ def test_oversized_reply_is_never_built(
 
 def test_script_gets_no_reply_beyond_its_memory(start_node: StartServer) -> None:
     node = start_node("--maxmemory", "32mb")
-    with node.connect() as client:
+    with Client(node) as client:
         fill(client)
         with bounded_growth(node, 100):
             for request in [*REQUESTS, ("SRANDMEMBER", "set", -1000 * COPIES)]:
@@ -97,7 +97,7 @@ def test_script_cannot_hoard_messages_for_its_own_client(start_node: StartServer
     """They wait for the script's reply."""
     node = start_node("--maxmemory", "32mb", "--client-output-buffer-limit", "pubsub 8mb 0 0")
     text = f"local s = ('x'):rep(2 ^ 20) for i = 1, {COPIES} do redis.call('PUBLISH', 'c', s) end"
-    with node.connect() as client:
+    with Client(node) as client:
         client("HELLO", 3)
         client("SUBSCRIBE", "c")
         with bounded_growth(node, 100), pytest.raises(Closed):

@@ -9,23 +9,27 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import (
+    Cluster,
+    Sentinels,
+    free_port,
+    scale_timeout,
+    wait_until,
+)
 from sentrio.testing.proxy import CLIENTS, Proxy, ProxyError
-from tests.clusters import Node, wait_for_state
+from tests.clusters import TOOL_DIRECTIVES, wait_until_up
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.replicas import info, wait_until
-from tests.sentinels import NAME, QUICK, Sentinel, fields
-from tests.servers import Server, free_port, node_command, sentinel_command
+from tests.sentinels import NAME, QUICK, wait_for_health
+from tests.servers import node_command, sentinel_command
 from tests.suites import long
-from tests.wire import OK, Client, Closed, Null
+from tests.wire import OK, ask
 
 HOST = "127.0.0.1"
-NOTHING = Null(b"$-1")
 
 
 def commands(kind: str) -> list[str]:
@@ -263,160 +267,68 @@ def test_a_delay_affects_both_directions(proxy: Proxy, listener: socket.socket) 
 
 # Faults among servers.
 
-
-def announcing(command: list[str], proxy: Proxy, name: str, *directives: str) -> Server:
-    """Return a server, not started yet, that announces a port of the proxy."""
-    quick = (
-        "--repl-timeout",
-        "3",
-        "--repl-ping-replica-period",
-        "1",
-        "--repl-diskless-sync-delay",
-        "0",
-    )
-    server = Server(command, *quick, *directives, name=name)
-    server.port = free_port()
-    (port,) = proxy.add(name, [server.port])
-    server.directives += ["--replica-announce-port", str(port)]
-    return server
+QUICK_TIMEOUTS = ("--repl-timeout", "3", "--repl-ping-replica-period", "1")
 
 
 @KINDS
 def test_a_cut_between_two_of_three_servers(kind: str, proxy: Proxy) -> None:
-    command = commands(kind)
-    with ExitStack() as stack:
-        servers = [announcing(command, proxy, name) for name in "abc"]
-        ports = {s.name: s.directives[-1] for s in servers}
-        clients = []
-        for server in servers:
-            stack.callback(server.stop)
-            server.launch()
-        for server in servers:
-            server.await_ready()
-            clients.append(stack.enter_context(server.connect()))
-        b, c = clients[1:]
-
-        def link(replica: Client) -> str:
-            return info(replica, "replication")["master_link_status"]
-
-        for replica in (b, c):
-            replica("REPLICAOF", HOST, ports["a"])
-        wait_until(lambda: link(b) == link(c) == "up", "two replicas")
-        cut = proxy.cut(["a"], ["b"])
-        wait_until(lambda: link(b) == "down", "the timeout")
-        assert link(c) == "up"
-        with Client((HOST, int(ports["a"]))) as client:
-            assert client("SET", "k", "v") == OK
-        wait_until(lambda: c("GET", "k") == b"v", "the other replica")
-        assert b("GET", "k") == NOTHING
+    group = Sentinels.of([commands(kind)] * 3, *QUICK_TIMEOUTS)
+    a, b, c = group.nodes
+    for server in group.nodes:
+        server.use_proxy(proxy)
+    with group:
+        group.form()
+        cut = proxy.cut([a.route], [b.route])
+        wait_until(lambda: b.info()["master_link_status"] == "down", "the timeout")
+        assert c.info()["master_link_status"] == "up"
+        assert ask(a, "SET", "k", "v") == OK
+        wait_until(lambda: c.call("GET", "k") == "v", "the other replica")
+        assert b.call("GET", "k") is None
         proxy.heal(cut)
-        wait_until(lambda: b("GET", "k") == b"v", "the end of the cut")
+        wait_until(lambda: b.call("GET", "k") == "v", "the end of the cut")
 
 
 @KINDS
 def test_a_cluster_replaces_a_master_that_is_cut_off(kind: str) -> None:
-    command = commands(kind)
-    with ExitStack() as stack:
-        proxy = stack.enter_context(Proxy())
-        nodes = []
-        for number in range(4):
-            node = Node(command, "--cluster-node-timeout", "500", name=f"{kind}-{number}")
-            node.port = free_port()
-            bus = int(node.directives[node.directives.index("--cluster-port") + 1])
-            ports = proxy.add(node.name, [node.port, bus])
-            node.directives += ["--cluster-announce-port", str(ports[0])]
-            node.directives += ["--cluster-announce-bus-port", str(ports[1])]
-            node.directives += ["--replica-announce-port", str(ports[0])]
-            stack.callback(node.stop)
-            node.launch()
-            nodes.append(node)
-        for node in nodes:
-            node.await_ready()
-            if node is not nodes[0]:
-                node("CLUSTER", "MEET", HOST, *proxy_ports(nodes[0]))
-        masters, replica = nodes[:3], nodes[3]
-        for number, master in enumerate(masters):
-            master("CLUSTER", "ADDSLOTSRANGE", number * 5462, min(number * 5462 + 5461, 16383))
-        wait_until(lambda: all(len(n.view().lines) == 4 for n in nodes), "the introduction")
-        replica("CLUSTER", "REPLICATE", masters[0].id)
-        wait_for_state(nodes)
-        wait_until(lambda: info(replica.client)["master_link_status"] == "up", "the replica")
-        cut = proxy.cut([masters[0].name])
-        wait_until(lambda: info(replica.client)["role"] == "master", "the failover")
-        wait_until(lambda: masters[0].state() == "fail", "the minority")
-        proxy.heal(cut)
-        wait_until(lambda: info(masters[0].client)["role"] == "slave", "the end of the cut")
-        wait_for_state(nodes)
-
-
-def proxy_ports(node: Node) -> list[str]:
-    """Return the ports that a node announces: for clients, and for the bus."""
-    words = node.directives
-    return [words[words.index(f"--cluster-announce-{kind}") + 1] for kind in ("port", "bus-port")]
+    cluster = Cluster.of([commands(kind)] * 4, *TOOL_DIRECTIVES, "--cluster-node-timeout", "500")
+    with Proxy() as proxy:
+        for node in cluster.nodes:
+            node.use_proxy(proxy)
+        with cluster:
+            master, *_, replica = cluster.form(3, {3: 0}).nodes
+            cut = proxy.cut([master.route])
+            wait_until(lambda: replica.info()["role"] == "master", "the failover")
+            wait_until(lambda: not master.is_up, "the minority")
+            proxy.heal(cut)
+            wait_until(lambda: master.info()["role"] == "slave", "the end of the cut")
+            wait_until_up(cluster.nodes)
 
 
 @pytest.mark.parametrize("kind", ["ours", "redis", "valkey"])
 def test_sentinels_replace_a_master_that_is_cut_off(kind: str) -> None:
-    command = commands(kind)
-    with ExitStack() as stack:
-        proxy = stack.enter_context(Proxy())
-        servers = [announcing(command, proxy, name) for name in ("a", "b")]
-        ports = [int(server.directives[-1]) for server in servers]
-        servers[1].directives += ["--replicaof", f"{HOST} {ports[0]}"]
-        sentinels = []
-        for name in ("s0", "s1", "s2"):
-            port = free_port()
-            (announced,) = proxy.add(name, [port])
-            statements = [
-                f"monitor {NAME} {HOST} {ports[0]} 2",
-                f"down-after-milliseconds {NAME} 1000",
+    group = Sentinels.of([commands(kind)] * 2, *QUICK_TIMEOUTS)
+    first, second = group.nodes
+    with Proxy() as proxy:
+        for server in group.nodes:
+            server.use_proxy(proxy)
+        with group:
+            group.form().monitor(
+                [sentinel_command() if kind == "ours" else commands(kind)] * 3,
+                *([] if kind == "ours" else ["--sentinel"]),
                 # After twice that time, they vote again if nobody got enough votes.
-                f"failover-timeout {NAME} 5000",
-                f"announce-ip {HOST}",
-                f"announce-port {announced}",
-            ]
-            program = sentinel_command() if kind == "ours" else [*command]
-            sentinels.append(Sentinel(program, statements, name=name))
-            sentinels[-1].port = port
-            if kind != "ours":
-                sentinels[-1].directives.insert(0, "--sentinel")
-        for server in (*servers, *sentinels):
-            stack.callback(server.stop)
-            server.launch()
-        for server in (*servers, *sentinels):
-            server.await_ready()
-        watchers = [stack.enter_context(sentinel.connect()) for sentinel in sentinels]
-        for watcher in watchers:
-            for name, period in QUICK.items():
-                assert watcher("SENTINEL", "DEBUG", name, period) == OK
-
-        def role(server: Server) -> str:
-            # Sentinels disconnect the clients of an old master.
-            with suppress(Closed), server.connect() as client:
-                return info(client)["role"]
-            return ""
-
-        def see(flags: str, number: int) -> bool:
-            """Return whether all sentinels see a master with these flags, and each other."""
-            rows = [fields(watcher("SENTINEL", "MASTER", NAME)) for watcher in watchers]
-            return all(
-                (row["flags"], row["port"], row["num-slaves"], row["num-other-sentinels"])
-                == (flags, str(ports[number]), "1", "2")
-                for row in rows
+                failover_timeout_ms=5000,
+                periods=QUICK,
             )
-
-        wait_until(lambda: see("master", 0), "the introduction", 60)
-        cut = proxy.cut(["a"])
-        wait_until(lambda: role(servers[1]) == "master", "the failover", 60)
-        assert role(servers[0]) == "master"
-        proxy.heal(cut)
-        wait_until(lambda: role(servers[0]) == "slave", "the end of the cut", 60)
-        wait_until(lambda: see("master", 1), "agreement", 60)
-        proxy.cut(["s0"])
-        wait_until(lambda: "s_down" in str(watchers[0]("SENTINEL", "MASTER", NAME)), "solitude")
-        assert see_master(watchers[1]) == "master"
-
-
-def see_master(watcher: Client) -> str:
-    """Return the flags of the master that a sentinel sees."""
-    return fields(watcher("SENTINEL", "MASTER", NAME))["flags"]
+            wait_for_health(group)
+            assert group.master is first
+            cut = proxy.cut([first.route])
+            wait_until(lambda: second.info()["role"] == "master", "the failover")
+            assert first.info()["role"] == "master"
+            proxy.heal(cut)
+            wait_until(lambda: first.info()["role"] == "slave", "the end of the cut")
+            wait_for_health(group)
+            assert group.master is second
+            alone, other, _ = group.sentinels
+            proxy.cut([alone.route])
+            wait_until(lambda: "s_down" in alone.describe_master(NAME)["flags"], "solitude")
+            assert other.describe_master(NAME)["flags"] == "master"

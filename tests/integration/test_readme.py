@@ -8,10 +8,9 @@ import subprocess
 
 import redis
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_program
 from tests.installation import ROOT
-from tests.servers import Server
 
 PROMPT = re.compile(r"^127\.0\.0\.1:6379(?:\[\d+\])?(?:\(TX\))?> ", re.MULTILINE)
 
@@ -21,7 +20,7 @@ def find_blocks(kind: str) -> list[str]:
     return re.findall(rf"```{kind}\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
 
 
-def test_tour(node: Server) -> None:
+def test_tour(node: ServerProcess) -> None:
     sessions = [block for block in find_blocks("console") if PROMPT.search(block)]
     assert sessions
     for session in sessions:
@@ -44,7 +43,7 @@ def test_tour(node: Server) -> None:
     check_program(node)
 
 
-def check_program(node: Server) -> None:
+def check_program(node: ServerProcess) -> None:
     """Check the example with redis-py, which uses the data of the examples before it."""
     (program,) = find_blocks("python")
     setup, _, calls = program.partition("\n\n")

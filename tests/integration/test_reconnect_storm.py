@@ -10,8 +10,8 @@ from typing import Final
 
 from bench.crowd import SPARE_FILES, allow_files
 from sentrio.testing import scale_timeout
-from tests.sentinels import NAME, Guarded
-from tests.wire import OK, encode
+from tests.sentinels import NAME, QUICK, start_monitored
+from tests.wire import OK, Client, encode
 
 CROWD: Final = 2000
 # Seconds without a reply after which a sentinel considers a server down. The clients stay longer.
@@ -80,16 +80,16 @@ def test_sentinels_do_not_take_a_busy_master_for_dead() -> None:
     """They never agree that it is down. One alone may think so if it is itself delayed."""
     allow_files(CROWD + SPARE_FILES)
     with ExitStack() as stack:
-        guarded = Guarded(
+        guarded = start_monitored(
             stack,
             ["ours", "ours"],
             ["ours", "ours", "ours"],
-            down_after=round(scale_timeout(DOWN_AFTER) * 1000),
-            failover_timeout=round(scale_timeout(4 * DOWN_AFTER) * 1000),
-            quick=True,
+            down_after_ms=round(scale_timeout(DOWN_AFTER) * 1000),
+            failover_timeout_ms=round(scale_timeout(4 * DOWN_AFTER) * 1000),
+            periods=QUICK,
         )
-        master = guarded.servers[0]
-        with master.connect() as client:
+        master = guarded.nodes[0]
+        with Client(master) as client:
             assert client("RPUSH", "list", *range(2000)) == 2000
             assert client("CONFIG", "SET", "maxclients", 2 * CROWD) == OK
         crowd = Crowd(master.port)
@@ -97,5 +97,5 @@ def test_sentinels_do_not_take_a_busy_master_for_dead() -> None:
         crowd.visit(scale_timeout(STAY))
         assert crowd.visits > 0
         for sentinel in guarded.sentinels:
-            assert guarded.named(sentinel) == master.port
+            assert sentinel.master_port(NAME) == master.port
             assert f"+odown master {NAME}" not in sentinel.log

@@ -7,9 +7,9 @@ import subprocess
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_program
-from tests.servers import Server
+from tests.wire import Client
 
 DEFAULT_LIST = {
     "PING_INLINE",
@@ -37,7 +37,7 @@ DEFAULT_LIST = {
 NEWER = {"XADD"}
 
 
-def run(server: Server, *arguments: str) -> str:
+def run(server: ServerProcess, *arguments: str) -> str:
     """Run redis-benchmark, check that it succeeds without complaints, and return its output."""
     done = subprocess.run(
         [require_program("redis-benchmark"), "-p", str(server.port), *arguments],
@@ -64,7 +64,7 @@ def run(server: Server, *arguments: str) -> str:
     ],
     ids=" ".join,
 )
-def test_default_list(node: Server, options: list[str]) -> None:
+def test_default_list(node: ServerProcess, options: list[str]) -> None:
     names: set[str] = set()
     lines = run(node, "-n", "1000", "--csv", *options).splitlines()
     for row in csv.DictReader(line for line in lines if line.startswith('"')):
@@ -73,9 +73,9 @@ def test_default_list(node: Server, options: list[str]) -> None:
     assert names - NEWER == DEFAULT_LIST
 
 
-def test_own_command(node: Server) -> None:
+def test_own_command(node: ServerProcess) -> None:
     run(node, "-n", "1000", "-r", "100", "-q", "zadd", "board", "__rand_int__", "m:__rand_int__")
-    with node.connect() as client:
+    with Client(node) as client:
         card = client("ZCARD", "board")
         assert isinstance(card, int)
         assert 50 < card <= 100

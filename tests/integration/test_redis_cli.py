@@ -8,10 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_program
-from tests.servers import Server
-from tests.wire import encode
+from tests.wire import Client, encode
 
 Run = Callable[..., str]
 
@@ -79,7 +78,9 @@ def program() -> str:
     return require_program("redis-cli")
 
 
-def run(program: str, server: Server, *arguments: str, text: str | bytes | None = None) -> str:
+def run(
+    program: str, server: ServerProcess, *arguments: str, text: str | bytes | None = None
+) -> str:
     """Run redis-cli, check that it exits with 0, and return its output."""
     data = text.encode() if isinstance(text, str) else text
     done = subprocess.run(
@@ -97,7 +98,7 @@ def run(program: str, server: Server, *arguments: str, text: str | bytes | None 
 
 @pytest.mark.parametrize("form", ["", "--raw", "--no-raw", "--csv", "--json", "-2", "-3"])
 def test_script_prints_what_it_prints_with_redis(
-    program: str, node: Server, oracle: Server, form: str
+    program: str, node: ServerProcess, oracle: ServerProcess, form: str
 ) -> None:
     arguments = form.split()
     ours = run(program, node, *arguments, text=TOUR)
@@ -105,7 +106,7 @@ def test_script_prints_what_it_prints_with_redis(
     assert ours.splitlines() == theirs.splitlines()
 
 
-def test_one_command_per_call(program: str, node: Server) -> None:
+def test_one_command_per_call(program: str, node: ServerProcess) -> None:
     assert run(program, node, "SET", "key", "value") == "OK\n"
     assert run(program, node, "GET", "key") == "value\n"
     assert run(program, node, "-x", "SET", "key", text="from standard input") == "OK\n"
@@ -116,14 +117,14 @@ def test_one_command_per_call(program: str, node: Server) -> None:
     assert "unknown command 'NOSUCH'" in run(program, node, "NOSUCH")
 
 
-def test_pipe(program: str, node: Server) -> None:
+def test_pipe(program: str, node: ServerProcess) -> None:
     requests = b"".join(encode([b"SET", b"key:%d" % n, b"value"]) for n in range(20_000))
     printed = run(program, node, "--pipe", text=requests)
     assert "errors: 0, replies: 20000" in printed
     assert run(program, node, "DBSIZE") == "20000\n"
 
 
-def test_pipe_counts_errors(program: str, node: Server) -> None:
+def test_pipe_counts_errors(program: str, node: ServerProcess) -> None:
     data = encode([b"SET", b"s", b"x"]) + encode([b"INCR", b"s"]) + encode([b"GET", b"s"])
     done = subprocess.run(
         [program, "-p", str(node.port), "--pipe"],
@@ -135,9 +136,9 @@ def test_pipe_counts_errors(program: str, node: Server) -> None:
     assert b"errors: 1, replies: 3" in done.stdout
 
 
-def fill(server: Server) -> None:
+def fill(server: ServerProcess) -> None:
     """Write 500 strings, and a large value of each other type."""
-    with server.connect() as client:
+    with Client(server) as client:
         for n in range(500):
             client("SET", f"user:{n:03d}", "x" * (n % 50))
         client("RPUSH", "big:list", *range(300))
@@ -146,7 +147,7 @@ def fill(server: Server) -> None:
         client("HSET", "big:hash", *[word for n in range(300) for word in (f"f{n}", n)])
 
 
-def test_scan(program: str, node: Server) -> None:
+def test_scan(program: str, node: ServerProcess) -> None:
     fill(node)
     everything = run(program, node, "--scan").split()
     assert len(everything) == len(set(everything)) == 504
@@ -155,7 +156,9 @@ def test_scan(program: str, node: Server) -> None:
 
 
 @pytest.mark.parametrize("option", ["--bigkeys", "--memkeys"])
-def test_biggest_keys(program: str, node: Server, oracle: Server, option: str) -> None:
+def test_biggest_keys(
+    program: str, node: ServerProcess, oracle: ServerProcess, option: str
+) -> None:
     fill(node)
     fill(oracle)
     ours, theirs = [
@@ -171,10 +174,10 @@ def test_biggest_keys(program: str, node: Server, oracle: Server, option: str) -
     assert ours == theirs
 
 
-def test_unix_socket(program: str, start_node: Callable[..., Server]) -> None:
+def test_unix_socket(program: str, start_node: Callable[..., ServerProcess]) -> None:
     directory = start_node()
     path = directory.folder / "socket"
-    server = start_node("--unixsocket", str(path), "--unixsocketperm", "700")
+    start_node("--unixsocket", str(path), "--unixsocketperm", "700")
     done = subprocess.run(
         [program, "-s", str(path), "PING"],
         capture_output=True,
@@ -183,17 +186,16 @@ def test_unix_socket(program: str, start_node: Callable[..., Server]) -> None:
     )
     assert done.stdout == b"PONG\n"
     assert path.stat().st_mode & 0o777 == 0o700
-    assert server.process is not None
 
 
-def test_password(program: str, start_node: Callable[..., Server]) -> None:
+def test_password(program: str, start_node: Callable[..., ServerProcess]) -> None:
     server = start_node("--requirepass", "secret")
     assert "NOAUTH Authentication required." in run(program, server, "GET", "key")
     assert run(program, server, "-a", "secret", "--no-auth-warning", "PING") == "PONG\n"
     assert "WRONGPASS" in run(program, server, "-a", "wrong", "--no-auth-warning", "PING")
 
 
-def test_subscriber(program: str, node: Server) -> None:
+def test_subscriber(program: str, node: ServerProcess) -> None:
     process = subprocess.Popen(
         [program, "-p", str(node.port), "--csv", "SUBSCRIBE", "news"],
         stdout=subprocess.PIPE,
@@ -203,7 +205,7 @@ def test_subscriber(program: str, node: Server) -> None:
         assert process.stdout is not None
         assert process.stdout.readline().startswith(b"Reading messages...")
         assert process.stdout.readline() == b'"subscribe","news",1\n'
-        with node.connect() as client:
+        with Client(node) as client:
             assert client("PUBLISH", "news", "hello") == 1
         assert process.stdout.readline() == b'"message","news","hello"\n'
     finally:

@@ -11,15 +11,14 @@ import pytest
 import redis
 import redis.asyncio
 
-from sentrio.testing import scale_timeout
-from tests.servers import Server
+from sentrio.testing import ServerProcess, scale_timeout
 
 # redis-py's annotations give a union of the sync and async results for every command.
 Redis = Any
 
 
 @pytest.fixture
-def db(node: Server, protocol: int) -> Iterator[Redis]:
+def db(node: ServerProcess, protocol: int) -> Iterator[Redis]:
     """A client that decodes replies."""
     client = redis.Redis(port=node.port, protocol=protocol, decode_responses=True)
     yield client
@@ -152,7 +151,7 @@ def test_pubsub(db: Redis) -> None:
     pubsub.close()
 
 
-def test_blocking_pop_is_served(db: Redis, node: Server) -> None:
+def test_blocking_pop_is_served(db: Redis, node: ServerProcess) -> None:
     found: list[Any] = []
     waiting = redis.Redis(port=node.port, decode_responses=True)
     thread = threading.Thread(target=lambda: found.append(waiting.blpop("queue", timeout=20)))
@@ -207,7 +206,7 @@ def test_errors(db: Redis) -> None:
         db.execute_command("NOSUCH", "x")
 
 
-def test_asyncio(node: Server, protocol: int) -> None:
+def test_asyncio(node: ServerProcess, protocol: int) -> None:
     async def everyday() -> None:
         db: Redis = redis.asyncio.Redis(
             port=node.port, protocol=protocol, decode_responses=True, max_connections=50

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
 from tests.replicas import (
     Traffic,
@@ -18,16 +19,15 @@ from tests.replicas import (
     offset,
     wait_for_equality,
     wait_for_link,
-    wait_until,
 )
-from tests.servers import Server, node_command
-from tests.wire import OK, Error, Simple
+from tests.servers import node_command
+from tests.wire import OK, Client, Error, Simple
 
 DEBUG = ("--enable-debug-command", "yes")
 MASTER = (*DEBUG, "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1")
 
 
-def replica_of(start_node: StartServer, master: Server, *directives: str) -> Server:
+def replica_of(start_node: StartServer, master: ServerProcess, *directives: str) -> ServerProcess:
     """Start our node as a replica of ``master``, by its configuration."""
     return start_node("--replicaof", "127.0.0.1", str(master.port), *DEBUG, *directives)
 
@@ -38,10 +38,10 @@ def test_all_data_come_and_then_all_changes(
     start_oracle: StartServer, start_node: StartServer, diskless: str, load: str
 ) -> None:
     master = start_oracle(*MASTER, "--repl-diskless-sync", diskless)
-    with master.connect() as client:
+    with Client(master) as client:
         Traffic(client, 1).run(3000)
         node = replica_of(start_node, master, "--repl-diskless-load", load)
-        with node.connect() as replica:
+        with Client(node) as replica:
             wait_for_link(replica)
             traffic = Traffic(client, 2)
             for _ in range(5):
@@ -58,7 +58,7 @@ def test_a_write_that_cannot_be_repeated_leads_to_a_full_resync(
     master = start_oracle(*MASTER)
     resync = ("--propagation-error-behavior", "resync")
     node = replica_of(start_node, master, *resync, "--rename-command", "APPEND", "")
-    with master.connect() as client, node.connect() as replica:
+    with Client(master) as client, Client(node) as replica:
         wait_for_link(replica)
         for number in (1, 2):
             for request in ("SET before 1", "APPEND text x", "INCR after"):
@@ -78,7 +78,7 @@ def test_a_broken_link_is_taken_up_where_it_broke(
 ) -> None:
     master = start_oracle(*MASTER)
     node = replica_of(start_node, master)
-    with master.connect() as client, node.connect() as replica, master.connect() as killer:
+    with Client(master) as client, Client(node) as replica, Client(master) as killer:
         wait_for_link(replica)
         traffic = Traffic(client, seed)
         for turn in range(10):
@@ -103,7 +103,7 @@ def test_a_broken_link_is_taken_up_where_it_broke(
 def test_the_role_at_run_time(start_oracle: StartServer, start_node: StartServer) -> None:
     master = start_oracle(*MASTER)
     node = start_node(*DEBUG)
-    with master.connect() as client, node.connect() as replica:
+    with Client(master) as client, Client(node) as replica:
         client("SET", "from", "the master")
         replica("SET", "own", "1")
         assert replica("REPLICAOF", "127.0.0.1", master.port) == OK
@@ -140,7 +140,7 @@ def test_keys_expire_when_the_master_says_so(
 ) -> None:
     master = start_oracle(*MASTER)
     node = replica_of(start_node, master, "--replica-read-only", "no")
-    with master.connect() as client, node.connect() as replica:
+    with Client(master) as client, Client(node) as replica:
         wait_for_link(replica)
         client("DEBUG", "SET-ACTIVE-EXPIRE", "0")
         client("SET", "key", "1", "PX", "30")
@@ -162,7 +162,7 @@ def test_what_has_expired_is_there_for_the_commands_of_the_master(
     """A command that the master executed before the expiry also works if it arrives after it."""
     master = start_node(*MASTER)
     node = replica_of(start_node, master)
-    with master.connect() as client, node.connect() as replica:
+    with Client(master) as client, Client(node) as replica:
         wait_for_link(replica)
         client("DEBUG", "SET-ACTIVE-EXPIRE", "0")
         client("RPUSH", "list", "a")
@@ -181,7 +181,7 @@ def test_what_has_expired_is_there_for_the_commands_of_the_master(
 def test_without_the_master(start_oracle: StartServer, start_node: StartServer) -> None:
     master = start_oracle(*MASTER)
     node = replica_of(start_node, master, "--replica-serve-stale-data", "no")
-    with node.connect() as replica:
+    with Client(node) as replica:
         wait_for_link(replica)
         replica("GET", "key")
         master.stop()
@@ -199,7 +199,7 @@ def test_without_the_master(start_oracle: StartServer, start_node: StartServer) 
 def test_messages_are_passed_on(start_oracle: StartServer, start_node: StartServer) -> None:
     master = start_oracle(*MASTER)
     node = replica_of(start_node, master)
-    with master.connect() as client, node.connect() as replica, node.connect() as listener:
+    with Client(master) as client, Client(node) as replica, Client(node) as listener:
         wait_for_link(replica)
         listener("SUBSCRIBE", "channel")
         client("PUBLISH", "channel", "hello")
@@ -209,7 +209,7 @@ def test_messages_are_passed_on(start_oracle: StartServer, start_node: StartServ
 def test_events_of_the_keyspace(start_oracle: StartServer, start_node: StartServer) -> None:
     master = start_oracle(*MASTER)
     node = replica_of(start_node, master, "--notify-keyspace-events", "KEA")
-    with master.connect() as client, node.connect() as replica, node.connect() as listener:
+    with Client(master) as client, Client(node) as replica, Client(node) as listener:
         wait_for_link(replica)
         listener("SUBSCRIBE", "__keyevent@0__:set", "__keyevent@0__:del")
         listener.read()
@@ -223,7 +223,7 @@ def test_blocked_clients_are_let_go_when_the_role_changes(
 ) -> None:
     master = start_oracle(*MASTER)
     node = start_node()
-    with node.connect() as replica, node.connect() as waiting:
+    with Client(node) as replica, Client(node) as waiting:
         waiting.send("BLPOP", "list", "0")
         wait_until(lambda: info(replica, "clients")["blocked_clients"] == "1")
         replica("REPLICAOF", "127.0.0.1", master.port)
@@ -238,14 +238,14 @@ def test_a_restart_goes_on_where_the_snapshot_ends(
 ) -> None:
     master = start_oracle(*MASTER)
     node = replica_of(start_node, master, "--save", "3600", "1")
-    with master.connect() as client:
-        with node.connect() as replica:
+    with Client(master) as client:
+        with Client(node) as replica:
             wait_for_link(replica)
             Traffic(client, 5).run(500)
             wait_for_equality(client, replica)
         node.restart()
         Traffic(client, 6).run(500)
-        with node.connect() as replica:
+        with Client(node) as replica:
             wait_for_link(replica)
             wait_for_equality(client, replica)
         assert info(client, "stats")["sync_full"] == "1"
@@ -255,12 +255,12 @@ def test_a_restart_goes_on_where_the_snapshot_ends(
 def test_a_master_that_wants_a_password(start_oracle: StartServer, start_node: StartServer) -> None:
     master = start_oracle(*MASTER, "--requirepass", "secret")
     node = replica_of(start_node, master)
-    with node.connect() as replica:
+    with Client(node) as replica:
         wait_until(lambda: "NOAUTH" in node.log, "the refusal")
         assert info(replica, "replication")["master_link_status"] == "down"
         replica("CONFIG", "SET", "masterauth", "secret")
         wait_for_link(replica)
-        with master.connect() as client:
+        with Client(master) as client:
             client("AUTH", "secret")
             client("ACL", "SETUSER", "copier", "on", ">word", "+psync", "+replconf", "+ping")
             client("ACL", "SETUSER", "default", "-psync", "-sync")
@@ -279,7 +279,7 @@ def test_the_master_hears_where_the_replica_says_that_it_is(
     node = replica_of(
         start_node, master, "--replica-announce-ip", "10.0.0.1", "--replica-announce-port", "7777"
     )
-    with master.connect() as client, node.connect() as replica:
+    with Client(master) as client, Client(node) as replica:
         wait_for_link(replica)
         wait_until(lambda: "slave0" in info(client, "replication"))
         assert info(client, "replication")["slave0"].startswith("ip=10.0.0.1,port=7777,")
@@ -289,10 +289,10 @@ def test_the_log_begins_anew_with_the_data_of_the_master(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     master = start_oracle(*MASTER)
-    with master.connect() as client:
+    with Client(master) as client:
         client("SET", "before", "1")
         node = replica_of(start_node, master, "--appendonly", "yes")
-        with node.connect() as replica:
+        with Client(node) as replica:
             wait_for_link(replica)
             Traffic(client, 7).run(300)
             wait_for_equality(client, replica)
@@ -308,7 +308,7 @@ def test_the_log_begins_anew_with_the_data_of_the_master(
             wait_until(lambda: info(replica, "replication")["master_link_status"] == "down")
             data = digest(replica)
         node.restart()
-        with node.connect() as replica:
+        with Client(node) as replica:
             assert digest(replica) == data
 
 
@@ -318,9 +318,9 @@ def test_a_killed_replica_goes_on_where_its_last_snapshot_ends(
     """A snapshot that is made during the stream has exactly the data of its offset."""
     master = start_oracle(*MASTER)
     node = replica_of(start_node, master, "--save", "3600", "1")
-    with master.connect() as client:
+    with Client(master) as client:
         for seed in (51, 52):
-            with node.connect() as replica:
+            with Client(node) as replica:
                 wait_for_link(replica)
                 traffic = Traffic(client, seed)
                 traffic.run(300)
@@ -337,7 +337,7 @@ def test_a_killed_replica_goes_on_where_its_last_snapshot_ends(
                 traffic.run(200)
             os.kill(node.pid, signal.SIGKILL)
             node.restart()
-        with node.connect() as replica:
+        with Client(node) as replica:
             wait_for_link(replica)
             wait_for_equality(client, replica)
         assert info(client, "stats")["sync_full"] == "1"
@@ -350,14 +350,14 @@ def test_a_master_that_is_killed_and_comes_back(
     """Afterwards, the replica has the data of the master, whatever it had before."""
     master = start_oracle(*MASTER, "--appendonly", "yes", "--appendfsync", "always")
     node = replica_of(start_node, master)
-    with node.connect() as replica:
-        with master.connect() as client:
+    with Client(node) as replica:
+        with Client(master) as client:
             wait_for_link(replica)
             Traffic(client, 61).run(300)
         os.kill(master.pid, signal.SIGKILL)
         wait_until(lambda: info(replica, "replication")["master_link_status"] == "down")
         master.restart()
-        with master.connect() as client:
+        with Client(master) as client:
             wait_for_link(replica)
             Traffic(client, 62).run(300)
             wait_for_equality(client, replica)
@@ -369,8 +369,8 @@ def test_the_role_is_written_to_the_config_file(
     master = start_oracle(*MASTER)
     path = tmp_path / "sentrio.conf"
     path.write_text("save ''\n")
-    node = Server([*node_command(), str(path)], *DEBUG)
-    with node, node.connect() as replica:
+    node = ServerProcess([*node_command(), str(path)], *DEBUG)
+    with node, Client(node) as replica:
         assert replica("SLAVEOF", "127.0.0.1", master.port) == OK
         assert replica("SLAVEOF", "127.0.0.1", master.port) == Simple(
             b"OK Already connected to specified master"
@@ -389,7 +389,7 @@ def test_a_replica_evicts_only_if_told_to(
     node = replica_of(
         start_node, master, "--maxmemory", "1mb", "--maxmemory-policy", "allkeys-random"
     )
-    with master.connect() as client, node.connect() as replica:
+    with Client(master) as client, Client(node) as replica:
         wait_for_link(replica)
         for i in range(300):
             client("SET", f"key{i}", "x" * 10000)
@@ -415,7 +415,7 @@ def test_a_replica_under_a_flow_interrupts_nobody(
     def has(policy: int) -> bool:
         return os.sched_getscheduler(node.pid) == policy
 
-    with master.connect() as client, node.connect() as replica:
+    with Client(master) as client, Client(node) as replica:
         wait_for_link(replica)
         assert has(os.SCHED_OTHER)
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import Traffic, info, wait_for_equality, wait_for_link, wait_until
-from tests.servers import Server
+from tests.replicas import Traffic, info, wait_for_equality, wait_for_link
 from tests.wire import OK, Client
 
 DEBUG = ("--enable-debug-command", "yes")
 QUICK = (*DEBUG, "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1")
 
 
-def follow(replica: Client, master: Server) -> None:
+def follow(replica: Client, master: ServerProcess) -> None:
     """Make a server a replica of ``master``, and wait until it is connected."""
     assert replica("REPLICAOF", "127.0.0.1", master.port) == OK
     wait_for_link(replica)
@@ -31,7 +31,7 @@ def test_the_stream_goes_through(
     start_oracle: StartServer, start_node: StartServer, chain: tuple[str, str, str]
 ) -> None:
     servers = [(start_oracle if kind == "redis" else start_node)(*QUICK) for kind in chain]
-    first, middle, last = (server.connect() for server in servers)
+    first, middle, last = (Client(server) for server in servers)
     Traffic(first, 21).run(500)
     follow(middle, servers[0])
     follow(last, servers[1])
@@ -65,7 +65,7 @@ def test_the_promoted_goes_on_with_the_others(
     master = start_oracle(*QUICK, "--repl-ping-replica-period", "1000")
     heir = start_node(*QUICK)
     other = (start_oracle if kind == "redis" else start_node)(*QUICK)
-    with master.connect() as old, heir.connect() as new, other.connect() as third:
+    with Client(master) as old, Client(heir) as new, Client(other) as third:
         follow(new, master)
         follow(third, master)
         Traffic(old, 31).run(300)
@@ -87,7 +87,7 @@ def test_a_promotion_in_the_middle_of_a_chain(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     master, middle, last = start_oracle(*QUICK), start_node(*QUICK), start_oracle(*QUICK)
-    with master.connect() as top, middle.connect() as ours, last.connect() as end:
+    with Client(master) as top, Client(middle) as ours, Client(last) as end:
         follow(ours, master)
         follow(end, middle)
         Traffic(top, 41).run(300)
@@ -108,7 +108,7 @@ def test_a_replica_of_a_replica_without_a_master(
 ) -> None:
     """It is refused with NOMASTERLINK, and tries again until its master is promoted."""
     master, middle, last = start_oracle(*QUICK), start_node(*QUICK), start_node(*QUICK)
-    with middle.connect() as ours, last.connect() as end:
+    with Client(middle) as ours, Client(last) as end:
         follow(ours, master)
         master.stop()
         wait_until(lambda: info(ours, "replication")["master_link_status"] == "down")
@@ -130,8 +130,8 @@ def test_a_master_that_restarts_goes_on_with_its_replicas(
     """
     master = start_node(*QUICK, "--save", "3600", "1")
     replica = (start_oracle if kind == "redis" else start_node)(*QUICK)
-    with replica.connect() as lower:
-        with master.connect() as upper:
+    with Client(replica) as lower:
+        with Client(master) as upper:
             follow(lower, master)
             Traffic(upper, 71).run(300)
             upper("DEBUG", "SET-ACTIVE-EXPIRE", 0)
@@ -142,7 +142,7 @@ def test_a_master_that_restarts_goes_on_with_its_replicas(
             wait_until(lambda: lower("EXISTS", "doomed") == 0)
             wait_for_equality(upper, lower)
         master.restart()
-        with master.connect() as upper:
+        with Client(master) as upper:
             wait_for_link(lower)
             wait_for_equality(upper, lower)
             Traffic(upper, 72).run(300)

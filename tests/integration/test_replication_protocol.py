@@ -12,6 +12,7 @@ from sentrio.node.replication.handshake import Continue, FullSync, Handshake, In
 from sentrio.node.replication.payload import Payload
 from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
+from tests.wire import Client
 
 
 class Link:
@@ -68,7 +69,7 @@ class Link:
 @pytest.mark.parametrize("diskless", ["yes", "no"])
 def test_a_full_and_a_partial_synchronization(start_oracle: StartServer, diskless: str) -> None:
     oracle = start_oracle("--repl-diskless-sync", diskless, "--repl-diskless-sync-delay", "0")
-    with oracle.connect() as client:
+    with Client(oracle) as client:
         client("SET", "before", "1" * 1000)
         link = Link(oracle.address)
         outcome = link.handshake.outcome

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.clusters import Node, run_tool
+from sentrio.testing import ClusterNode, SentinelProcess, ServerProcess, free_port, wait_until
+from tests.clusters import TOOL_DIRECTIVES, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey
-from tests.replicas import digest, wait_for_equality, wait_for_link, wait_until
-from tests.sentinels import Sentinel
-from tests.servers import Server, free_port, node_command, sentinel_command
-from tests.wire import OK, Client, Reply, render
+from tests.replicas import digest, wait_for_equality, wait_for_link
+from tests.servers import node_command, sentinel_command
+from tests.wire import OK, Client, Reply, ask, call, render
 
 
 def settings(client: Client) -> dict[Reply, Reply]:
@@ -27,25 +27,25 @@ def with_file(command: list[str], path: Path) -> list[str]:
     return [*command, str(path)]
 
 
-def rewrite_and_restart(server: Server) -> None:
+def rewrite_and_restart(server: ServerProcess) -> None:
     """Restart a server with nothing but its rewritten file, and compare its settings and data."""
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("DEBUG", "CONFIG-REWRITE-FORCE-ALL") == OK
         assert client("CONFIG", "REWRITE") == OK
         before = settings(client), digest(client)
     server.directives = ["--appendonly", "yes"]
     server.restart()
-    with server.connect() as client:
+    with Client(server) as client:
         assert (settings(client), digest(client)) == before
 
 
 def test_a_master_and_its_replica(tmp_path: Path) -> None:
     master, replica = (
-        Server(with_file(node_command(), tmp_path / name), "--appendonly", "yes")
+        ServerProcess(with_file(node_command(), tmp_path / name), "--appendonly", "yes")
         for name in ("master.conf", "replica.conf")
     )
     with master, replica:
-        with master.connect() as first, replica.connect() as second:
+        with Client(master) as first, Client(replica) as second:
             second("REPLICAOF", *master.address)
             first("SET", "key", "value")
             wait_for_link(second)
@@ -57,17 +57,21 @@ def test_a_master_and_its_replica(tmp_path: Path) -> None:
 def test_the_nodes_of_a_cluster(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         master, replica = nodes = [
-            Node(with_file(node_command(), tmp_path / name), "--appendonly", "yes")
+            ClusterNode(
+                with_file(node_command(), tmp_path / name), *TOOL_DIRECTIVES, "--appendonly", "yes"
+            )
             for name in ("master.conf", "replica.conf")
         ]
         master.directives += ["--router-port", str(free_port())]
         for node in nodes:
             stack.enter_context(node)
-            stack.callback(node.forget_client)
-        master("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-        assert run_tool("add-node", replica.at, master.at, "--replica", "--yes").code == 0
-        wait_until(lambda: master.client("SET", "key", "value") == OK, "a write")
-        wait_for_equality(master.client, replica.client)
+        call(master, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        assert (
+            run_tool("add-node", replica.endpoint, master.endpoint, "--replica", "--yes").code == 0
+        )
+        wait_until(lambda: ask(master, "SET", "key", "value") == OK, "a write")
+        with Client(master) as first, Client(replica) as second:
+            wait_for_equality(first, second)
         rewrite_and_restart(replica)
         rewrite_and_restart(master)
 
@@ -79,11 +83,11 @@ def test_a_log_with_commands_that_clients_cannot_use(start_node: StartServer) ->
         *("--rename-command", "SREM", ""),
         *("--rename-command", "SADD", "ADD"),
     )
-    with node.connect() as client:
+    with Client(node) as client:
         client("ADD", "set", "a", "b")
         client("SPOP", "set")
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("SCARD", "set") == 1
 
 
@@ -91,11 +95,11 @@ def test_a_log_with_commands_that_clients_cannot_use(start_node: StartServer) ->
 def test_the_config_file_of_a_real_server(find: Callable[[], list[str]], tmp_path: Path) -> None:
     """The file has a line for each directive, also for those that CONFIG GET hides."""
     path = tmp_path / "real.conf"
-    with Server(with_file(find(), path)) as real, real.connect() as client:
+    with ServerProcess(with_file(find(), path)) as real, Client(real) as client:
         assert client("DEBUG", "CONFIG-REWRITE-FORCE-ALL") == OK
         names = settings(client).keys()
     path.write_text(path.read_text().replace(str(real.folder), str(tmp_path)))
-    with Server([*node_command(), str(path)]) as ours, ours.connect() as client:
+    with ServerProcess([*node_command(), str(path)]) as ours, Client(ours) as client:
         assert names - settings(client).keys() == set()
 
 
@@ -104,12 +108,12 @@ def test_the_config_file_of_a_real_sentinel(find: Callable[[], list[str]]) -> No
     statements = ["monitor shop 127.0.0.1 1 2", "master-reboot-down-after-period shop 5000"]
     if find is require_valkey:
         statements[1] = statements[1].replace("master", "primary")
-    with Sentinel(find(), statements, "--sentinel") as real, real.connect() as client:
+    with SentinelProcess(find(), statements, "--sentinel") as real, Client(real) as client:
         assert client("SENTINEL", "FLUSHCONFIG") == OK
         content = real.file.read_text()
-    ours = Sentinel(sentinel_command(), [])
+    ours = SentinelProcess(sentinel_command(), [])
     ours.file.write_text(content.replace(str(real.folder), str(ours.folder)))
-    with ours, ours.connect() as client:
+    with ours, Client(ours) as client:
         assert client("SENTINEL", "GET-PRIMARY-ADDR-BY-NAME", "shop") == [b"127.0.0.1", b"1"]
         assert client("SENTINEL", "IS-PRIMARY-DOWN-BY-ADDR", "10.0.0.1", 1, 0, "*") == [0, b"*", 0]
         for words in (["PRIMARY", "shop"], ["PRIMARIES"]):

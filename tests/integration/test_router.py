@@ -5,14 +5,15 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from tests.formations import OURS, Cluster, parse_fields
-from tests.replicas import wait_until
-from tests.routers import Entrance, Router
-from tests.servers import free_port
+from sentrio.node.client.info import parse_info
+from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
+from tests.clusters import OURS, count_blocked, make_cluster
+from tests.servers import node_command
 from tests.wire import (
     NULL,
     NULL_ARRAY,
@@ -26,6 +27,7 @@ from tests.wire import (
     Push,
     Reply,
     Simple,
+    call,
     encode,
 )
 
@@ -47,26 +49,26 @@ def port() -> int:
 
 @pytest.fixture(scope="module")
 def cluster(port: int) -> Iterator[Cluster]:
-    with Cluster([OURS] * 2) as formed:
-        formed.add(OURS, "--router-port", str(port))
+    with make_cluster([OURS] * 2) as formed:
+        formed.add(node_command(), "--router-port", str(port))
         yield formed.form(3)
 
 
 @pytest.fixture(scope="module")
-def process(cluster: Cluster) -> Iterator[Router]:
-    with Router(cluster.nodes) as running:
+def process(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes) as running:
         yield running
 
 
 @pytest.fixture(params=["process", "port of a node"])
-def router(request: pytest.FixtureRequest, process: Router, port: int) -> Entrance:
-    """Return each of the two kinds of routers."""
-    return Entrance(process.port if request.param == "process" else port)
+def router(request: pytest.FixtureRequest, process: RouterProcess, port: int) -> int:
+    """Return the port of each of the two kinds of routers."""
+    return process.port if request.param == "process" else port
 
 
 @pytest.fixture
-def client(router: Entrance) -> Iterator[Client]:
-    with router.connect() as connected:
+def client(router: int) -> Iterator[Client]:
+    with Client(router) as connected:
         assert connected("FLUSHALL") == OK
         yield connected
 
@@ -132,15 +134,18 @@ DIVISIBLE = [
 def strict_client(request: pytest.FixtureRequest, cluster: Cluster, port: int) -> Iterator[Client]:
     """Return a client of each kind of routers, with `router-split no`."""
     if request.param == "process":
-        with Router(cluster.nodes, "--router-split", "no") as running, running.connect() as client:
+        with (
+            RouterProcess(cluster.nodes, "--router-split", "no") as running,
+            Client(running) as client,
+        ):
             yield client
         return
-    cluster[-1].do("CONFIG", "SET", "router-split", "no")
+    call(cluster[-1], "CONFIG", "SET", "router-split", "no")
     try:
-        with Entrance(port).connect() as client:
+        with Client(port) as client:
             yield client
     finally:
-        cluster[-1].do("CONFIG", "SET", "router-split", "yes")
+        call(cluster[-1], "CONFIG", "SET", "router-split", "yes")
 
 
 def test_without_splitting_keys_must_be_in_one_slot(strict_client: Client) -> None:
@@ -180,9 +185,9 @@ def test_a_transaction_over_several_slots(client: Client) -> None:
     assert replies[-1] == len(KEYS)
 
 
-def test_watched_keys(router: Entrance, client: Client) -> None:
+def test_watched_keys(router: int, client: Client) -> None:
     """Notice a change of any watched key, in the slot of the transaction or in another one."""
-    with router.connect() as other:
+    with Client(router) as other:
         for changed in ("", "a", "b", "c"):
             for watched in (["a"], ["a", "b", "c"]):
                 assert client("SET", "a", "1") == OK
@@ -208,8 +213,8 @@ def test_a_transaction_in_just_the_watched_slots(client: Client, changed: str) -
     assert client("EXISTS", "a", "b") == 1
 
 
-def test_blocking_commands(router: Entrance, client: Client) -> None:
-    with router.connect() as worker:
+def test_blocking_commands(router: int, client: Client) -> None:
+    with Client(router) as worker:
         for keys in (["queue"], ["queue", "second", "third"]):
             worker.send("BLPOP", *keys, 0)
             worker.send("ECHO", "after")
@@ -230,7 +235,7 @@ def test_blocking_commands(router: Entrance, client: Client) -> None:
         assert not worker.has_input(0.1)
 
     def none_waits() -> bool:
-        return parse_fields(client("INFO", "clients"))["blocked_clients"] == "0"
+        return parse_info(client("INFO", "clients"))["blocked_clients"] == "0"
 
     wait_until(none_waits, "the end of BLPOP at the node")
     assert client("RPUSH", "queue", "kept") == 1
@@ -242,32 +247,32 @@ def test_requests_without_replies_are_not_overtaken(
     cluster: Cluster, client: Client, mode: str
 ) -> None:
     """After HELLO, a client's requests take another connection, which does not wait."""
-    owner = cluster.master_of(key_slot(b"b"))
-    owner.do("CLIENT", "PAUSE", 600_000, "WRITE")
+    owner = cluster.owner_of(key_slot(b"b"))
+    call(owner, "CLIENT", "PAUSE", 600_000, "WRITE")
     try:
         requests = (f"CLIENT REPLY {mode}", "SET b 1", "CLIENT REPLY ON", "HELLO 3", "GET b")
         client.send_raw(b"".join(encode(each.split()) for each in requests))
-        cluster.wait(owner.count_blocked, "the paused write")
+        cluster.wait_until(partial(count_blocked, owner), "the paused write")
         assert not client.has_input(0.1)
     finally:
-        owner.do("CLIENT", "UNPAUSE")
+        call(owner, "CLIENT", "UNPAUSE")
     assert client.read() == OK
     assert isinstance(client.read(), Map)
     assert client.read() == b"1"
 
 
-def test_requests_without_replies_outlast_their_client(router: Entrance, client: Client) -> None:
+def test_requests_without_replies_outlast_their_client(router: int, client: Client) -> None:
     """A client that watches keys has connections of its own, which end with it."""
-    with router.connect() as leaving:
+    with Client(router) as leaving:
         assert leaving("WATCH", "a") == OK
         increments = [encode(["INCR", key]) for key in KEYS] * 200
         leaving.send_raw(b"".join([encode(["CLIENT", "REPLY", "OFF"]), *increments]))
     wait_until(lambda: client("MGET", *KEYS) == [b"200"] * len(KEYS), "all increments")
 
 
-def test_a_move_between_slots_outlasts_its_client(router: Entrance, client: Client) -> None:
+def test_a_move_between_slots_outlasts_its_client(router: int, client: Client) -> None:
     assert client("RPUSH", "a", 1, 2) == 2
-    with router.connect() as leaving:
+    with Client(router) as leaving:
         leaving.send_raw(encode(["RPOPLPUSH", "a", "b"]) * 2)
         leaving.socket.shutdown(socket.SHUT_WR)
         assert [leaving.read(), leaving.read()] == [b"2", b"1"]
@@ -289,9 +294,9 @@ def test_a_node_judges_requests_whose_keys_are_unclear(client: Client) -> None:
     assert isinstance(client("MSETEX", 2, "a", "1"), Error)
 
 
-def test_resp3(router: Entrance, client: Client) -> None:
+def test_resp3(router: int, client: Client) -> None:
     assert client("HSET", "hash", "field", "value") == 1
-    with router.connect(3) as newer:
+    with Client(router, 3) as newer:
         assert newer("HGETALL", "hash") == Map([(b"field", b"value")])
         assert newer("GET", "none") == NULL
         assert newer("RESET") == Simple(b"RESET")
@@ -306,9 +311,9 @@ def test_databases(client: Client) -> None:
     assert client("SET", "a", "1") == OK
 
 
-def test_subscriptions(router: Entrance, client: Client) -> None:
+def test_subscriptions(router: int, client: Client) -> None:
     for protocol, kind in ((2, list), (3, Push)):
-        with router.connect(protocol) as listener:
+        with Client(router, protocol) as listener:
             listener.send("SUBSCRIBE", "news", "more")
             for number, channel in enumerate((b"news", b"more"), 1):
                 assert items(listener.read()) == [b"subscribe", channel, number]
@@ -335,17 +340,17 @@ def test_subscriptions(router: Entrance, client: Client) -> None:
             assert client("PUBSUB", "NUMPAT") == 1
 
 
-def test_keyspace_events_of_all_masters(router: Entrance, client: Client) -> None:
+def test_keyspace_events_of_all_masters(router: int, client: Client) -> None:
     assert client("CONFIG", "SET", "notify-keyspace-events", "KEA") == OK
-    with router.connect(3) as listener:
+    with Client(router, 3) as listener:
         assert listener("PSUBSCRIBE", "__keyevent@0__:set")
         for key in KEYS:
             assert client("SET", key, "") == OK
             assert items(listener.read())[2:] == [b"__keyevent@0__:set", key]
 
 
-def test_client_side_caching(router: Entrance, client: Client) -> None:
-    with router.connect(3) as reader:
+def test_client_side_caching(router: int, client: Client) -> None:
+    with Client(router, 3) as reader:
         assert reader("CLIENT", "TRACKING", "ON") == OK
         for key in KEYS:
             assert reader("GET", key) == NULL
@@ -375,9 +380,9 @@ def test_client_side_caching(router: Entrance, client: Client) -> None:
     ],
 )
 def test_caching_is_chosen_for_the_next_request_of_any_kind(
-    router: Entrance, client: Client, mode: str, requests: str
+    router: int, client: Client, mode: str, requests: str
 ) -> None:
-    with router.connect(3) as reader:
+    with Client(router, 3) as reader:
         assert reader("CLIENT", "TRACKING", "ON", mode) == OK
         reader.pipeline([each.encode().split() for each in requests.split(";")])
         assert client("SET", "b", "1") == OK
@@ -386,9 +391,9 @@ def test_caching_is_chosen_for_the_next_request_of_any_kind(
         assert reader.read() == 2
 
 
-def test_invalidations_for_another_client(router: Entrance, client: Client) -> None:
+def test_invalidations_for_another_client(router: int, client: Client) -> None:
     channel = b"__redis__:invalidate"
-    with router.connect() as listener, router.connect() as reader:
+    with Client(router) as listener, Client(router) as reader:
         number = listener("CLIENT", "ID")
         assert isinstance(number, int)
         assert items(listener("SUBSCRIBE", channel)) == [b"subscribe", channel, 1]
@@ -434,11 +439,11 @@ def test_scripts_over_several_slots(client: Client) -> None:
         assert error.text.startswith(text), error
 
 
-def test_only_one_script_over_several_slots_runs_at_a_time(router: Entrance) -> None:
+def test_only_one_script_over_several_slots_runs_at_a_time(router: int) -> None:
     """Count with reads and writes that other scripts would disturb."""
     script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)"
     with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(router.connect()) for _ in range(5)]
+        clients = [stack.enter_context(Client(router)) for _ in range(5)]
         assert clients[0]("FLUSHALL") == OK
         for client in clients * 20:
             client.send("EVAL", script, 2, "a", "b")

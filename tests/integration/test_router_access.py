@@ -9,12 +9,11 @@ import pytest
 
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.node.config import ConfigFileError, make_config
+from sentrio.testing import Cluster, ClusterNode, RouterProcess, free_port, wait_until
 from tests.certificates import Certificates
-from tests.formations import OURS, Cluster, ClusterNode
-from tests.replicas import wait_until
-from tests.routers import Entrance, Router
-from tests.servers import free_port, node_command
-from tests.wire import OK, PONG, Client, Error, Push, Reply, Simple
+from tests.clusters import OURS, make_cluster
+from tests.servers import node_command
+from tests.wire import OK, PONG, Client, Error, Push, Reply, Simple, call
 
 PASSWORD = "secret"
 
@@ -28,13 +27,13 @@ def ports() -> tuple[int, int]:
 @pytest.fixture(scope="module")
 def cluster(ports: tuple[int, int]) -> Iterator[Cluster]:
     """Two masters, the first of which has a replica. All need a password."""
-    with Cluster(()) as formed:
-        formed.add(OURS, "--router-port", str(ports[1]))
-        formed.add(OURS)
-        formed.add(OURS)
+    with make_cluster(()) as formed:
+        formed.add(node_command(), "--router-port", str(ports[1]))
+        formed.add(node_command())
+        formed.add(node_command())
         formed.form(2, {2: 0})
         for node in formed.nodes:
-            with node.connect() as client:
+            with Client(node) as client:
                 assert client("ACL", "SETUSER", "bob", "on", ">pw", "~bob:*", "+@all") == OK
                 assert client("CONFIG", "SET", "masterauth", PASSWORD) == OK
                 assert client("CONFIG", "SET", "requirepass", PASSWORD) == OK
@@ -43,21 +42,21 @@ def cluster(ports: tuple[int, int]) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def process(cluster: Cluster) -> Iterator[int]:
-    with Router(cluster.nodes, "--masterauth", PASSWORD) as running:
+    with RouterProcess(cluster.nodes, "--masterauth", PASSWORD) as running:
         yield running.port
 
 
 @pytest.fixture(params=["process", "port of a node"])
-def router(request: pytest.FixtureRequest, process: int, ports: tuple[int, int]) -> Entrance:
-    return Entrance(process if request.param == "process" else ports[1])
+def router(request: pytest.FixtureRequest, process: int, ports: tuple[int, int]) -> int:
+    return process if request.param == "process" else ports[1]
 
 
 def fails(reply: Reply, code: bytes) -> bool:
     return isinstance(reply, Error) and reply.text.startswith(code)
 
 
-def test_passwords(router: Entrance) -> None:
-    with router.connect() as client:
+def test_passwords(router: int) -> None:
+    with Client(router) as client:
         for request in (["GET", "a"], ["PING"], ["CLIENT", "LIST"], ["DBSIZE"]):
             assert fails(client(*request), b"NOAUTH"), request
         assert fails(client("AUTH", "wrong"), b"WRONGPASS")
@@ -68,8 +67,8 @@ def test_passwords(router: Entrance) -> None:
         assert client("MGET", "a", "b", "c") == [b"1", b"2", b"3"]
 
 
-def test_the_rights_of_a_user_apply_at_all_nodes(router: Entrance) -> None:
-    with router.connect() as client:
+def test_the_rights_of_a_user_apply_at_all_nodes(router: int) -> None:
+    with Client(router) as client:
         assert not isinstance(client("HELLO", 3, "AUTH", "bob", "pw"), Error)
         assert client("ACL", "WHOAMI") == b"bob"
         for number in range(20):
@@ -78,8 +77,8 @@ def test_the_rights_of_a_user_apply_at_all_nodes(router: Entrance) -> None:
         assert fails(client("SUBSCRIBE", "channel"), b"NOPERM")
 
 
-def test_a_changed_password_counts_at_once(router: Entrance) -> None:
-    with router.connect() as admin, router.connect() as client:
+def test_a_changed_password_counts_at_once(router: int) -> None:
+    with Client(router) as admin, Client(router) as client:
         assert admin("AUTH", PASSWORD) == OK
         assert admin("ACL", "SETUSER", "eve", "on", ">old", "~*", "+@all") == OK
         assert client("AUTH", "eve", "old") == OK
@@ -99,7 +98,7 @@ def log_in(client: Client, name: str, *rules: str) -> None:
 
 def test_a_deleted_user_gets_no_rights(process: int) -> None:
     """Only a node's own complaint about the arguments shows that it would let the user call."""
-    with Entrance(process).connect() as admin, Entrance(process).connect() as client:
+    with Client(process) as admin, Client(process) as client:
         log_in(client, "gone", "+get")
         assert admin("AUTH", PASSWORD) == OK
         assert fails(client("CLIENT", "LIST"), b"NOPERM")
@@ -109,14 +108,14 @@ def test_a_deleted_user_gets_no_rights(process: int) -> None:
             assert not isinstance(admin("CLIENT", *words.split()), Error), words
 
 
-def test_a_transaction_needs_the_right_to_multi(router: Entrance) -> None:
-    with router.connect() as client:
+def test_a_transaction_needs_the_right_to_multi(router: int) -> None:
+    with Client(router) as client:
         log_in(client, "single", "+@all", "-@transaction")
         assert fails(client("MULTI"), b"NOPERM")
 
 
 def test_strangers_cannot_flush_the_scripts_of_the_router(process: int) -> None:
-    with Entrance(process).connect() as client, Entrance(process).connect() as stranger:
+    with Client(process) as client, Client(process) as stranger:
         log_in(client, "scripter", "+@all", "-script|show")  # so the nodes do not tell the text
         digest = client("SCRIPT", "LOAD", "return 7")
         assert isinstance(digest, bytes)
@@ -124,8 +123,8 @@ def test_strangers_cannot_flush_the_scripts_of_the_router(process: int) -> None:
         assert client("EVALSHA", digest, 2, "a", "b") == 7
 
 
-def test_subscriptions_follow_logins_and_rights(router: Entrance) -> None:
-    with router.connect() as admin, router.connect() as client:
+def test_subscriptions_follow_logins_and_rights(router: int) -> None:
+    with Client(router) as admin, Client(router) as client:
         assert admin("AUTH", PASSWORD) == OK
         log_in(client, "reader", "+@all", "&first", "&second")
         assert not isinstance(client("HELLO", 3, "AUTH", "default", PASSWORD), Error)
@@ -137,8 +136,8 @@ def test_subscriptions_follow_logins_and_rights(router: Entrance) -> None:
         assert client.read_rest() == b""
 
 
-def test_tracking_tells_which_right_it_lacks(router: Entrance) -> None:
-    with router.connect() as listener, router.connect() as client:
+def test_tracking_tells_which_right_it_lacks(router: int) -> None:
+    with Client(router) as listener, Client(router) as client:
         assert listener("AUTH", PASSWORD) == OK
         number = listener("CLIENT", "ID")
         assert isinstance(number, int)
@@ -149,14 +148,14 @@ def test_tracking_tells_which_right_it_lacks(router: Entrance) -> None:
 def test_a_first_password_keeps_new_clients_out() -> None:
     """A node leaves its connections logged in, also those that the router's clients share."""
     with (
-        Cluster([OURS]) as cluster,
-        Router(cluster.form(1).nodes) as router,
-        router.connect() as early,
+        make_cluster([OURS]) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
+        Client(router) as early,
     ):
         assert early("RPUSH", "a", 1, 2) == 2
         assert early("BLPOP", "a", 0) == [b"a", b"1"]
         assert early("CONFIG", "SET", "requirepass", PASSWORD) == OK
-        with router.connect() as late:
+        with Client(router) as late:
             for words in ("LLEN a", "BLPOP a 0", "FLUSHALL", "CLIENT LIST", "MULTI", "LLEN a"):
                 assert fails(late(*words.split()), b"NOAUTH"), words
             assert late("AUTH", PASSWORD) == OK
@@ -168,7 +167,7 @@ def test_a_first_password_keeps_new_clients_out() -> None:
 
 def test_all_logins_are_answered_without_nodes() -> None:
     words = ("--cluster", f"127.0.0.1:{free_port()}", "--router-timeout", "200")
-    with Router((), *words) as router, router.connect() as one, router.connect() as other:
+    with RouterProcess((), *words) as router, Client(router) as one, Client(router) as other:
         for client in (one, other):
             client.send("AUTH", PASSWORD)
         assert fails(one.read(), b"CLUSTERDOWN")
@@ -187,31 +186,31 @@ def secure_port() -> int:
 
 
 @pytest.fixture(scope="module")
-def secure_router(certificates: Certificates, secure_port: int) -> Iterator[Router]:
+def secure_router(certificates: Certificates, secure_port: int) -> Iterator[RouterProcess]:
     """A router in front of two masters with TLS. Its certificate names a user without keys."""
     ports = [free_port(), free_port()]
     directives = ("--tls-cluster", "yes", "--tls-auth-clients-user", "CN")
-    with Cluster((), directives=directives) as cluster:
+    with make_cluster((), directives=directives) as cluster:
         for port in ports:
-            node = cluster.add(OURS, *certificates.directives(port))
-            node.do("ACL", "SETUSER", "server", "on", "+@all")
+            node = cluster.add(node_command(), *certificates.directives(port))
+            call(node, "ACL", "SETUSER", "server", "on", "+@all")
         cluster.form(2)
         addresses = ",".join(f"127.0.0.1:{port}" for port in ports)
         words = [*certificates.directives(secure_port), "--tls-cluster", "yes"]
-        with Router((), *words, "--cluster", addresses) as router:
+        with RouterProcess((), *words, "--cluster", addresses) as router:
             yield router
 
 
 def connect_securely(certificates: Certificates, port: int) -> Client:
-    client = Entrance(port).connect()
+    client = Client(port)
     client.socket = certificates.context().wrap_socket(client.socket, server_hostname="127.0.0.1")
     return client
 
 
 def test_tls_on_both_sides(
-    certificates: Certificates, secure_router: Router, secure_port: int
+    certificates: Certificates, secure_router: RouterProcess, secure_port: int
 ) -> None:
-    with secure_router.connect() as plain:
+    with Client(secure_router) as plain:
         assert plain("SET", "a", "1") == OK
     with connect_securely(certificates, secure_port) as client:
         large = b"x" * 3_000_000
@@ -219,8 +218,8 @@ def test_tls_on_both_sides(
         assert client("MGET", "a", "b", "c") == [large, b"2", b"3"]
 
 
-def test_clients_are_not_the_user_of_the_routers_certificate(secure_router: Router) -> None:
-    with secure_router.connect(3) as client:
+def test_clients_are_not_the_user_of_the_routers_certificate(secure_router: RouterProcess) -> None:
+    with Client(secure_router, 3) as client:
         assert client("MSET", "a", 1, "b", 2) == OK
 
 
@@ -231,7 +230,7 @@ def test_the_user_of_a_certificate_needs_a_password(certificates: Certificates) 
     # With a plain port, the router-port would be plain, too.
     directives = (*certificates.directives(tls_port), *words, "--port", "0")
     with ExitStack() as stack:
-        node = ClusterNode(OURS, node_command(), *directives, name="node")
+        node = ClusterNode(node_command(), *directives, name="node")
         stack.callback(node.stop)
         node.launch()
         wait_until(lambda: "Ready to accept" in node.log, "the start")
@@ -245,8 +244,8 @@ def test_the_user_of_a_certificate_needs_a_password(certificates: Certificates) 
             assert client("ACL", "WHOAMI") == b"client"
 
 
-def test_requests_are_those_of_the_user_that_hello_has_accepted(router: Entrance) -> None:
-    with router.connect() as client:
+def test_requests_are_those_of_the_user_that_hello_has_accepted(router: int) -> None:
+    with Client(router) as client:
         assert not isinstance(client("HELLO", 2, "PROXY", "AUTH", "bob", "pw"), Error)
         assert client("ACL", "WHOAMI") == b"bob"
 
@@ -254,13 +253,13 @@ def test_requests_are_those_of_the_user_that_hello_has_accepted(router: Entrance
 @pytest.fixture(scope="module")
 def open_cluster() -> Iterator[Cluster]:
     """One master without a password."""
-    with Cluster([OURS]) as formed:
+    with make_cluster([OURS]) as formed:
         yield formed.form(1)
 
 
-def check_login(router: Router, password: str) -> None:
+def check_login(router: RouterProcess, password: str) -> None:
     """Check that this password, and no other, lets a client work."""
-    with router.connect() as client:
+    with Client(router) as client:
         assert fails(client("GET", "a"), b"NOAUTH")
         for wrong in (["wrong"], ["default", "wrong"]):
             assert fails(client("AUTH", *wrong), b"WRONGPASS")
@@ -274,28 +273,28 @@ def check_login(router: Router, password: str) -> None:
 
 
 def test_requirepass_is_all_that_a_router_needs(cluster: Cluster) -> None:
-    with Router(cluster.nodes, "--requirepass", PASSWORD) as router:
+    with RouterProcess(cluster.nodes, "--requirepass", PASSWORD) as router:
         check_login(router, PASSWORD)
-        with router.connect() as client:
+        with Client(router) as client:
             assert client("AUTH", "bob", "pw") == OK
             assert fails(client("GET", "a"), b"NOPERM")
 
 
 def test_a_router_may_have_a_password_of_its_own(cluster: Cluster, open_cluster: Cluster) -> None:
-    with Router(cluster.nodes, "--requirepass", "own", "--masterauth", PASSWORD) as router:
+    with RouterProcess(cluster.nodes, "--requirepass", "own", "--masterauth", PASSWORD) as router:
         check_login(router, "own")
-    with Router(open_cluster.nodes, "--requirepass", "own") as router:
+    with RouterProcess(open_cluster.nodes, "--requirepass", "own") as router:
         check_login(router, "own")
 
 
 def test_a_router_without_the_password_says_so(cluster: Cluster) -> None:
-    with Router(cluster.nodes) as router, router.connect() as client:
+    with RouterProcess(cluster.nodes) as router, Client(router) as client:
         assert fails(client("AUTH", PASSWORD), b"ERR The nodes do not accept the router's own")
 
 
 @pytest.mark.parametrize("start", [b"*2\r\n$4\r\nECHO\r\n$1000000\r\n", b"AUTH wrong\r\n*1000\r\n"])
 def test_a_client_cannot_send_much_before_its_login(process: int, start: bytes) -> None:
-    with Entrance(process).connect() as client:
+    with Client(process) as client:
         assert fails(client("GET", "a"), b"NOAUTH")
         client.send_raw(start)
         assert b"Protocol error: unauthenticated" in client.read_rest()

@@ -7,16 +7,16 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.formations import OURS, Cluster
-from tests.routers import Router
-from tests.wire import NULL, OK, Client, Push, Verbatim
+from sentrio.testing import Cluster, RouterProcess
+from tests.clusters import OURS, make_cluster
+from tests.wire import NULL, OK, Client, Push, Verbatim, call
 
 
 class Scene(NamedTuple):
     """The dead master is the one to which the router sends its first clients' keyless requests."""
 
     cluster: Cluster
-    router: Router
+    router: RouterProcess
     inquirer: Client  # has sent INFO before the master was declared failed
     subscriber: Client  # has subscribed to news while the master was alive
 
@@ -26,13 +26,13 @@ def scene() -> Iterator[Scene]:
     """Three masters. The key b belongs to the dead one, and a to another."""
     directives = ("--cluster-require-full-coverage", "no", "--notify-keyspace-events", "KA")
     with (
-        Cluster([OURS] * 3, directives=directives) as cluster,
-        Router(cluster.form(3).nodes, "--router-timeout", "600000") as router,
-        router.connect(3) as inquirer,
-        router.connect(3) as subscriber,
+        make_cluster([OURS] * 3, directives=directives) as cluster,
+        RouterProcess(cluster.form(3).nodes, "--router-timeout", "600000") as router,
+        Client(router, 3) as inquirer,
+        Client(router, 3) as subscriber,
     ):
         assert subscriber("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
-        assert cluster[0].do("PUBSUB", "CHANNELS") == [b"news"]
+        assert call(cluster[0], "PUBSUB", "CHANNELS") == [b"news"]
         cluster[0].kill()
         inquirer.send("INFO", "server")
         yield Scene(cluster, router, inquirer, subscriber)
@@ -45,15 +45,17 @@ def test_a_request_for_all_masters_ends_with_the_verdict(scene: Scene) -> None:
 
 @pytest.fixture
 def client(scene: Scene) -> Iterator[Client]:
-    with scene.router.connect(3) as connected:
+    with Client(scene.router, 3) as connected:
         yield connected
 
 
 def test_subscriptions_go_to_one_other_node(scene: Scene, client: Client) -> None:
     assert client("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
-    scene.cluster.wait(lambda: scene.cluster[1].do("PUBSUB", "NUMSUB", "news") == [b"news", 2])
-    assert scene.cluster[2].do("PUBSUB", "NUMSUB", "news") == [b"news", 0]
-    assert scene.cluster[1].do("PUBLISH", "news", "hello") == 2
+    scene.cluster.wait_until(
+        lambda: call(scene.cluster[1], "PUBSUB", "NUMSUB", "news") == [b"news", 2]
+    )
+    assert call(scene.cluster[2], "PUBSUB", "NUMSUB", "news") == [b"news", 0]
+    assert call(scene.cluster[1], "PUBLISH", "news", "hello") == 2
     assert client.read() == scene.subscriber.read() == Push([b"message", b"news", b"hello"])
 
 
@@ -78,9 +80,9 @@ def test_wait_counts_no_replicas_for_it(client: Client) -> None:
 def test_listeners_to_all_masters_begin_without_it(scene: Scene, client: Client) -> None:
     """They hear of its keys when it is back. So this is the last test."""
     cluster, channel = scene.cluster, b"__keyspace@0__:b"
-    with scene.router.connect(3) as follower:
+    with Client(scene.router, 3) as follower:
         assert client("SUBSCRIBE", channel) == Push([b"subscribe", channel, 1])
         assert follower("CLIENT", "TRACKING", "ON", "BCAST") == OK
         cluster[0].launch()
         assert follower.read() == Push([b"invalidate", NULL])
-        cluster.wait(lambda: channel in repr(cluster[0].do("PUBSUB", "CHANNELS")).encode())
+        cluster.wait_until(lambda: channel in repr(call(cluster[0], "PUBSUB", "CHANNELS")).encode())

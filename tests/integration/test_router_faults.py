@@ -5,19 +5,18 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import FRESH_NS
-from sentrio.testing import scale_timeout
-from tests.clusters import run_tool
-from tests.formations import OURS, Cluster, ClusterNode
+from sentrio.testing import Cluster, ClusterNode, RouterProcess, free_port, scale_timeout
+from tests.clusters import OURS, count_blocked, make_cluster, run_tool
 from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
-from tests.routers import Entrance, Router
-from tests.servers import free_port
+from tests.servers import node_command
 from tests.suites import long
-from tests.wire import OK, Error, encode
+from tests.wire import OK, Client, Error, call, encode
 
 
 @pytest.fixture(scope="module")
@@ -29,14 +28,14 @@ def port() -> int:
 @pytest.fixture(scope="module")
 def cluster(port: int) -> Iterator[Cluster]:
     """Three masters with a replica each."""
-    with Cluster([OURS] * 5) as formed:
-        formed.add(OURS, "--router-port", str(port), "--router-timeout", "60000")
+    with make_cluster([OURS] * 5) as formed:
+        formed.add(node_command(), "--router-port", str(port), "--router-timeout", "60000")
         yield formed.form(3, {3: 0, 4: 1, 5: 2})
 
 
 @pytest.fixture(scope="module")
-def router(cluster: Cluster) -> Iterator[Router]:
-    with Router(cluster.nodes, "--router-timeout", "60000") as running:
+def router(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes, "--router-timeout", "60000") as running:
         yield running
         assert "Unexpected" not in running.log
 
@@ -50,10 +49,10 @@ def find_replica(cluster: Cluster, master: ClusterNode) -> ClusterNode:
 
 
 def promote(cluster: Cluster, replica: ClusterNode) -> None:
-    cluster.await_synchronized(replica)
-    replica.do("CLUSTER", "FAILOVER")
-    cluster.wait(lambda: replica.is_master, "the failover")
-    cluster.await_agreement()
+    replica.wait_until_synchronized()
+    call(replica, "CLUSTER", "FAILOVER")
+    cluster.wait_until(lambda: replica.is_master, "the failover")
+    cluster.wait_for_agreement()
 
 
 def move_slots(source: ClusterNode, target: ClusterNode, *options: str) -> None:
@@ -67,10 +66,9 @@ def move_slots(source: ClusterNode, target: ClusterNode, *options: str) -> None:
 def kill_and_restart(cluster: Cluster, victim: ClusterNode, crowd: Crowd) -> None:
     victim.kill()
     crowd.go_on()
-    victim.launch()
-    victim.await_ready()
-    cluster.await_agreement()
-    cluster.await_synchronized(victim)
+    victim.start()
+    cluster.wait_for_agreement()
+    victim.wait_until_synchronized()
     crowd.go_on()
 
 
@@ -79,7 +77,7 @@ programs = pytest.mark.parametrize("use", [use_redis_py, long(use_redis_cli)])
 
 @programs
 def test_planned_changes_cause_no_error(
-    cluster: Cluster, router: Router, use: Callable[[int], Execute]
+    cluster: Cluster, router: RouterProcess, use: Callable[[int], Execute]
 ) -> None:
     """Move slots, and let replicas take over, while clients work."""
     with Crowd(router.port, use) as crowd:
@@ -94,7 +92,7 @@ def test_planned_changes_cause_no_error(
 
 @programs
 def test_a_killed_master_costs_only_the_writes_in_flight(
-    cluster: Cluster, router: Router, use: Callable[[int], Execute]
+    cluster: Cluster, router: RouterProcess, use: Callable[[int], Execute]
 ) -> None:
     with Crowd(router.port, use) as crowd:
         for _ in range(2):
@@ -118,24 +116,26 @@ def test_the_port_of_a_node_outlasts_moves_and_kills(cluster: Cluster, port: int
         kill_and_restart(cluster, other, crowd)
 
 
-def test_requests_for_all_masters_follow_a_failover(cluster: Cluster, router: Router) -> None:
+def test_requests_for_all_masters_follow_a_failover(
+    cluster: Cluster, router: RouterProcess
+) -> None:
     """A replica refuses FLUSHALL instead of redirecting it. SET must not overtake it then."""
-    master = cluster.master_of(key_slot(b"a"))
+    master = cluster.owner_of(key_slot(b"a"))
     replica = find_replica(cluster, master)
-    with router.connect() as client:
+    with Client(router) as client:
         assert client("MSET", "a", 1, "b", 1, "c", 1) == OK
-        master.do("CLIENT", "PAUSE", 600_000, "WRITE")
+        call(master, "CLIENT", "PAUSE", 600_000, "WRITE")
         client.send_raw(encode(["FLUSHALL"]) + encode(["SET", "a", "2"]))
-        cluster.wait(master.count_blocked, "the paused FLUSHALL")
+        cluster.wait_until(partial(count_blocked, master), "the paused FLUSHALL")
         promote(cluster, replica)
-        master.do("CLIENT", "UNPAUSE")
+        call(master, "CLIENT", "UNPAUSE")
         assert [client.read(), client.read(), client("KEYS", "*")] == [OK, OK, [b"a"]]
 
 
-def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: Router) -> None:
+def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: RouterProcess) -> None:
     """The first time, the writes have taken shared connections, and later the client's own."""
-    replica = find_replica(cluster, cluster.master_of(key_slot(b"a")))
-    with router.connect() as client, replica.connect() as reader:
+    replica = find_replica(cluster, cluster.owner_of(key_slot(b"a")))
+    with Client(router) as client, Client(replica) as reader:
         assert reader("READONLY") == OK
         for value in (b"1", b"2", b"3"):
             assert client("MSET", "a", value, "b", value, "c", value) == OK
@@ -146,9 +146,9 @@ def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: Router) -
 
 def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
     """Docker's published ports accept connections, and close them if the container is gone."""
-    with Cluster([OURS]) as cluster, Router(cluster.form(1).nodes) as router:
+    with make_cluster([OURS]) as cluster, RouterProcess(cluster.form(1).nodes) as router:
         (node,) = cluster.nodes
-        with router.connect() as client:
+        with Client(router) as client:
             assert client("SET", "a", "1") == OK
             node.kill()
             with socket.create_server(node.address) as proxy:
@@ -164,44 +164,44 @@ def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
 
 def test_an_idle_router_asks_a_new_master_too() -> None:
     with (
-        Cluster([OURS] * 2) as cluster,
-        Router(cluster.form(1).nodes) as router,
-        router.connect() as client,
+        make_cluster([OURS] * 2) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
+        Client(router) as client,
     ):
         client.send_all([b"SET", b"%d" % number, b""] for number in range(1000))
         move_slots(cluster[0], cluster[1])
-        cluster.await_agreement()
+        cluster.wait_for_agreement()
         time.sleep(FRESH_NS / 1e9)  # for which the router may rely on what it knows
         assert client("DBSIZE") == 1000
         assert client("FLUSHALL") == OK
-        assert [node.do("DBSIZE") for node in cluster.nodes] == [0, 0]
+        assert [call(node, "DBSIZE") for node in cluster.nodes] == [0, 0]
 
 
-def test_a_frozen_master_is_left(cluster: Cluster, router: Router) -> None:
+def test_a_frozen_master_is_left(cluster: Cluster, router: RouterProcess) -> None:
     with Crowd(router.port) as crowd:
         victim = list_masters(cluster)[0]
-        victim.process_stopped(True)
+        victim.pause()
         try:
             crowd.go_on()
         finally:
-            victim.process_stopped(False)
-        cluster.await_agreement()
+            victim.resume()
+        cluster.wait_for_agreement()
         crowd.go_on()
 
 
 def test_requests_wait_for_a_master_for_a_limited_time() -> None:
     """Kill a master without a replica. A hasty router gives up, and one of a node does not."""
     port = free_port()
-    with Cluster([OURS] * 2, directives=("--cluster-require-full-coverage", "no")) as cluster:
-        cluster.add(OURS, "--router-port", str(port), "--router-timeout", "600000")
+    with make_cluster([OURS] * 2, directives=("--cluster-require-full-coverage", "no")) as cluster:
+        cluster.add(node_command(), "--router-port", str(port), "--router-timeout", "600000")
         cluster.form(3)
         with (
-            Router(cluster.nodes, "--router-timeout", "1000") as router,
-            router.connect() as hasty,
-            Entrance(port).connect() as patient,
+            RouterProcess(cluster.nodes, "--router-timeout", "1000") as router,
+            Client(router) as hasty,
+            Client(port) as patient,
         ):
-            victim = cluster.master_of(key_slot(b"b"))
-            assert victim is not cluster.master_of(key_slot(b"a"))
+            victim = cluster.owner_of(key_slot(b"b"))
+            assert victim is not cluster.owner_of(key_slot(b"a"))
             for client in (hasty, patient):
                 assert client("MSET", "a", "1", "b", "1") == OK
             victim.kill()
@@ -213,9 +213,9 @@ def test_requests_wait_for_a_master_for_a_limited_time() -> None:
             assert time.monotonic() - began > 3
             assert hasty("GET", "a") == b"1"
             # Requests without keys go to other nodes, for clients and routers that come now, too.
-            with Router(cluster.nodes) as late:
+            with RouterProcess(cluster.nodes) as late:
                 for _ in range(10):
-                    with late.connect() as client:
+                    with Client(late) as client:
                         assert client("PUBLISH", "channel", "message") == 0
             patient.send("RPUSH", "b", "x")
             patient.send("GET", "a")
@@ -229,13 +229,13 @@ def test_requests_wait_for_a_master_for_a_limited_time() -> None:
 def test_settings_reach_all_nodes_or_the_log() -> None:
     """CLUSTER SLOTS leaves out masters without slots, and replicas that are new or have failed."""
     with (
-        Cluster([OURS] * 3) as cluster,
-        Router(cluster.form(1, {1: 0}).nodes) as router,
-        router.connect() as client,
+        make_cluster([OURS] * 3) as cluster,
+        RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
+        Client(router) as client,
     ):
         assert client("ACL", "SETUSER", "app") == OK
         for node in cluster.nodes:
-            assert node.do("ACL", "USERS") == [b"app", b"default"]
+            assert call(node, "ACL", "USERS") == [b"app", b"default"]
         cluster[1].kill()
         assert isinstance(client("SCRIPT", "LOAD", "return 1"), bytes)
         assert isinstance(client("SLOWLOG", "LEN"), int)
@@ -247,42 +247,46 @@ def test_settings_reach_all_nodes_or_the_log() -> None:
 def test_a_frozen_master_without_a_replica_is_given_up() -> None:
     directives = ("--cluster-require-full-coverage", "no")
     with (
-        Cluster([OURS] * 3, directives=directives) as cluster,
-        Router(cluster.form(3).nodes, "--router-timeout", "200") as router,
-        router.connect() as client,
+        make_cluster([OURS] * 3, directives=directives) as cluster,
+        RouterProcess(cluster.form(3).nodes, "--router-timeout", "200") as router,
+        Client(router) as client,
     ):
         assert client("MSET", "a", 1, "b", 1, "c", 1) == OK
-        victim = cluster.master_of(key_slot(b"c"))
+        victim = cluster.owner_of(key_slot(b"c"))
         victim_id = victim.id
-        victim.process_stopped(True)
+        victim.pause()
         try:
             assert client("GET", "c") == Error(b"CLUSTERDOWN Hash slot not served")
-            cluster.wait(lambda: "fail" in cluster[0].rows()[victim_id].flags, "the verdict")
+            cluster.wait_until(
+                lambda: "fail" in cluster[0].view().lines[victim_id].flags, "the verdict"
+            )
             for _ in range(10):
-                with router.connect() as other:
+                with Client(router) as other:
                     other.send("PUBLISH", "channel", "message")
                     assert other.read() == 0
             assert isinstance(client("SCRIPT", "LOAD", "return 1"), bytes)
             assert isinstance(client("INFO"), bytes)
             assert isinstance(client("DBSIZE"), Error)
         finally:
-            victim.process_stopped(False)
-        cluster.wait(lambda: client("GET", "c") == b"1", "the return of the master")
+            victim.resume()
+        cluster.wait_until(lambda: client("GET", "c") == b"1", "the return of the master")
 
 
 def test_a_node_of_another_cluster_gets_no_requests() -> None:
     """It has taken the address of the only master, which is also the one that the router asks."""
     with (
-        Cluster([OURS]) as cluster,
-        Router(cluster.form(1).nodes, "--router-timeout", "500") as router,
-        router.connect() as client,
+        make_cluster([OURS]) as cluster,
+        RouterProcess(cluster.form(1).nodes, "--router-timeout", "500") as router,
+        Client(router) as client,
     ):
         (node,) = cluster.nodes
         assert client("SET", "a", "1") == OK
-        assert node.do("FLUSHALL") == node.do("CLUSTER", "RESET", "HARD") == OK
-        node.do("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-        cluster.await_agreement()
-        node.do("CLIENT", "KILL", "TYPE", "normal")
-        cluster.wait(lambda: "belongs to another cluster" in router.log, "the router's warning")
+        assert call(node, "FLUSHALL") == call(node, "CLUSTER", "RESET", "HARD") == OK
+        call(node, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        cluster.wait_for_agreement()
+        call(node, "CLIENT", "KILL", "TYPE", "normal")
+        cluster.wait_until(
+            lambda: "belongs to another cluster" in router.log, "the router's warning"
+        )
         assert client("SET", "a", "2") == Error(b"CLUSTERDOWN Hash slot not served")
-        assert node.do("DBSIZE") == 0
+        assert call(node, "DBSIZE") == 0

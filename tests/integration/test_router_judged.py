@@ -9,11 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.testing import Cluster, RouterProcess, ServerProcess
+from tests.clusters import REAL, make_cluster
 from tests.conftest import require_newest, require_valkey
-from tests.formations import REAL, Cluster
-from tests.routers import Router
-from tests.servers import Server
-from tests.wire import Client, Error, Reply
+from tests.wire import Client, Error, Reply, call
 
 KEYS = ["a", "b", "c", "d", "e", "f"]
 SCRIPT = "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])"
@@ -117,32 +116,32 @@ def command(request: pytest.FixtureRequest) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def judge(command: list[str]) -> Iterator[Server]:
-    with Server(command, name="judge") as server:
+def judge(command: list[str]) -> Iterator[ServerProcess]:
+    with ServerProcess(command, name="judge") as server:
         yield server
 
 
 @pytest.fixture(scope="module")
-def strict_judge(command: list[str]) -> Iterator[Server]:
-    with Cluster([REAL], command) as cluster:
+def strict_judge(command: list[str]) -> Iterator[ServerProcess]:
+    with make_cluster([REAL], command) as cluster:
         yield cluster.form(1)[0]
 
 
 @pytest.fixture(scope="module")
 def cluster(command: list[str]) -> Iterator[Cluster]:
-    with Cluster([REAL] * 3, command) as formed:
+    with make_cluster([REAL] * 3, command) as formed:
         yield formed.form(3)
 
 
 @pytest.fixture(scope="module")
-def router(cluster: Cluster) -> Iterator[Router]:
-    with Router(cluster.nodes) as running:
+def router(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def strict_router(cluster: Cluster) -> Iterator[Router]:
-    with Router(cluster.nodes, "--router-split", "no") as running:
+def strict_router(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes, "--router-split", "no") as running:
         yield running
 
 
@@ -151,7 +150,7 @@ def in_order(reply: Reply) -> object:
     return sorted(reply, key=repr) if isinstance(reply, list) else reply
 
 
-def compare(judge: Server, router: Router, protocol: int) -> None:
+def compare(judge: ServerProcess, router: RouterProcess, protocol: int) -> None:
     """Assert that both give the same replies to all requests."""
     with (
         Client(judge.address, protocol=protocol) as one,
@@ -170,19 +169,23 @@ def compare(judge: Server, router: Router, protocol: int) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_replies_are_those_of_one_server(judge: Server, router: Router, protocol: int) -> None:
+def test_replies_are_those_of_one_server(
+    judge: ServerProcess, router: RouterProcess, protocol: int
+) -> None:
     compare(judge, router, protocol)
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_without_splitting_replies_are_those_of_a_node(
-    strict_judge: Server, strict_router: Router, protocol: int
+    strict_judge: ServerProcess, strict_router: RouterProcess, protocol: int
 ) -> None:
     compare(strict_judge, strict_router, protocol)
 
 
-def test_without_splitting_no_transaction_concerns_all_masters(strict_router: Router) -> None:
-    with strict_router.connect() as client:
+def test_without_splitting_no_transaction_concerns_all_masters(
+    strict_router: RouterProcess,
+) -> None:
+    with Client(strict_router) as client:
         reply = client.pipeline([[b"MULTI"], [b"FLUSHALL"], [b"EXEC"]])[-1]
     assert reply == Error(b"CROSSSLOT Keys in request don't hash to the same slot")
 
@@ -191,18 +194,18 @@ def test_without_splitting_no_transaction_concerns_all_masters(strict_router: Ro
 def test_wait_covers_blocking_commands(command: list[str], is_apart: bool) -> None:
     """These servers wait only for writes of the connection that carries WAIT."""
     with (
-        Cluster([REAL] * 2, command) as cluster,
-        Router(cluster.form(1, {1: 0}).nodes) as router,
-        router.connect() as client,
+        make_cluster([REAL] * 2, command) as cluster,
+        RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
+        Client(router) as client,
     ):
         replica = cluster[1]
         assert client("RPUSH", "a", "job") == 1
-        cluster.await_synchronized(replica)
+        replica.wait_until_synchronized()
         assert not is_apart or client("WAIT", 1, 0) == 1
-        replica.do("CLIENT", "PAUSE", 600_000, "WRITE")
+        call(replica, "CLIENT", "PAUSE", 600_000, "WRITE")
         try:
             assert client("BLPOP", "a", 0) == [b"a", b"job"]
             assert client("WAIT", 1, 100) == 0
         finally:
-            replica.do("CLIENT", "UNPAUSE")
+            call(replica, "CLIENT", "UNPAUSE")
         assert client("WAIT", 1, 0) == 1

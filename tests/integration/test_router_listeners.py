@@ -7,10 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from tests.clusters import run_tool
-from tests.formations import OURS, Cluster, parse_fields
-from tests.routers import Router
-from tests.wire import NULL, NULL_ARRAY, OK, Client, Push
+from sentrio.testing import Cluster, RouterProcess
+from tests.clusters import OURS, make_cluster, run_tool
+from tests.wire import NULL, NULL_ARRAY, OK, Client, Push, call
 
 EVERYTHING = Push([b"invalidate", NULL])
 
@@ -18,7 +17,7 @@ EVERYTHING = Push([b"invalidate", NULL])
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     """Two masters, and a replica of the second one, which owns the key a."""
-    with Cluster([OURS] * 3) as formed:
+    with make_cluster([OURS] * 3) as formed:
         yield formed.form(2, {2: 1})
 
 
@@ -31,33 +30,33 @@ def await_invalidation(reader: Client, key: bytes) -> None:
 def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None:
     old, new = cluster[1], cluster[2]
     with (
-        Router(cluster.nodes) as router,
-        router.connect() as client,
-        router.connect(3) as subscriber,
-        router.connect(3) as reader,
-        router.connect(3) as follower,
-        router.connect() as worker,
+        RouterProcess(cluster.nodes) as router,
+        Client(router) as client,
+        Client(router, 3) as subscriber,
+        Client(router, 3) as reader,
+        Client(router, 3) as follower,
+        Client(router) as worker,
     ):
         assert subscriber("SSUBSCRIBE", "a") == Push([b"ssubscribe", b"a", 1])
         assert reader("CLIENT", "TRACKING", "ON") == OK
         assert reader("GET", "a") == NULL
         assert follower("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a") == OK
         worker.send("BLPOP", "{b}jobs", "{a}jobs", 0)
-        cluster.wait(lambda: "cmdstat_lpop" in parse_fields(old.do("INFO", "commandstats")))
+        cluster.wait_until(lambda: "cmdstat_lpop" in old.info("commandstats"))
         if not is_planned:
             old.kill()
-        new.do("CLUSTER", "FAILOVER", *([] if is_planned else ["TAKEOVER"]))
-        cluster.wait(lambda: new.is_master, "the failover")
+        call(new, "CLUSTER", "FAILOVER", *([] if is_planned else ["TAKEOVER"]))
+        cluster.wait_until(lambda: new.is_master, "the failover")
 
         assert client("RPUSH", "{a}jobs", "job") == 1
         assert worker.read() == [b"{a}jobs", b"job"]
         assert reader.read() == EVERYTHING
-        cluster.wait(lambda: new.do("PUBSUB", "SHARDNUMSUB", "a") == [b"a", 1], "the subscriber")
+        cluster.wait_until(
+            lambda: call(new, "PUBSUB", "SHARDNUMSUB", "a") == [b"a", 1], "the subscriber"
+        )
         assert client("SPUBLISH", "a", "news") == 1
         assert subscriber.read() == Push([b"smessage", b"a", b"news"])
-        cluster.wait(
-            lambda: parse_fields(new.do("INFO", "stats"))["tracking_total_prefixes"] == "1"
-        )
+        cluster.wait_until(lambda: new.info("stats")["tracking_total_prefixes"] == "1")
         assert client("SET", "a", "1") == OK
         await_invalidation(follower, b"a")
 
@@ -65,18 +64,18 @@ def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None
 def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
     """No node reports that a key which does not exist has moved."""
     with (
-        Router(cluster.nodes) as router,
-        router.connect() as client,
-        router.connect(3) as subscriber,
-        router.connect() as worker,
+        RouterProcess(cluster.nodes) as router,
+        Client(router) as client,
+        Client(router, 3) as subscriber,
+        Client(router) as worker,
     ):
         assert subscriber("SUBSCRIBE", "__keys") == Push([b"subscribe", b"__keys", 1])
         masters = cluster.nodes[:2]
-        (source,) = (node for node in masters if node.do("PUBSUB", "CHANNELS"))
+        (source,) = (node for node in masters if call(node, "PUBSUB", "CHANNELS"))
         (target,) = (node for node in masters if node is not source)
-        key = next(key for key in ("a", "b") if cluster.master_of(key_slot(key.encode())) is source)
+        key = next(key for key in ("a", "b") if cluster.owner_of(key_slot(key.encode())) is source)
         worker.send("BLPOP", "b", "a", 0)
-        cluster.wait(lambda: "cmdstat_lpop" in parse_fields(cluster[1].do("INFO", "commandstats")))
+        cluster.wait_until(lambda: "cmdstat_lpop" in cluster[1].info("commandstats"))
         # The source keeps one slot, and so its connections.
         slots = "0-8190" if source is cluster[0] else "8193-16383"
         outcome = run_tool(
@@ -94,10 +93,10 @@ def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
 def test_a_subscriber_that_a_node_refuses_is_disconnected() -> None:
     """Otherwise it would wait for messages that never come."""
     with (
-        Cluster([OURS]) as cluster,
-        Router(cluster.form(1).nodes) as router,
-        router.connect(3) as subscriber,
-        cluster[0].connect() as admin,
+        make_cluster([OURS]) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
+        Client(router, 3) as subscriber,
+        Client(cluster[0]) as admin,
     ):
         assert subscriber("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
         assert admin("CONFIG", "SET", "maxclients", 1) == OK
@@ -106,24 +105,29 @@ def test_a_subscriber_that_a_node_refuses_is_disconnected() -> None:
 
 
 def test_a_watch_outlasts_the_connection_to_a_replica(cluster: Cluster) -> None:
-    with Router(cluster.nodes) as router, router.connect() as client:
+    with RouterProcess(cluster.nodes) as router, Client(router) as client:
         assert client("WATCH", "a") == OK
 
         def reaches_replica() -> bool:
             client("SLOWLOG", "LEN")  # it goes to all nodes that the router knows
-            return "cmdstat_slowlog|len" in parse_fields(cluster[2].do("INFO", "commandstats"))
+            return "cmdstat_slowlog|len" in cluster[2].info("commandstats")
 
-        cluster.wait(reaches_replica, "a connection to the replica")
-        cluster.wait(lambda: "cmd=slowlog" not in repr(cluster[2].do("CLIENT", "LIST")), "its end")
+        cluster.wait_until(reaches_replica, "a connection to the replica")
+        cluster.wait_until(
+            lambda: "cmd=slowlog" not in repr(call(cluster[2], "CLIENT", "LIST")), "its end"
+        )
         assert client.pipeline([[b"MULTI"], [b"INCR", b"a"], [b"EXEC"]])[-1] == [1]
 
 
 def test_a_client_waits_at_a_master_without_slots() -> None:
     """The router leaves a former master that is silent for a second, but not a future one."""
     slot = key_slot(b"a")
-    with Cluster([OURS] * 2) as cluster:
+    with make_cluster([OURS] * 2) as cluster:
         source, target = cluster.form(1).nodes
-        target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
-        source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
-        with Router([source], "--router-timeout", "500") as router, router.connect() as worker:
+        call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+        call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        with (
+            RouterProcess([source], "--router-timeout", "500") as router,
+            Client(router) as worker,
+        ):
             assert worker("BLPOP", "a", 3) == NULL_ARRAY

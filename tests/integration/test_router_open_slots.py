@@ -8,11 +8,10 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.testing import Cluster, RouterProcess, free_port
+from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_oracle
-from tests.formations import OURS, REAL, Cluster, parse_fields
-from tests.routers import Entrance, Router
-from tests.servers import free_port
-from tests.wire import NULL_ARRAY, OK, QUEUED, Client, Error, Reply, encode
+from tests.wire import NULL_ARRAY, OK, QUEUED, Client, Error, Reply, call, encode
 
 SLOT = key_slot(b"t")
 SCRIPT = "redis.call('mset',KEYS[1],2,KEYS[2],2)return(0)"
@@ -21,40 +20,40 @@ HalfMoved = tuple[Client, Callable[[], None]]
 
 
 @pytest.fixture(scope="module", params=["process", "port of a node", "in front of Redis"])
-def routed(request: pytest.FixtureRequest) -> Iterator[tuple[Cluster, Entrance]]:
+def routed(request: pytest.FixtureRequest) -> Iterator[tuple[Cluster, int]]:
     """Two masters and a router. The slot moves to and fro, so a node's port is on either side."""
     port = free_port()
     kind = REAL if request.param == "in front of Redis" else OURS
     is_port = request.param == "port of a node"
-    with Cluster([kind], require_oracle()) as cluster:
+    with make_cluster([kind], require_oracle()) as cluster:
         cluster.add(kind, *(["--router-port", str(port)] if is_port else []))
-        with Router(cluster.form(2).nodes) as router:
-            yield cluster, Entrance(port if is_port else router.port)
+        with RouterProcess(cluster.form(2).nodes) as router:
+            yield cluster, port if is_port else router.port
 
 
 @pytest.fixture
-def half_moved(routed: tuple[Cluster, Entrance]) -> Iterator[HalfMoved]:
+def half_moved(routed: tuple[Cluster, int]) -> Iterator[HalfMoved]:
     """A client, and a function that completes the move once a node has refused a request.
 
     The keys {t}moved and {t}left are 1.
     """
     cluster, entrance = routed
-    source = cluster.master_of(SLOT)
+    source = cluster.owner_of(SLOT)
     (target,) = (node for node in cluster.nodes if node is not source)
-    source.do("MSET", "{t}moved", 1, "{t}left", 1)
-    source.do("CONFIG", "RESETSTAT")
-    target.do("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.id)
-    source.do("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.id)
-    source.do("MIGRATE", target.ip, target.port, "{t}moved", 0, 60_000)
+    call(source, "MSET", "{t}moved", 1, "{t}left", 1)
+    call(source, "CONFIG", "RESETSTAT")
+    call(target, "CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.id)
+    call(source, "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.id)
+    call(source, "MIGRATE", target.ip, target.port, "{t}moved", 0, 60_000)
 
     def complete() -> None:
-        cluster.wait(lambda: parse_fields(source.do("INFO", "errorstats")), "a refusal")
-        source.do("MIGRATE", target.ip, target.port, "{t}left", 0, 60_000)
-        target.do("CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
-        cluster.await_agreement()
-        source.do("CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
+        cluster.wait_until(lambda: source.info("errorstats"), "a refusal")
+        call(source, "MIGRATE", target.ip, target.port, "{t}left", 0, 60_000)
+        call(target, "CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
+        cluster.wait_for_agreement()
+        call(source, "CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
 
-    with entrance.connect() as client:
+    with Client(entrance) as client:
         yield client, complete
 
 
@@ -119,11 +118,12 @@ def test_requests_that_wait_outlast_their_client(half_moved: HalfMoved) -> None:
     assert [client.read() for _ in range(4)] == [OK, 3, [b"2", b"3"], 4]
 
 
-def test_patience_ends_with_clusterdown(
-    routed: tuple[Cluster, Entrance], half_moved: HalfMoved
-) -> None:
-    with Router(routed[0].nodes, "--router-timeout", "100") as hasty, hasty.connect() as client:
-        routed[0].wait(lambda: client("GET", "{t}left") == b"1", "the router's topology")
+def test_patience_ends_with_clusterdown(routed: tuple[Cluster, int], half_moved: HalfMoved) -> None:
+    with (
+        RouterProcess(routed[0].nodes, "--router-timeout", "100") as hasty,
+        Client(hasty) as client,
+    ):
+        routed[0].wait_until(lambda: client("GET", "{t}left") == b"1", "the router's topology")
         for request in ("MGET {t}moved {t}left", "WATCH {t}moved"):
             assert client(*request.split()) == Error(b"CLUSTERDOWN Hash slot not served")
     half_moved[1]()

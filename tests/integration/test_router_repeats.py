@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.testing import Cluster, ClusterNode, RouterProcess, wait_until
+from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle
-from tests.formations import OURS, REAL, Cluster, ClusterNode
-from tests.replicas import wait_until
-from tests.routers import Router
-from tests.wire import OK, QUEUED, Client, Error, Reply, encode
+from tests.wire import OK, QUEUED, Client, Error, Reply, call, encode
 
 NAMES = {b"name %d" % number for number in range(1000)}
 
@@ -20,46 +20,46 @@ NAMES = {b"name %d" % number for number in range(1000)}
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """A master and its replica."""
-    with Cluster([OURS] * 2) as formed:
+    with make_cluster([OURS] * 2) as formed:
         yield formed.form(1, {1: 0})
 
 
 @pytest.fixture(scope="module")
-def router(cluster: Cluster) -> Iterator[Router]:
-    with Router(cluster.nodes) as running:
+def router(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes) as running:
         yield running
         assert "Unexpected" not in running.log
 
 
 @pytest.fixture
-def client(router: Router) -> Iterator[Client]:
-    with router.connect() as connected:
+def client(router: RouterProcess) -> Iterator[Client]:
+    with Client(router) as connected:
         assert connected("FLUSHALL") == OK
         yield connected
 
 
 def fail_over(cluster: Cluster) -> None:
     (replica,) = (node for node in cluster.nodes if not node.is_master)
-    cluster.await_synchronized(replica)
-    replica.do("CLUSTER", "FAILOVER")
-    cluster.wait(lambda: replica.is_master, "the failover")
-    cluster.await_agreement()
+    replica.wait_until_synchronized()
+    call(replica, "CLUSTER", "FAILOVER")
+    cluster.wait_until(lambda: replica.is_master, "the failover")
+    cluster.wait_for_agreement()
 
 
 def take_down(cluster: Cluster, node: ClusterNode) -> None:
     """Make the node answer CLUSTERDOWN, because a slot that no test uses has no owner."""
-    node.do("CLUSTER", "DELSLOTS", 0)
-    cluster.wait(lambda: not node.is_up, "the outage")
+    call(node, "CLUSTER", "DELSLOTS", 0)
+    cluster.wait_until(lambda: not node.is_up, "the outage")
 
 
 def test_a_node_refuses_what_follows_a_refused_request_of_a_proxy(cluster: Cluster) -> None:
-    master = cluster.master_of(0)
-    with master.connect() as proxy:
+    master = cluster.owner_of(0)
+    with Client(master) as proxy:
         assert not isinstance(proxy("HELLO", 2, "PROXY"), Error)
         take_down(cluster, master)
         assert proxy("SET", "a", 1) == Error(b"CLUSTERDOWN The cluster is down")
-        master.do("CLUSTER", "ADDSLOTS", 0)
-        cluster.await_agreement()
+        call(master, "CLUSTER", "ADDSLOTS", 0)
+        cluster.wait_for_agreement()
         assert b"earlier request" in repr(proxy("SET", "a", 2)).encode()
         assert proxy("ECHO", "no keys") == b"no keys"
         assert not isinstance(proxy("HELLO", 2, "PROXY"), Error)
@@ -74,9 +74,12 @@ def test_an_outage_that_ends_within_a_pipeline_keeps_the_order(kind: str) -> Non
     """
     spin = ["EVAL", "for i = 1, 1e5 do end", "0"]
     pushes = [["RPUSH", "log", f"{number:020000}"] for number in range(40)]
-    with Cluster([kind], require_oracle()) as cluster, Router(cluster.form(1).nodes) as router:
+    with (
+        make_cluster([kind], require_oracle()) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
+    ):
         (node,) = cluster.nodes
-        with router.connect() as client, node.connect() as operator:
+        with Client(router) as client, Client(node) as operator:
             assert client("DEL", "log") == 0
             take_down(cluster, node)
             client.send_raw(b"".join(encode(push) + encode(spin) for push in pushes))
@@ -92,36 +95,36 @@ def test_an_outage_that_ends_within_a_pipeline_keeps_the_order(kind: str) -> Non
 def test_a_read_is_not_repeated_after_a_later_write(cluster: Cluster, client: Client) -> None:
     """The connection breaks with both on it. Had DEL been executed, LRANGE would find nothing."""
     assert client("RPUSH", "jobs", "mail") == 1
-    master = cluster.master_of(0)
-    master.do("CLIENT", "PAUSE", 600_000, "WRITE")
+    master = cluster.owner_of(0)
+    call(master, "CLIENT", "PAUSE", 600_000, "WRITE")
     try:
         requests = (["SET", "other", "1"], ["LRANGE", "jobs", "0", "-1"], ["DEL", "jobs"])
         client.send_raw(b"".join(map(encode, [*requests, ["GET", "unrelated"]])))
-        cluster.wait(master.count_blocked, "the paused write")
-        master.do("CLIENT", "KILL", "TYPE", "normal")
+        cluster.wait_until(partial(count_blocked, master), "the paused write")
+        call(master, "CLIENT", "KILL", "TYPE", "normal")
     finally:
-        master.do("CLIENT", "UNPAUSE")
+        call(master, "CLIENT", "UNPAUSE")
     replies = [client.read() for _ in range(4)]
     assert [isinstance(reply, Error) for reply in replies] == [True, True, True, False]
 
 
 def test_held_writes_are_dropped_when_their_client_leaves(
-    cluster: Cluster, router: Router, client: Client
+    cluster: Cluster, router: RouterProcess, client: Client
 ) -> None:
-    master = cluster.master_of(0)
+    master = cluster.owner_of(0)
     take_down(cluster, master)
     try:
-        with router.connect() as leaving:
+        with Client(router) as leaving:
             leaving.send_raw(encode(["RPUSH", "jobs", "mail"]) + encode(["BLPOP", "other", "0"]))
             leaving.send("RPUSH", "jobs", "behind")
             leaving.socket.shutdown(socket.SHUT_WR)
             assert leaving.read_rest().startswith(b"-CLUSTERDOWN The command was not executed")
         client.send("RPUSH", "jobs", "mail")
     finally:
-        master.do("CLUSTER", "ADDSLOTS", 0)
+        call(master, "CLUSTER", "ADDSLOTS", 0)
     assert client.read() == 1
     assert client("LRANGE", "jobs", 0, -1) == [b"mail"]
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
 
 
 class Scan:
@@ -172,37 +175,37 @@ def test_scans_are_complete_across_a_failover(cluster: Cluster, client: Client) 
 
 def test_scan_finds_keys_that_move_to_a_master_behind_it() -> None:
     with (
-        Cluster([OURS] * 2) as cluster,
-        Router(cluster.form(2).nodes) as router,
-        router.connect() as client,
+        make_cluster([OURS] * 2) as cluster,
+        RouterProcess(cluster.form(2).nodes) as router,
+        Client(router) as client,
     ):
         client.send_all([b"SET", name, b""] for name in NAMES)
         scan = Scan(client, "SCAN")
         scan.advance(1 + sum(key_slot(name) < 8192 for name in NAMES))
         slots = ("SLOTSRANGE", 8192, 16000, "NODE", cluster[0].id)
-        assert cluster[1].do("CLUSTER", "MIGRATESLOTS", *slots) == OK
-        cluster.wait(lambda: cluster.master_of(16000) is cluster[0], "the move")
-        cluster.await_agreement()
+        assert call(cluster[1], "CLUSTER", "MIGRATESLOTS", *slots) == OK
+        cluster.wait_until(lambda: cluster.owner_of(16000) is cluster[0], "the move")
+        cluster.wait_for_agreement()
         scan.advance()
         assert scan.found == NAMES
 
 
 def test_a_repeated_xread_misses_no_entry(cluster: Cluster, client: Client) -> None:
     """The entry is added while the router's request is between two connections."""
-    master = cluster.master_of(0)
+    master = cluster.owner_of(0)
     assert client("XADD", "news", "1-1", "old", "") == b"1-1"
     client.send("XREAD", "BLOCK", 0, "STREAMS", "news", "$")
-    cluster.wait(master.count_blocked, "the blocked reader")
-    with master.connect() as writer:
+    cluster.wait_until(partial(count_blocked, master), "the blocked reader")
+    with Client(master) as writer:
         kill = [b"CLIENT", b"KILL", b"TYPE", b"normal"]
         writer.pipeline([kill, [b"XADD", b"news", b"2-1", b"new", b""]])
     assert client.read() == [[b"news", [[b"2-1", [b"new", b""]]]]]
 
 
 def test_wait_does_not_vouch_for_writes_to_a_former_master(
-    cluster: Cluster, router: Router, client: Client
+    cluster: Cluster, router: RouterProcess, client: Client
 ) -> None:
-    with router.connect() as reader:
+    with Client(router) as reader:
         assert reader("GET", "a") != b"1"
         assert client("SET", "a", 1) == OK
         fail_over(cluster)
@@ -214,15 +217,18 @@ def test_wait_does_not_vouch_for_writes_to_a_former_master(
 
 def test_a_transaction_without_a_master_gets_an_error(cluster: Cluster) -> None:
     """Null would mean that a watched key has changed."""
-    master = cluster.master_of(0)
-    with Router(cluster.nodes, "--router-timeout", "100") as hasty, hasty.connect() as client:
+    master = cluster.owner_of(0)
+    with (
+        RouterProcess(cluster.nodes, "--router-timeout", "100") as hasty,
+        Client(hasty) as client,
+    ):
         assert client("MULTI") == OK
         assert client("INCR", "a") == QUEUED
         take_down(cluster, master)
         try:
             reply = client("EXEC")
         finally:
-            master.do("CLUSTER", "ADDSLOTS", 0)
-    cluster.await_agreement()
+            call(master, "CLUSTER", "ADDSLOTS", 0)
+    cluster.wait_for_agreement()
     assert isinstance(reply, Error)
     assert reply.text.startswith(b"CLUSTERDOWN")

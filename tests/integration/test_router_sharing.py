@@ -7,6 +7,7 @@ import select
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import psutil
@@ -14,13 +15,12 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.router import FEW_IDENTITIES
-from sentrio.testing import scale_timeout
+from sentrio.node.client.info import parse_info
+from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
+from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle
-from tests.formations import OURS, REAL, Cluster, parse_fields
-from tests.replicas import wait_until
-from tests.routers import Entrance, Router
-from tests.servers import free_port
-from tests.wire import NULL, NULL_ARRAY, OK, QUEUED, Client, Error, Push, Reply, encode
+from tests.servers import node_command
+from tests.wire import NULL, NULL_ARRAY, OK, QUEUED, Client, Error, Push, Reply, ask, call, encode
 
 DIRECTIVES = ("--cluster-databases", "32", "--busy-reply-threshold", "50")
 EVERYTHING = Push([b"invalidate", NULL])
@@ -35,27 +35,27 @@ def port() -> int:
 @pytest.fixture(scope="module")
 def cluster(port: int) -> Iterator[Cluster]:
     """Two masters. The key b belongs to the first one, and a to the second."""
-    with Cluster((), directives=DIRECTIVES) as formed:
-        formed.add(OURS, "--router-port", str(port))
-        formed.add(OURS)
+    with make_cluster((), directives=DIRECTIVES) as formed:
+        formed.add(node_command(), "--router-port", str(port))
+        formed.add(node_command())
         yield formed.form(2)
 
 
 @pytest.fixture(scope="module")
-def process(cluster: Cluster) -> Iterator[Router]:
-    with Router(cluster.nodes) as running:
+def process(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes) as running:
         yield running
         assert "Unexpected" not in running.log
 
 
 @pytest.fixture(params=["process", "port of a node"])
-def router(request: pytest.FixtureRequest, process: Router, port: int) -> Entrance:
-    return Entrance(process.port if request.param == "process" else port)
+def router(request: pytest.FixtureRequest, process: RouterProcess, port: int) -> int:
+    return process.port if request.param == "process" else port
 
 
 @pytest.fixture
-def client(router: Entrance) -> Iterator[Client]:
-    with router.connect() as connected:
+def client(router: int) -> Iterator[Client]:
+    with Client(router) as connected:
         assert connected("FLUSHALL") == OK
         yield connected
 
@@ -80,8 +80,8 @@ def test_scripts_cannot_name_a_node(cluster: Cluster, word: str) -> None:
     """The router would log in there, with the passwords of other clients."""
     with (
         socket.create_server(("127.0.0.1", 0)) as stranger,
-        Router(cluster.nodes, "--router-timeout", "100") as hasty,
-        hasty.connect() as client,
+        RouterProcess(cluster.nodes, "--router-timeout", "100") as hasty,
+        Client(hasty) as client,
     ):
         error = f"{word} {key_slot(b'a')} 127.0.0.1:{stranger.getsockname()[1]}"
         reply = client("EVAL", "return redis.error_reply(ARGV[1])", 1, "a", error)
@@ -108,8 +108,8 @@ def test_commands_for_one_node_are_refused(client: Client, words: str) -> None:
     assert client("MSET", "a", 1, "b", 2) == OK
 
 
-def test_a_database_that_the_router_lacks(process: Router) -> None:
-    with process.connect() as client:
+def test_a_database_that_the_router_lacks(process: RouterProcess) -> None:
+    with Client(process) as client:
         assert client("MSET", "a", 1, "b", 2) == OK
         assert b"--databases" in text_of(client("SELECT", 20))
         assert text_of(client("SELECT", 32)) == b"ERR DB index is out of range"
@@ -123,10 +123,10 @@ def test_scripts_of_the_router_leave_connections_as_they_are(client: Client, cal
     assert client("MGET", "a", "b") == [b"1", b"2"]
 
 
-def test_a_script_can_be_killed(cluster: Cluster, router: Entrance, client: Client) -> None:
-    with router.connect() as looping, cluster[1].connect() as direct:
+def test_a_script_can_be_killed(cluster: Cluster, router: int, client: Client) -> None:
+    with Client(router) as looping, Client(cluster[1]) as direct:
         looping.send("EVAL", "while true do end", 1, "a")
-        cluster.wait(lambda: isinstance(direct("GET", "a"), Error), "a busy node")
+        cluster.wait_until(lambda: isinstance(direct("GET", "a"), Error), "a busy node")
         assert client("SCRIPT", "KILL") == OK
         assert b"killed" in text_of(looping.read())
     assert text_of(client("SCRIPT", "KILL")).startswith(b"NOTBUSY")
@@ -135,35 +135,37 @@ def test_a_script_can_be_killed(cluster: Cluster, router: Entrance, client: Clie
 def test_a_connection_to_a_busy_node_is_not_kept(cluster: Cluster) -> None:
     """The node does not say who it is. So the router cannot declare itself a proxy, either."""
     with (
-        Router(cluster.nodes) as router,
-        router.connect() as client,
-        router.connect() as operator,
-        cluster[1].connect() as looping,
+        RouterProcess(cluster.nodes) as router,
+        Client(router) as client,
+        Client(router) as operator,
+        Client(cluster[1]) as looping,
     ):
         assert client("SET", "b", 1) == OK
         assert looping("SETRANGE", "a", 3_000_000, "x") == 3_000_001
         looping.send("EVAL", "while true do end", 0)
-        cluster.wait(lambda: isinstance(cluster[1].ask("GET", "{a}"), Error), "a busy node")
+        cluster.wait_until(lambda: isinstance(ask(cluster[1], "GET", "{a}"), Error), "a busy node")
         refusal = client("GET", "a")
         assert operator("SCRIPT", "KILL") == OK
         assert b"killed" in text_of(looping.read())
         assert text_of(refusal).startswith(b"BUSY")
-        cluster[1].do("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
+        call(cluster[1], "CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
         try:
             large, count = client.pipeline([[b"GET", b"a"], [b"INCR", b"{a}count"]])
         finally:
-            cluster[1].do("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
+            call(cluster[1], "CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
         assert b"client-output-buffer-limit" in text_of(large)
         assert isinstance(count, int)
 
 
-def test_a_transaction_begins_while_the_nodes_are_busy(cluster: Cluster, process: Router) -> None:
+def test_a_transaction_begins_while_the_nodes_are_busy(
+    cluster: Cluster, process: RouterProcess
+) -> None:
     """If MULTI were refused, the requests behind it would be executed singly."""
     with ExitStack() as stack:
-        client = stack.enter_context(process.connect())
+        client = stack.enter_context(Client(process))
         assert client("SELECT", 7) == OK  # the router has not asked for its rights there yet
-        loops = [stack.enter_context(node.connect()) for node in (cluster[0], cluster[1])]
-        others = [stack.enter_context(node.connect()) for node in (cluster[0], cluster[1])]
+        loops = [stack.enter_context(Client(node)) for node in (cluster[0], cluster[1])]
+        others = [stack.enter_context(Client(node)) for node in (cluster[0], cluster[1])]
         for loop in loops:
             loop.send("EVAL", "while true do end", 0)
         wait_until(lambda: all(isinstance(other("DBSIZE"), Error) for other in others), "scripts")
@@ -175,8 +177,8 @@ def test_a_transaction_begins_while_the_nodes_are_busy(cluster: Cluster, process
         assert client("DISCARD") == OK
 
 
-def test_a_script_of_the_router_can_be_killed(router: Entrance, client: Client) -> None:
-    with router.connect() as looping:
+def test_a_script_of_the_router_can_be_killed(router: int, client: Client) -> None:
+    with Client(router) as looping:
         looping.send("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 2, "a", "b")
         wait_until(lambda: client("EXISTS", "a"), "the start of the script")
         assert client("SCRIPT", "KILL") == OK
@@ -187,15 +189,15 @@ def test_a_script_of_the_router_can_be_killed(router: Entrance, client: Client) 
 def test_commands_of_a_long_script_are_sent_at_once(cluster: Cluster) -> None:
     """If each waited for the router's periodic work, the client would time out."""
     script = "for i = 1, 100 do for j = 1, 2e6 do end redis.call('SET', KEYS[1], i) end return 1"
-    with Router(cluster.nodes, "--hz", "1") as quiet, quiet.connect() as client:
+    with RouterProcess(cluster.nodes, "--hz", "1") as quiet, Client(quiet) as client:
         assert client("EVAL", script, 2, "a", "b") == 1
 
 
 @pytest.mark.parametrize("is_first", [True, False])
 def test_waiting_for_replicas_ends_with_the_client(
-    router: Entrance, client: Client, is_first: bool
+    router: int, client: Client, is_first: bool
 ) -> None:
-    with router.connect() as leaving:
+    with Client(router) as leaving:
         number = leaving("CLIENT", "ID")
         assert isinstance(number, int)
         assert is_first or leaving("WAIT", 0, 0) == 0
@@ -204,29 +206,29 @@ def test_waiting_for_replicas_ends_with_the_client(
 
 
 @contextmanager
-def abandoned(cluster: Cluster, router: Entrance, is_apart: bool, *words: str) -> Iterator[None]:
+def abandoned(cluster: Cluster, router: int, is_apart: bool, *words: str) -> Iterator[None]:
     """Let a client leave while the second node, which stays paused, holds up its request."""
-    cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
+    call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
     try:
-        with router.connect() as leaving:
+        with Client(router) as leaving:
             assert not is_apart or leaving("WAIT", 0, 0) == 0
             leaving.send(*words, 0)
-            cluster.wait(cluster[1].count_blocked, "the paused write")
+            cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
             leaving.socket.shutdown(socket.SHUT_WR)
             assert leaving.read_rest() == b"*-1\r\n"
         yield
     finally:
-        cluster[1].do("CLIENT", "UNPAUSE")
+        call(cluster[1], "CLIENT", "UNPAUSE")
 
 
 @pytest.mark.parametrize("is_apart", [False, True])
 def test_nothing_is_popped_for_a_client_that_has_left(
-    cluster: Cluster, router: Entrance, client: Client, is_apart: bool
+    cluster: Cluster, router: int, client: Client, is_apart: bool
 ) -> None:
     """It leaves while the router tries its first key. Then the second one gets an element."""
 
     def is_observed() -> bool:
-        return parse_fields(cluster[0].do("INFO", "clients"))["tracking_clients"] != "0"
+        return cluster[0].info("clients")["tracking_clients"] != "0"
 
     with abandoned(cluster, router, is_apart, "BLPOP", "a", "b"):
         assert client("RPUSH", "b", "job") == 1
@@ -236,7 +238,7 @@ def test_nothing_is_popped_for_a_client_that_has_left(
 
 @pytest.mark.parametrize("is_apart", [False, True])
 def test_a_move_is_completed_for_a_client_that_has_left(
-    cluster: Cluster, router: Entrance, client: Client, is_apart: bool
+    cluster: Cluster, router: int, client: Client, is_apart: bool
 ) -> None:
     """It leaves while the router adds the element to the target."""
     assert client("RPUSH", "b", "job") == 1
@@ -249,20 +251,20 @@ def test_a_move_is_completed_for_a_client_that_has_left(
 def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
     """Each of them has a connection to the old owner, on which a request waits."""
     with (
-        Cluster([OURS] * 2) as cluster,
-        Router(cluster.form(2).nodes) as router,
-        router.connect() as client,
+        make_cluster([OURS] * 2) as cluster,
+        RouterProcess(cluster.form(2).nodes) as router,
+        Client(router) as client,
         ExitStack() as stack,
     ):
         for _ in range(200):
-            stack.enter_context(router.connect()).send("BLPOP", "a", 0)
-        cluster.wait(lambda: cluster[1].count_blocked() == 200, "the blocked clients")
+            stack.enter_context(Client(router)).send("BLPOP", "a", 0)
+        cluster.wait_until(lambda: count_blocked(cluster[1]) == 200, "the blocked clients")
         process = psutil.Process(router.pid)
         before = process.memory_info().rss
         slots = ("SLOTSRANGE", 8192, 15000, "NODE", cluster[0].id)
-        assert cluster[1].do("CLUSTER", "MIGRATESLOTS", *slots) == OK
-        cluster.wait(lambda: cluster.master_of(15000) is cluster[0], "the move")
-        cluster.await_agreement()
+        assert call(cluster[1], "CLUSTER", "MIGRATESLOTS", *slots) == OK
+        cluster.wait_until(lambda: cluster.owner_of(15000) is cluster[0], "the move")
+        cluster.wait_for_agreement()
         assert key_slot(b"key") in range(8192, 15001)
         assert client("SET", "key", 1) == OK
         assert client("DBSIZE") == 1
@@ -271,11 +273,11 @@ def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
 
 @pytest.mark.parametrize("is_script", [False, True], ids=["transaction", "script"])
 def test_a_scan_goes_on_if_a_slot_moves_during_its_last_step(
-    cluster: Cluster, process: Router, is_script: bool
+    cluster: Cluster, process: RouterProcess, is_script: bool
 ) -> None:
     """The step waits behind a paused write, while the first master takes a slot."""
     slot = 16383 - is_script
-    with process.connect() as client:
+    with Client(process) as client:
         assert client("FLUSHALL") == OK
         first = client("SCAN", 0)
         assert isinstance(first, list)
@@ -285,25 +287,25 @@ def test_a_scan_goes_on_if_a_slot_moves_during_its_last_step(
         requests = [[b"MULTI"], [b"SET", b"a", b"1"], [b"SCAN", cursor], [b"EXEC"]]
         if is_script:
             requests = [[b"EVAL", script, b"2", b"a", b"b", cursor]]
-        cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
+        call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
         try:
             client.send_raw(b"".join(map(encode, requests)))
-            cluster.wait(cluster[1].count_blocked, "the paused write")
-            cluster[0].do("CLUSTER", "BUMPEPOCH")
-            cluster[0].do("CLUSTER", "SETSLOT", slot, "NODE", cluster[0].id)
-            cluster.await_agreement()
+            cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
+            call(cluster[0], "CLUSTER", "BUMPEPOCH")
+            call(cluster[0], "CLUSTER", "SETSLOT", slot, "NODE", cluster[0].id)
+            cluster.wait_for_agreement()
         finally:
-            cluster[1].do("CLIENT", "UNPAUSE")
+            call(cluster[1], "CLIENT", "UNPAUSE")
         replies = [client.read() for _ in requests][-1]
         assert isinstance(replies, list)
         assert isinstance(replies[1], list)
         assert replies[1][0] != b"0"
 
 
-def test_a_client_that_does_not_read_can_leave(router: Entrance, client: Client) -> None:
+def test_a_client_that_does_not_read_can_leave(router: int, client: Client) -> None:
     """Its next request waits until it has read its replies, which it never will."""
     assert client("SETRANGE", "a", 20_000_000, "x") == 20_000_001
-    with router.connect() as leaving:
+    with Client(router) as leaving:
         number = leaving("CLIENT", "ID")
         assert isinstance(number, int)
         leaving.send("GET", "a")
@@ -314,8 +316,8 @@ def test_a_client_that_does_not_read_can_leave(router: Entrance, client: Client)
     assert client("GET", "b") == b"last"
 
 
-def test_a_push_is_no_reply(router: Entrance) -> None:
-    with router.connect(3) as client:
+def test_a_push_is_no_reply(router: int) -> None:
+    with Client(router, 3) as client:
         assert client("DEBUG", "PROTOCOL", "push") == b"Some real reply following the push reply"
         assert client("MGET", "x", "y") == [NULL, NULL]
 
@@ -324,27 +326,27 @@ def test_a_request_that_breaks_connections_is_given_up() -> None:
     """Redis closes a connection on which a reply exceeds its limit."""
     directives = ("--client-output-buffer-limit", "normal 1mb 0 0")
     with (
-        Cluster([REAL], require_oracle(), directives=directives) as cluster,
-        Router(cluster.form(1).nodes) as router,
-        router.connect() as client,
+        make_cluster([REAL], require_oracle(), directives=directives) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
+        Client(router) as client,
     ):
         assert client("SETRANGE", "a", 20_000_000, "x") == 20_000_001
         assert b"see its log" in text_of(client("GET", "a"))
         assert client("DEL", "a") == 1
 
 
-def test_large_replies_do_not_fail_other_requests(cluster: Cluster, process: Router) -> None:
+def test_large_replies_do_not_fail_other_requests(cluster: Cluster, process: RouterProcess) -> None:
     """One reply exceeds the node's limit, and so do the others together."""
-    with process.connect() as client:
+    with Client(process) as client:
         assert client("FLUSHALL") == OK
         assert client("SETRANGE", "a", 3_000_000, "x") == 3_000_001
         assert client("SET", "{a}page", b"x" * 500_000) == OK
-        cluster[1].do("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
+        call(cluster[1], "CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
         try:
             reads = [[b"GET", b"a"], *[[b"GET", b"{a}page"]] * 40]
             first, *pages, count = client.pipeline([*reads, [b"INCR", b"{a}count"]])
         finally:
-            cluster[1].do("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
+            call(cluster[1], "CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
         assert b"client-output-buffer-limit" in text_of(first)
         assert pages == [b"x" * 500_000] * 40
         assert isinstance(count, int)
@@ -353,14 +355,14 @@ def test_large_replies_do_not_fail_other_requests(cluster: Cluster, process: Rou
 def test_replies_on_their_way_count_towards_the_limit(cluster: Cluster) -> None:
     """They wait in the router behind a write that a paused node does not answer."""
     limit = ("--client-output-buffer-limit", "normal 1mb 0 0")
-    with Router(cluster.nodes, *limit) as router, router.connect() as client:
+    with RouterProcess(cluster.nodes, *limit) as router, Client(router) as client:
         assert client("SET", "b", b"x" * 100_000) == OK
-        cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
+        call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
         try:
             client.send_raw(encode(["DEL", "a"]) + encode(["GET", "b"]) * 20)
             assert client.read_rest() == b""
         finally:
-            cluster[1].do("CLIENT", "UNPAUSE")
+            call(cluster[1], "CLIENT", "UNPAUSE")
         assert "output buffer limits" in router.log
 
 
@@ -368,7 +370,7 @@ def test_an_oversized_reply_is_not_held_whole(cluster: Cluster) -> None:
     """It comes from one node, or in parts that are each within the limit."""
     keys = [b"page %d" % number for number in range(40)]
     limit = ("--client-output-buffer-limit", "normal 2mb 0 0")
-    with Router(cluster.nodes, *limit) as router, router.connect() as other:
+    with RouterProcess(cluster.nodes, *limit) as router, Client(router) as other:
         other.send_all([b"SETRANGE", key, b"1000000", b"x"] for key in keys)
         before = read_peak(router.pid)
         for requests in (
@@ -376,7 +378,7 @@ def test_an_oversized_reply_is_not_held_whole(cluster: Cluster) -> None:
             [[b"MGET", *keys]],
             [[b"MULTI"], *([b"GET", key] for key in keys), [b"EXEC"]],
         ):
-            with router.connect() as client:
+            with Client(router) as client:
                 client.send_raw(b"".join(map(encode, requests)))
                 assert len(client.read_rest()) < 1000
             assert other("EXISTS", *keys) == len(keys)
@@ -392,11 +394,11 @@ def read_peak(pid: int) -> int:
 
 
 def test_a_client_is_held_back_while_a_node_does_not_answer(
-    cluster: Cluster, process: Router
+    cluster: Cluster, process: RouterProcess
 ) -> None:
     request = encode([b"SET", b"a", b"x" * 100_000])
-    cluster[1].do("CLIENT", "PAUSE", 600_000, "WRITE")
-    with process.connect() as client, process.connect() as observer:
+    call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
+    with Client(process) as client, Client(process) as observer:
         try:
             sent = 0
             while sent < 500 * len(request) and select.select([], [client.socket], [], 0.5)[1]:
@@ -405,24 +407,24 @@ def test_a_client_is_held_back_while_a_node_does_not_answer(
             totals = re.findall(rb"tot-mem=(\d+)", repr(observer("CLIENT", "LIST")).encode())
             assert 1_000_000 < max(map(int, totals)) < 3_000_000
         finally:
-            cluster[1].do("CLIENT", "UNPAUSE")
+            call(cluster[1], "CLIENT", "UNPAUSE")
         client.send_raw(request[sent % len(request) :])
         assert {client.read() for _ in range(sent // len(request) + 1)} == {OK}
-        assert int(parse_fields(observer("INFO", "router"))["router_links"]) > 0
+        assert int(parse_info(observer("INFO", "router"))["router_links"]) > 0
 
 
 def test_requests_behind_a_blocking_command_are_counted_and_limited(cluster: Cluster) -> None:
     request = encode([b"SET", b"a", b"x" * 100_000])
     limit = ("--client-query-buffer-limit", "3mb")
     with (
-        Router(cluster.nodes, *limit) as router,
-        router.connect() as client,
-        router.connect() as observer,
+        RouterProcess(cluster.nodes, *limit) as router,
+        Client(router) as client,
+        Client(router) as observer,
     ):
         client.send_raw(encode(["BLPOP", "nothing", "0"]) + request * 25)
 
         def count_memory() -> int:
-            return int(parse_fields(observer("INFO", "router"))["router_mem_clients"])
+            return int(parse_info(observer("INFO", "router"))["router_mem_clients"])
 
         wait_until(lambda: count_memory() > 2_500_000, "the count")
         with suppress(ConnectionError):
@@ -431,25 +433,25 @@ def test_requests_behind_a_blocking_command_are_counted_and_limited(cluster: Clu
         assert "max query buffer length" in router.log
 
 
-def test_a_group_may_be_called_streams(cluster: Cluster, router: Entrance, client: Client) -> None:
+def test_a_group_may_be_called_streams(cluster: Cluster, router: int, client: Client) -> None:
     assert client("XGROUP", "CREATE", "a", "streams", "$", "MKSTREAM") == OK
-    with router.connect() as reader:
+    with Client(router) as reader:
         reader.send("XREADGROUP", "GROUP", "streams", "me", "BLOCK", 0, "STREAMS", "a", ">")
-        cluster.wait(cluster[1].count_blocked, "the blocked reader")
+        cluster.wait_until(partial(count_blocked, cluster[1]), "the blocked reader")
         assert client("XADD", "a", "1-1", "field", "value") == b"1-1"
         assert reader.read() == [[b"a", [[b"1-1", [b"field", b"value"]]]]]
 
 
 def test_few_rights_suffice_to_wait_for_several_slots(
-    cluster: Cluster, router: Entrance, client: Client
+    cluster: Cluster, router: int, client: Client
 ) -> None:
     """Without CLIENT TRACKING, the router is not told when the keys change."""
     assert client("ACL", "SETUSER", "worker", "on", ">pw", "~*", "+@list") == OK
-    with router.connect() as worker:
+    with Client(router) as worker:
         assert worker("AUTH", "worker", "pw") == OK
-        cluster[0].do("CONFIG", "RESETSTAT")
+        call(cluster[0], "CONFIG", "RESETSTAT")
         worker.send("BLPOP", "a", "b", 0)
-        cluster.wait(lambda: "cmdstat_lpop" in parse_fields(cluster[0].do("INFO", "commandstats")))
+        cluster.wait_until(lambda: "cmdstat_lpop" in cluster[0].info("commandstats"))
         assert client("RPUSH", "a", "job") == 1
         assert worker.read() == [b"a", b"job"]
 
@@ -457,9 +459,9 @@ def test_few_rights_suffice_to_wait_for_several_slots(
 @pytest.mark.parametrize(
     "words", ["HELLO 3", "AUTH default any", "SELECT 1", "CLIENT TRACKING OFF", "WAIT 0 0"]
 )
-def test_a_watch_is_not_forgotten(router: Entrance, client: Client, words: str) -> None:
+def test_a_watch_is_not_forgotten(router: int, client: Client, words: str) -> None:
     """These requests may give the client other connections."""
-    with router.connect() as watcher:
+    with Client(router) as watcher:
         assert watcher("WATCH", "a") == OK
         assert not isinstance(watcher(*words.split()), Error)
         assert client("SET", "a", "changed") == OK
@@ -474,8 +476,8 @@ def test_a_superfluous_password_is_not_kept(client: Client) -> None:
     assert client("MSET", "a", 1, "b", 2) == OK
 
 
-def test_tracking_outlasts_a_login(router: Entrance, client: Client) -> None:
-    with router.connect(3) as reader:
+def test_tracking_outlasts_a_login(router: int, client: Client) -> None:
+    with Client(router, 3) as reader:
         assert reader("CLIENT", "TRACKING", "ON") == OK
         assert reader("AUTH", "default", "any") == OK
         assert reader("GET", "a") == EVERYTHING
@@ -493,9 +495,9 @@ def test_tracking_outlasts_a_login(router: Entrance, client: Client) -> None:
     ],
 )
 def test_tracking_outlasts_further_options(
-    router: Entrance, client: Client, first: str, second: str, is_accepted: bool
+    router: int, client: Client, first: str, second: str, is_accepted: bool
 ) -> None:
-    with router.connect(3) as reader:
+    with Client(router, 3) as reader:
         assert reader("CLIENT", "TRACKING", *first.split()) == OK
         assert reader("GET", "a") == NULL
         assert reader("CLIENT", "TRACKING", *second.split()) == EVERYTHING
@@ -513,12 +515,12 @@ def read_news(reader: Client) -> Reply:
     return message
 
 
-def test_broadcasts_may_begin_at_once(cluster: Cluster, process: Router) -> None:
+def test_broadcasts_may_begin_at_once(cluster: Cluster, process: RouterProcess) -> None:
     """The beginning of a long message arrives with the node's reply to CLIENT TRACKING."""
     writes = [[b"SET", b"{a}%5000d" % number, b""] for number in range(300)]
-    with cluster[1].connect() as writer:
+    with Client(cluster[1]) as writer:
         for _ in range(10):
-            with process.connect(3) as reader:
+            with Client(process, 3) as reader:
                 reader.send("CLIENT", "TRACKING", "ON", "BCAST")
                 writer.pipeline(writes)
                 reader.send("ECHO", "last")
@@ -529,14 +531,16 @@ def test_broadcasts_may_begin_at_once(cluster: Cluster, process: Router) -> None
                 assert OK in replies
 
 
-def test_connections_of_former_logins_are_closed(cluster: Cluster, process: Router) -> None:
+def test_connections_of_former_logins_are_closed(cluster: Cluster, process: RouterProcess) -> None:
     def count_connections() -> int:
-        infos = [parse_fields(node.do("INFO", "clients")) for node in cluster.nodes]
+        infos = [node.info("clients") for node in cluster.nodes]
         return sum(int(info["connected_clients"]) for info in infos)
 
     before = count_connections()
-    with process.connect() as client:
+    with Client(process) as client:
         for number in range(10 * FEW_IDENTITIES):
             assert client("AUTH", "default", f"password {number}") == OK
-        cluster.wait(lambda: count_connections() <= before + FEW_IDENTITIES, "fewer connections")
+        cluster.wait_until(
+            lambda: count_connections() <= before + FEW_IDENTITIES, "fewer connections"
+        )
         assert client("MSET", "a", 1, "b", 2) == OK

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.servers import Server
+from sentrio.testing import ServerProcess
 from tests.wire import Client, Reply
 
 # More than a hash keeps in one listpack, which a call returns whole.
@@ -63,11 +63,11 @@ COLLECTIONS = [
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("collection", COLLECTIONS, ids=lambda each: each.scan)
-def test_what_stays_is_returned(node: Server, collection: Collection, seed: int) -> None:
+def test_what_stays_is_returned(node: ServerProcess, collection: Collection, seed: int) -> None:
     chance = random.Random(f"{collection.scan} {seed}")
     stable = {f"stable:{n}" for n in range(STABLE)}
     key = [collection.key] if collection.key else []
-    with node.connect() as client:
+    with Client(node) as client:
         collection.add(client, sorted(stable))
         others = 0
         growing = True
@@ -100,10 +100,10 @@ def test_what_stays_is_returned(node: Server, collection: Collection, seed: int)
 
 
 @pytest.mark.parametrize("collection", COLLECTIONS, ids=lambda each: each.scan)
-def test_a_quiet_collection_is_returned_whole(node: Server, collection: Collection) -> None:
+def test_a_quiet_collection_is_returned_whole(node: ServerProcess, collection: Collection) -> None:
     names = [f"name:{n}" for n in range(5000)]
     key = [collection.key] if collection.key else []
-    with node.connect() as client:
+    with Client(node) as client:
         collection.add(client, names)
         found: list[bytes] = []
         cursor = b"0"

@@ -11,10 +11,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer
-from tests.replicas import digest, info, wait_for_equality, wait_for_link, wait_until
-from tests.servers import Server, node_command
+from tests.replicas import digest, info, wait_for_equality, wait_for_link
+from tests.servers import node_command
 from tests.wire import OK, PONG, Client, Error, Map, Push, Simple
 
 ENDLESS = "while true do end"
@@ -44,28 +44,28 @@ def await_script(client: Client) -> None:
 
 
 @contextmanager
-def running(server: Server, *request: str | int) -> Iterator[Client]:
+def running(server: ServerProcess, *request: str | int) -> Iterator[Client]:
     """Run a script on another connection."""
-    with server.connect() as client:
+    with Client(server) as client:
         client.send(*request)
         yield client
 
 
 @pytest.fixture
-def server(start_node: StartServer) -> Server:
+def server(start_node: StartServer) -> ServerProcess:
     """A node that soon reports a script as busy."""
     return start_node("--busy-reply-threshold", "100", "--save", "")
 
 
 @pytest.fixture(scope="module")
-def small() -> Iterator[Server]:
+def small() -> Iterator[ServerProcess]:
     """A node with little memory, whose scripts may use as much."""
-    with Server(node_command(), "--maxmemory", "64mb", "--save", "") as server:
+    with ServerProcess(node_command(), "--maxmemory", "64mb", "--save", "") as server:
         yield server
 
 
-def test_busy_script_is_killed(server: Server) -> None:
-    with server.connect() as client, running(server, "EVAL", ENDLESS, 0) as caller:
+def test_busy_script_is_killed(server: ServerProcess) -> None:
+    with Client(server) as client, running(server, "EVAL", ENDLESS, 0) as caller:
         await_busy(client)
         assert client("PING") == Error(BUSY % b"SCRIPT")
         assert client("FUNCTION", "KILL") == Error(BUSY % b"SCRIPT")
@@ -94,28 +94,28 @@ def test_busy_script_is_killed(server: Server) -> None:
         "while true do pcall(string.rep, 'x', -1) end",
     ],
 )
-def test_script_that_catches_errors_is_killed(server: Server, text: str) -> None:
-    with server.connect() as client, running(server, "EVAL", text, 0) as caller:
+def test_script_that_catches_errors_is_killed(server: ServerProcess, text: str) -> None:
+    with Client(server) as client, running(server, "EVAL", text, 0) as caller:
         await_busy(client)
         assert client("SCRIPT", "KILL") == OK
         assert isinstance(caller.read(), Error)
         assert client("PING") == PONG
 
 
-def test_killed_script_changes_nothing(server: Server) -> None:
+def test_killed_script_changes_nothing(server: ServerProcess) -> None:
     text = """
     repeat local seen = redis.call('INFO', 'commandstats') until seen:find('script|kill', 1, true)
     redis.call('SET', 'x', 1)
     """
-    with server.connect() as client, running(server, "EVAL", text, 0) as caller:
+    with Client(server) as client, running(server, "EVAL", text, 0) as caller:
         await_busy(client)
         assert client("SCRIPT", "KILL") == OK
         assert isinstance(caller.read(), Error)
         assert client("EXISTS", "x") == 0
 
 
-def test_requests_wait_for_a_shorter_script(node: Server) -> None:
-    with node.connect() as client, running(node, "EVAL", COUNTING, 0, 300) as caller:
+def test_requests_wait_for_a_shorter_script(node: ServerProcess) -> None:
+    with Client(node) as client, running(node, "EVAL", COUNTING, 0, 300) as caller:
         await_script(client)
         seen = client("GET", "counter")
         assert seen == caller.read()
@@ -124,27 +124,27 @@ def test_requests_wait_for_a_shorter_script(node: Server) -> None:
 @pytest.mark.parametrize("words", [[], ["NOSAVE"], ["NOW"]])
 def test_shutdown_waits_for_a_shorter_script(start_node: StartServer, words: list[str]) -> None:
     server = start_node("--appendonly", "yes", "--save", "")
-    with server.connect() as client, running(server, "EVAL", COUNTING, 0, 300) as caller:
+    with Client(server) as client, running(server, "EVAL", COUNTING, 0, 300) as caller:
         await_script(client)
         client.send("SHUTDOWN", *words)
         assert client.read_rest() == b""
         reply = caller.read()
-    assert server.await_end() == 0
+    assert server.wait_for_exit() == 0
     server.start()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("GET", "counter") == reply
 
 
 def test_no_request_is_refused_without_a_threshold(start_node: StartServer) -> None:
     server = start_node("--busy-reply-threshold", "0")
-    with server.connect() as client, running(server, "EVAL", COUNTING, 0, 300) as caller:
+    with Client(server) as client, running(server, "EVAL", COUNTING, 0, 300) as caller:
         await_script(client)
         assert client("GET", "counter") == caller.read()
 
 
 def test_script_that_has_written_is_not_killed(start_node: StartServer) -> None:
     server = start_node("--busy-reply-threshold", "50", "--appendonly", "yes", "--save", "")
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("SET", "before", 1) == OK
         text = "redis.call('SET', 'half', 1) while true do end"
         with running(server, "EVAL", text, 0) as caller:
@@ -157,9 +157,9 @@ def test_script_that_has_written_is_not_killed(start_node: StartServer) -> None:
             error = caller.read()
             assert isinstance(error, Error)
             assert error.text.startswith(b"ERR The server exits.")
-    assert server.await_end() == 0
+    assert server.wait_for_exit() == 0
     server.start()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("GET", "before") == b"1"
         assert client("EXISTS", "half") == 0, "the log contains half a script"
 
@@ -168,27 +168,27 @@ def test_script_that_has_written_is_not_killed(start_node: StartServer) -> None:
 def test_signal_ends_the_server_after_the_script(start_node: StartServer, writes: bool) -> None:
     server = start_node("--busy-reply-threshold", "50", "--appendonly", "yes")
     text = COUNTING if writes else ENDLESS
-    with server.connect() as client, running(server, "EVAL", text, 0, 1000) as caller:
+    with Client(server) as client, running(server, "EVAL", text, 0, 1000) as caller:
         await_busy(client)
         os.kill(server.pid, signal.SIGTERM)
         reply = caller.read() if writes else None
-    assert server.await_end() == 0
+    assert server.wait_for_exit() == 0
     if writes:
         assert isinstance(reply, bytes)
         server.start()
-        with server.connect() as client:
+        with Client(server) as client:
             assert client("GET", "counter") == reply
 
 
 def test_forced_end_saves_no_half_of_a_script(start_node: StartServer) -> None:
     server = start_node("--shutdown-on-sigterm", "save force")
-    with server.connect() as client, running(server, "EVAL", COUNTING, 0, 500) as caller:
+    with Client(server) as client, running(server, "EVAL", COUNTING, 0, 500) as caller:
         await_script(client)
         os.kill(server.pid, signal.SIGTERM)
         reply = caller.read()
-    assert server.await_end() == 0
+    assert server.wait_for_exit() == 0
     server.start()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("GET", "counter") == reply
 
 
@@ -196,7 +196,7 @@ def test_signal_is_not_forgotten_if_replicas_lag(start_node: StartServer) -> Non
     master = start_node("--shutdown-timeout", "1")
     host, port = master.address
     replica = start_node("--replicaof", f"{host} {port}")
-    with master.connect() as client, replica.connect() as onlooker:
+    with Client(master) as client, Client(replica) as onlooker:
         wait_for_link(onlooker)
         os.kill(replica.pid, signal.SIGSTOP)
         assert client("SET", "x", 1) == OK
@@ -204,13 +204,13 @@ def test_signal_is_not_forgotten_if_replicas_lag(start_node: StartServer) -> Non
             await_script(client)
             os.kill(master.pid, signal.SIGTERM)
             assert isinstance(caller.read(), bytes)
-        assert master.await_end() == 0
+        assert master.wait_for_exit() == 0
         os.kill(replica.pid, signal.SIGCONT)
 
 
-def test_functions_are_described_and_killed(server: Server) -> None:
+def test_functions_are_described_and_killed(server: ServerProcess) -> None:
     library = "#!lua name=lib\nredis.register_function('loop', function() while true do end end)"
-    with server.connect(3) as client:
+    with Client(server, 3) as client:
         assert client("FUNCTION", "LOAD", library) == b"lib"
         with running(server, "FCALL", "loop", 1, "key") as caller:
             await_busy(client, b"FUNCTION")
@@ -227,8 +227,8 @@ def test_functions_are_described_and_killed(server: Server) -> None:
             assert isinstance(caller.read(), Error)
 
 
-def test_transaction_with_a_long_script(server: Server) -> None:
-    with server.connect() as client, server.connect() as caller:
+def test_transaction_with_a_long_script(server: ServerProcess) -> None:
+    with Client(server) as client, Client(server) as caller:
         assert caller("MULTI") == OK
         for request in (["SET", "a", 1], ["EVAL", ENDLESS, 0], ["INCR", "a"], ["GET", "a"]):
             caller(*request)
@@ -243,7 +243,7 @@ def test_transaction_with_a_long_script(server: Server) -> None:
         assert caller("PING") == PONG
 
 
-def test_own_messages_follow_the_reply(server: Server) -> None:
+def test_own_messages_follow_the_reply(server: ServerProcess) -> None:
     text = """
     local began = os.clock()
     redis.call('PUBLISH', 'channel', 'first')
@@ -251,7 +251,7 @@ def test_own_messages_follow_the_reply(server: Server) -> None:
     redis.call('PUBLISH', 'channel', 'second')
     return 'reply'
     """
-    with server.connect(3) as client:
+    with Client(server, 3) as client:
         client("SUBSCRIBE", "channel")
         assert client("EVAL", text, 0) == b"reply"
         for message in (b"first", b"second"):
@@ -259,9 +259,11 @@ def test_own_messages_follow_the_reply(server: Server) -> None:
 
 
 @pytest.mark.parametrize("pipelined", [1, 3])
-def test_long_scripts_do_not_overtake_a_waiting_request(node: Server, pipelined: int) -> None:
+def test_long_scripts_do_not_overtake_a_waiting_request(
+    node: ServerProcess, pipelined: int
+) -> None:
     script = ("EVAL", "local began = os.clock() while os.clock() - began < 0.03 do end", 0)
-    with node.connect() as first, node.connect() as second, node.connect() as waiting:
+    with Client(node) as first, Client(node) as second, Client(node) as waiting:
         for client in (first, second):
             for _ in range(pipelined):
                 client.send(*script)
@@ -272,8 +274,8 @@ def test_long_scripts_do_not_overtake_a_waiting_request(node: Server, pipelined:
         assert waiting.has_input()
 
 
-def test_script_goes_on_without_its_client(server: Server) -> None:
-    with server.connect() as client:
+def test_script_goes_on_without_its_client(server: ServerProcess) -> None:
+    with Client(server) as client:
         with running(server, "EVAL", COUNTING, 0, 300):
             await_busy(client)
         wait_until(lambda: isinstance(client("GET", "counter"), bytes), "it is still busy")
@@ -286,7 +288,7 @@ def test_replicas_get_whole_scripts_and_wait_for_their_own(start_node: StartServ
     host, port = master.address
     following = ["--replicaof", f"{host} {port}"]
     replica = start_node("--busy-reply-threshold", "50", *following, *debugging)
-    with master.connect() as client, replica.connect() as onlooker:
+    with Client(master) as client, Client(replica) as onlooker:
         wait_for_link(onlooker)
         with running(replica, "EVAL", ENDLESS, 0) as caller:
             await_busy(onlooker)
@@ -317,16 +319,16 @@ def test_replicas_get_whole_scripts_and_wait_for_their_own(start_node: StartServ
         "local function f() return coroutine.wrap(f)() end return f()",
     ],
 )
-def test_hostile_script_fails_alone(small: Server, text: str) -> None:
-    with small.connect() as client:
+def test_hostile_script_fails_alone(small: ServerProcess, text: str) -> None:
+    with Client(small) as client:
         client("EVAL", text, 0)
         assert client("PING") == PONG
         assert int(info(client, "memory")["used_memory_vm_eval"]) < 64 * 2**20
 
 
-def test_script_adds_no_more_data_than_maxmemory(small: Server) -> None:
+def test_script_adds_no_more_data_than_maxmemory(small: ServerProcess) -> None:
     text = "local s = ('x'):rep(2 ^ 20) for i = 1, 200 do redis.call('SET', i, s) end"
-    with small.connect() as client:
+    with Client(small) as client:
         reply = client("EVAL", text, 0)
         count = client("DBSIZE")
         client("FLUSHALL", "SYNC")
@@ -335,16 +337,16 @@ def test_script_adds_no_more_data_than_maxmemory(small: Server) -> None:
     assert count == 64
 
 
-def test_script_runs_with_the_largest_maxmemory(small: Server) -> None:
-    with small.connect() as client:
+def test_script_runs_with_the_largest_maxmemory(small: ServerProcess) -> None:
+    with Client(small) as client:
         client("CONFIG", "SET", "maxmemory", 2**64 - 1)
         reply = client("EVAL", "return #redis.call('MGET', 'missing')", 0)
         client("CONFIG", "SET", "maxmemory", "64mb")
     assert reply == 1
 
 
-def test_greedy_scripts_leave_nothing_behind(small: Server) -> None:
-    with small.connect() as client:
+def test_greedy_scripts_leave_nothing_behind(small: ServerProcess) -> None:
+    with Client(small) as client:
         began = time.monotonic()
         for number in range(20):
             reply = client("EVAL", f"local s = 'x' while true do s = s .. s end -- {number}", 0)
@@ -361,7 +363,7 @@ def test_monitor_and_slow_log_show_what_the_real_ones_do(
     seen = []
     for start in (start_node, start_oracle):
         server = start("--slowlog-log-slower-than", "0")
-        with server.connect() as client, server.connect() as monitor:
+        with Client(server) as client, Client(server) as monitor:
             assert monitor("MONITOR") == OK
             client("EVAL", text, 1, "key")
             client("EVAL", "return {err='MINE text'}", 0)
@@ -388,9 +390,9 @@ def test_monitor_and_slow_log_show_what_the_real_ones_do(
         assert ours == real
 
 
-def test_script_is_shown(node: Server) -> None:
+def test_script_is_shown(node: ServerProcess) -> None:
     """SCRIPT SHOW, which Valkey has."""
-    with node.connect() as client:
+    with Client(node) as client:
         digest = client("SCRIPT", "LOAD", "return 7")
         assert isinstance(digest, bytes)
         assert client("SCRIPT", "SHOW", digest) == b"return 7"

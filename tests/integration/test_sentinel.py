@@ -20,12 +20,12 @@ import redis.asyncio
 import redis.asyncio.sentinel
 import redis.sentinel
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import SentinelProcess, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.conftest import require_oracle, require_oracle_sentinel, require_program
-from tests.replicas import info, wait_until
-from tests.sentinels import NAME, Guarded, Sentinel, check_logs, fields
-from tests.servers import Server, sentinel_command
-from tests.wire import OK, Closed, Error, Reply
+from tests.replicas import info
+from tests.sentinels import NAME, QUICK, check_logs, fields, start_monitored, wait_for_health
+from tests.servers import sentinel_command
+from tests.wire import OK, Client, Closed, Error, Reply, ask
 
 # redis-py does not annotate these.
 Finder: Any = redis.sentinel.Sentinel
@@ -38,72 +38,69 @@ CANDIDATE: Final = "c" * 40
 RIVAL: Final = "d" * 40
 
 
-def make(stack: ExitStack, servers: list[str], sentinels: list[str], **more: Any) -> Guarded:
-    return Guarded(
+def make(stack: ExitStack, servers: list[str], sentinels: list[str], **more: Any) -> Sentinels:
+    return start_monitored(
         stack,
         servers,
         sentinels,
-        down_after=DOWN_AFTER,
-        failover_timeout=FAILOVER_TIMEOUT,
-        quick=True,
+        down_after_ms=DOWN_AFTER,
+        failover_timeout_ms=FAILOVER_TIMEOUT,
+        periods=QUICK,
         **more,
     )
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Guarded]:
+def shared() -> Iterator[Sentinels]:
     with ExitStack() as stack:
         yield make(stack, ["redis", "ours", "redis"], ["ours", "redis", "ours"])
 
 
 @pytest.fixture
-def guarded(shared: Guarded) -> Iterator[Guarded]:
+def guarded(shared: Sentinels) -> Iterator[Sentinels]:
     """Three servers and three sentinels, all healthy."""
-    shared.await_health()
+    wait_for_health(shared)
     yield shared
-    for victim in shared.everybody:
-        shared.mend(victim)
+    for victim in shared.members:
+        victim.recover()
 
 
-def master_of(guarded: Guarded) -> Server:
-    (master,) = guarded.masters()
-    return master
-
-
-def has_another(guarded: Guarded, old: Server, sentinel: Sentinel) -> bool:
+def has_another(old: ServerProcess, sentinel: SentinelProcess) -> bool:
     """Return whether a sentinel reports a master other than ``old``, and no failover."""
-    row = guarded.row(sentinel)
+    row = sentinel.describe_master(NAME)
     return row["port"] != str(old.port) and "failover_in_progress" not in row["flags"]
 
 
-def fail_over(guarded: Guarded, sentinel: Sentinel) -> None:
+def fail_over(sentinel: SentinelProcess) -> None:
     """Request a failover, as soon as the sentinel knows a suitable replica."""
     words = ("SENTINEL", "FAILOVER", NAME)
-    wait_until(lambda: guarded.ask(sentinel, *words) == OK, "a failover", LIMIT)
+    wait_until(lambda: ask(sentinel, *words) == OK, "a failover", LIMIT)
 
 
-def peer_ids(guarded: Guarded, sentinel: Sentinel) -> set[str]:
-    rows = guarded.ask(sentinel, "SENTINEL", "SENTINELS", NAME)
+def peer_ids(sentinel: SentinelProcess) -> set[str]:
+    rows = ask(sentinel, "SENTINEL", "SENTINELS", NAME)
     assert isinstance(rows, list)
     return {fields(row)["runid"] for row in rows}
 
 
-def my_id(guarded: Guarded, sentinel: Sentinel) -> str:
-    reply = guarded.ask(sentinel, "SENTINEL", "MYID")
+def my_id(sentinel: SentinelProcess) -> str:
+    reply = ask(sentinel, "SENTINEL", "MYID")
     assert isinstance(reply, bytes)
     return reply.decode()
 
 
-def test_all_find_each_other(guarded: Guarded) -> None:
-    ids = {my_id(guarded, sentinel) for sentinel in guarded.sentinels}
+def test_all_find_each_other(guarded: Sentinels) -> None:
+    ids = {my_id(sentinel) for sentinel in guarded.sentinels}
     assert len(ids) == 3
-    ports = {str(server.port) for server in guarded.servers}
+    ports = {str(server.port) for server in guarded.nodes}
     for sentinel in guarded.sentinels:
-        assert peer_ids(guarded, sentinel) == ids - {my_id(guarded, sentinel)}
-        replicas = guarded.ask(sentinel, "SENTINEL", "REPLICAS", NAME)
+        assert peer_ids(sentinel) == ids - {my_id(sentinel)}
+        replicas = ask(sentinel, "SENTINEL", "REPLICAS", NAME)
         assert isinstance(replicas, list)
-        assert {fields(row)["port"] for row in replicas} == ports - {str(guarded.named(sentinel))}
-        reply = guarded.ask(sentinel, "SENTINEL", "CKQUORUM", NAME)
+        assert {fields(row)["port"] for row in replicas} == ports - {
+            str(sentinel.master_port(NAME))
+        }
+        reply = ask(sentinel, "SENTINEL", "CKQUORUM", NAME)
         assert not isinstance(reply, Error), reply
 
 
@@ -111,48 +108,48 @@ def test_all_find_each_other(guarded: Guarded) -> None:
 def test_a_master_that_restarts_empty_is_replaced(master: str, sentinel: str) -> None:
     with ExitStack() as stack:
         guarded = make(stack, [master, "ours"], [sentinel], directives=["--save", ""])
-        old, replica = guarded.servers
-        guarded.ask(old, "SET", "key", "only copy")
-        wait_until(lambda: guarded.ask(replica, "GET", "key"), "the write")
+        old, replica = guarded.nodes
+        ask(old, "SET", "key", "only copy")
+        wait_until(lambda: ask(replica, "GET", "key"), "the write")
         (watcher,) = guarded.sentinels
         timeout = ("SENTINEL", "SET", NAME, "down-after-milliseconds")
-        guarded.ask(watcher, *timeout, 1_000_000)  # the restart itself must not cause the failover
+        ask(watcher, *timeout, 1_000_000)  # the restart itself must not cause the failover
         old.kill()
         (old.folder / "dump.rdb").unlink(missing_ok=True)
         old.launch()
         wait_until(lambda: "keeps them" in replica.log, "the refusal", LIMIT)
         if sentinel == "redis":  # ours does not wait for the timeout
-            guarded.ask(watcher, *timeout, DOWN_AFTER)
-        wait_until(lambda: guarded.masters() == [replica], "the failover", LIMIT)
-        wait_until(lambda: guarded.ask(old, "GET", "key") == b"only copy", "a resync", LIMIT)
+            ask(watcher, *timeout, DOWN_AFTER)
+        wait_until(lambda: guarded.master is replica, "the failover", LIMIT)
+        wait_until(lambda: ask(old, "GET", "key") == b"only copy", "a resync", LIMIT)
 
 
-def test_a_requested_failover_loses_no_write(guarded: Guarded) -> None:
+def test_a_requested_failover_loses_no_write(guarded: Sentinels) -> None:
     """The client stays with the old master until that disconnects it."""
-    old = master_of(guarded)
+    old = guarded.master
     acknowledged: Reply = 0
-    with guarded.connect(old) as client, pytest.raises((Closed, OSError)):  # noqa: PT012
+    with Client(old) as client, pytest.raises((Closed, OSError)):  # noqa: PT012
         client("DEL", "counter")
-        fail_over(guarded, guarded.sentinels[0])
+        fail_over(guarded.sentinels[0])
         deadline = time.monotonic() + LIMIT
         while time.monotonic() < deadline:
             reply = client("INCR", "counter")
             acknowledged = acknowledged if isinstance(reply, Error) else reply
-    wait_until(lambda: has_another(guarded, old, guarded.sentinels[0]), "the failover", LIMIT)
-    assert guarded.ask(master_of(guarded), "INCRBY", "counter", 0) == acknowledged
+    wait_until(lambda: has_another(old, guarded.sentinels[0]), "the failover", LIMIT)
+    assert ask(guarded.master, "INCRBY", "counter", 0) == acknowledged
 
 
 @pytest.mark.parametrize("leader", [0, 1], ids=["ours", "redis"])
-def test_a_failover_that_was_asked_for(guarded: Guarded, leader: int) -> None:
-    old = master_of(guarded)
+def test_a_failover_that_was_asked_for(guarded: Sentinels, leader: int) -> None:
+    old = guarded.master
     sentinel = guarded.sentinels[leader]
     before = len(sentinel.log)
-    epoch = int(guarded.row(sentinel)["config-epoch"])
-    fail_over(guarded, sentinel)
-    wait_until(lambda: guarded.named(sentinel) != old.port, "another master", LIMIT)
-    guarded.await_health()
-    assert master_of(guarded) is not old
-    assert int(guarded.row(sentinel)["config-epoch"]) > epoch
+    epoch = int(sentinel.describe_master(NAME)["config-epoch"])
+    fail_over(sentinel)
+    wait_until(lambda: sentinel.master_port(NAME) != old.port, "another master", LIMIT)
+    wait_for_health(guarded)
+    assert guarded.master is not old
+    assert int(sentinel.describe_master(NAME)["config-epoch"]) > epoch
     told = sentinel.log[before:]
     steps = re.findall(r"[+-][a-z-]+", told)
     expected = [
@@ -168,47 +165,46 @@ def test_a_failover_that_was_asked_for(guarded: Guarded, leader: int) -> None:
 
 
 @pytest.mark.parametrize("leader", ["ours", "redis"])
-def test_a_dead_master_is_replaced_and_returns_as_a_replica(guarded: Guarded, leader: str) -> None:
-    old = master_of(guarded)
+def test_a_dead_master_is_replaced_and_returns_as_a_replica(
+    guarded: Sentinels, leader: str
+) -> None:
+    old = guarded.master
     # Sentinels that detect the failure later vote for one that detects it first.
     for sentinel in guarded.sentinels:
-        slow = not sentinel.name.startswith(leader)
+        slow = sentinel.is_ours != (leader == "ours")
         period = 10 * DOWN_AFTER if slow else DOWN_AFTER
-        reply = guarded.ask(sentinel, "SENTINEL", "SET", NAME, "down-after-milliseconds", period)
+        reply = ask(sentinel, "SENTINEL", "SET", NAME, "down-after-milliseconds", period)
         assert reply == OK
         if leader == "redis":
             # One sentinel alone must be enough to establish the failure.
-            guarded.ask(sentinel, "SENTINEL", "SET", NAME, "quorum", 1)
+            ask(sentinel, "SENTINEL", "SET", NAME, "quorum", 1)
     elected = {
         sentinel.port: sentinel.log.count("+elected-leader") for sentinel in guarded.sentinels
     }
     old.kill()
     try:
-        wait_until(
-            lambda: all(has_another(guarded, old, s) for s in guarded.sentinels), limit=LIMIT
-        )
+        wait_until(lambda: all(has_another(old, s) for s in guarded.sentinels), timeout=LIMIT)
     finally:
-        old.launch()
-        old.await_ready()
+        old.start()
         for sentinel in guarded.sentinels:
             words = ("down-after-milliseconds", DOWN_AFTER, "quorum", 2)
-            assert guarded.ask(sentinel, "SENTINEL", "SET", NAME, *words) == OK
-    guarded.await_health()
-    with old.connect() as client:
+            assert ask(sentinel, "SENTINEL", "SET", NAME, *words) == OK
+    wait_for_health(guarded)
+    with Client(old) as client:
         assert info(client, "replication")["role"] == "slave"
     led = [s for s in guarded.sentinels if s.log.count("+elected-leader") > elected[s.port]]
-    assert all(sentinel.name.startswith(leader) for sentinel in led)
+    assert all(sentinel.is_ours == (leader == "ours") for sentinel in led)
     assert led
     check_logs(guarded.sentinels)
 
 
-def test_not_enough_sentinels(guarded: Guarded) -> None:
+def test_not_enough_sentinels(guarded: Sentinels) -> None:
     left, *others = guarded.sentinels
     for sentinel in others:
         sentinel.kill()
 
     def answer() -> Reply:
-        return guarded.ask(left, "SENTINEL", "CKQUORUM", NAME)
+        return ask(left, "SENTINEL", "CKQUORUM", NAME)
 
     wait_until(lambda: b" 1 usable" in getattr(answer(), "text", b""), "their loss", LIMIT)
     reply = answer()
@@ -219,119 +215,117 @@ def test_not_enough_sentinels(guarded: Guarded) -> None:
         b"authorize a failover"
     )
     for sentinel in others:
-        guarded.mend(sentinel)
+        sentinel.recover()
     wait_until(lambda: answer() not in (None, reply) and not isinstance(answer(), Error))
 
 
-def test_a_vote_survives_a_kill(guarded: Guarded) -> None:
+def test_a_vote_survives_a_kill(guarded: Sentinels) -> None:
     sentinel = guarded.sentinels[0]
-    port = guarded.named(sentinel)
-    epoch = int(guarded.row(sentinel)["config-epoch"]) + 50
-    known = peer_ids(guarded, sentinel)
-    identity = my_id(guarded, sentinel)
+    port = sentinel.master_port(NAME)
+    epoch = int(sentinel.describe_master(NAME)["config-epoch"]) + 50
+    known = peer_ids(sentinel)
+    identity = my_id(sentinel)
     words = ("SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", port, epoch)
-    assert guarded.ask(sentinel, *words, CANDIDATE) == [0, CANDIDATE.encode(), epoch]
+    assert ask(sentinel, *words, CANDIDATE) == [0, CANDIDATE.encode(), epoch]
     sentinel.kill()
     assert f"leader-epoch {NAME} {epoch}" in sentinel.file.read_text()
-    guarded.mend(sentinel)
-    reply = guarded.ask(sentinel, *words, RIVAL)
+    sentinel.recover()
+    reply = ask(sentinel, *words, RIVAL)
     assert isinstance(reply, list)
     assert reply[1] != RIVAL.encode()
     # It still has its ID, and knows its peers immediately.
-    assert my_id(guarded, sentinel) == identity
-    assert peer_ids(guarded, sentinel) == known
-    assert guarded.named(sentinel) == port
+    assert my_id(sentinel) == identity
+    assert peer_ids(sentinel) == known
+    assert sentinel.master_port(NAME) == port
 
 
 @pytest.mark.parametrize("first", ["ours", "redis"])
-def test_one_goes_on_with_the_others_file(guarded: Guarded, first: str) -> None:
+def test_one_goes_on_with_the_others_file(guarded: Sentinels, first: str) -> None:
     commands = {"ours": sentinel_command(), "redis": require_oracle_sentinel()}
     second = "redis" if first == "ours" else "ours"
-    sentinel = next(s for s in guarded.sentinels if s.name.startswith(first))
-    before = guarded.row(sentinel)
-    identity = my_id(guarded, sentinel)
-    known = peer_ids(guarded, sentinel)
-    command, name = sentinel.command, sentinel.name
+    sentinel = next(s for s in guarded.sentinels if s.is_ours == (first == "ours"))
+    before = sentinel.describe_master(NAME)
+    identity = my_id(sentinel)
+    known = peer_ids(sentinel)
+    command = sentinel.command
     os.kill(sentinel.pid, signal.SIGTERM)
-    assert sentinel.await_end() == 0
+    assert sentinel.wait_for_exit() == 0
     try:
-        sentinel.command = [*commands[second], str(sentinel.file)]
-        guarded.mend(sentinel)
-        row = guarded.row(sentinel)
+        sentinel.command = commands[second]
+        sentinel.recover()
+        row = sentinel.describe_master(NAME)
         for field in ("port", "config-epoch", "quorum", "down-after-milliseconds", "num-slaves"):
             assert row[field] == before[field]
-        assert my_id(guarded, sentinel) == identity
-        assert peer_ids(guarded, sentinel) == known
-        guarded.await_health()
+        assert my_id(sentinel) == identity
+        assert peer_ids(sentinel) == known
+        wait_for_health(guarded)
         os.kill(sentinel.pid, signal.SIGTERM)
-        assert sentinel.await_end() == 0
+        assert sentinel.wait_for_exit() == 0
     finally:
-        sentinel.command, sentinel.name = command, name
+        sentinel.command = command
         sentinel.kill()
-        guarded.mend(sentinel)
-    assert peer_ids(guarded, sentinel) == known
+        sentinel.recover()
+    assert peer_ids(sentinel) == known
 
 
-def test_a_process_that_stood_still_is_in_tilt(guarded: Guarded) -> None:
+def test_a_process_that_stood_still_is_in_tilt(guarded: Sentinels) -> None:
     sentinel = guarded.sentinels[0]
     words = ("tilt-trigger", 300, "tilt-period", 500)
-    assert guarded.ask(sentinel, "SENTINEL", "DEBUG", *words) == OK
+    assert ask(sentinel, "SENTINEL", "DEBUG", *words) == OK
     tilts = sentinel.log.count("+tilt")
-    guarded.hit(sentinel, stop=True)
+    sentinel.pause()
     wait_until(lambda: psutil.Process(sentinel.pid).status() == psutil.STATUS_STOPPED)
     others = guarded.sentinels[1]
     down = sentinel.port
 
     def is_seen_down() -> bool:
-        rows = guarded.ask(others, "SENTINEL", "SENTINELS", NAME)
+        rows = ask(others, "SENTINEL", "SENTINELS", NAME)
         assert isinstance(rows, list)
         return any(
             row["port"] == str(down) and "s_down" in row["flags"] for row in map(fields, rows)
         )
 
     wait_until(is_seen_down, "its loss", LIMIT)
-    guarded.mend(sentinel)
+    sentinel.recover()
     wait_until(lambda: sentinel.log.count("+tilt") > tilts, "tilt", LIMIT)
     wait_until(lambda: "-tilt" in sentinel.log, "the end of tilt", LIMIT)
-    with sentinel.connect() as client:
+    with Client(sentinel) as client:
         assert info(client, "sentinel")["sentinel_tilt"] == "0"
-    assert guarded.ask(sentinel, "SENTINEL", "DEBUG", "tilt-trigger", 2000) == OK
+    assert ask(sentinel, "SENTINEL", "DEBUG", "tilt-trigger", 2000) == OK
 
 
-def test_a_simulated_crash(guarded: Guarded) -> None:
+def test_a_simulated_crash(guarded: Sentinels) -> None:
     sentinel = guarded.sentinels[0]
-    old = master_of(guarded)
+    old = guarded.master
     words = ("SENTINEL", "SIMULATE-FAILURE", "crash-after-election")
-    assert guarded.ask(sentinel, *words) == OK
+    assert ask(sentinel, *words) == OK
     before = len(sentinel.log)
     words = ("SENTINEL", "FAILOVER", NAME)
     # The sentinel may crash before it has sent the reply.
-    wait_until(
-        lambda: sentinel.ending != "runs" or guarded.ask(sentinel, *words) == OK, limit=LIMIT
-    )
-    assert sentinel.await_end() == 99
+    wait_until(lambda: sentinel.status != "runs" or ask(sentinel, *words) == OK, timeout=LIMIT)
+    assert sentinel.wait_for_exit() == 99
     log = sentinel.log[before:]
     assert "+elected-leader" in log
     assert "+selected-slave" not in log
-    guarded.mend(sentinel)
-    guarded.await_health()
-    assert master_of(guarded) is old
+    sentinel.recover()
+    wait_for_health(guarded)
+    assert guarded.master is old
 
 
-def test_redis_py_finds_the_master_again(guarded: Guarded) -> None:
-    old = master_of(guarded)
+def test_redis_py_finds_the_master_again(guarded: Sentinels) -> None:
+    old = guarded.master
     finder = Finder([("127.0.0.1", sentinel.port) for sentinel in guarded.sentinels])
     assert finder.discover_master(NAME) == ("127.0.0.1", old.port)
     assert {port for _, port in finder.discover_slaves(NAME)} == {
-        server.port for server in guarded.servers if server is not old
+        server.port for server in guarded.nodes if server is not old
     }
     master: Any = finder.master_for(NAME, decode_responses=True)
     replica: Any = finder.slave_for(NAME, decode_responses=True)
     assert master.set("before", "1")
     wait_until(lambda: replica.get("before") == "1")
     assert finder.sentinels[0].sentinel_failover(NAME)
-    wait_until(lambda: guarded.named(guarded.sentinels[0]) != old.port, "another master", LIMIT)
-    guarded.await_health()
+    wait_until(lambda: guarded.sentinels[0].master_port(NAME) != old.port, "another master", LIMIT)
+    wait_for_health(guarded)
     assert master.set("after", "1")
     assert master.get("before") == "1"
     wait_until(lambda: replica.get("after") == "1")
@@ -342,8 +336,8 @@ def test_redis_py_finds_the_master_again(guarded: Guarded) -> None:
         client.close()
 
 
-def test_redis_py_asyncio_finds_the_master_again(guarded: Guarded) -> None:
-    old = master_of(guarded)
+def test_redis_py_asyncio_finds_the_master_again(guarded: Sentinels) -> None:
+    old = guarded.master
 
     async def main() -> None:
         finder = AsyncFinder([("127.0.0.1", sentinel.port) for sentinel in guarded.sentinels])
@@ -356,11 +350,11 @@ def test_redis_py_asyncio_finds_the_master_again(guarded: Guarded) -> None:
         assert await finder.sentinels[1].execute_command("SENTINEL FAILOVER", NAME)
         await asyncio.to_thread(
             wait_until,
-            lambda: guarded.named(guarded.sentinels[1]) != old.port,
+            lambda: guarded.sentinels[1].master_port(NAME) != old.port,
             "another master",
             LIMIT,
         )
-        await asyncio.to_thread(guarded.await_health)
+        await asyncio.to_thread(wait_for_health, guarded)
         assert await master.set("async", "3")
         for client in (master, replica, *finder.sentinels):
             await client.aclose()
@@ -368,7 +362,7 @@ def test_redis_py_asyncio_finds_the_master_again(guarded: Guarded) -> None:
     asyncio.run(main())
 
 
-def test_redis_cli_hears_the_events(guarded: Guarded, tmp_path: Path) -> None:
+def test_redis_cli_hears_the_events(guarded: Sentinels, tmp_path: Path) -> None:
     sentinel = guarded.sentinels[0]
     heard = tmp_path / "heard"
     command = [require_program("redis-cli"), "-p", str(sentinel.port)]
@@ -376,7 +370,7 @@ def test_redis_cli_hears_the_events(guarded: Guarded, tmp_path: Path) -> None:
         listener = subprocess.Popen([*command, "PSUBSCRIBE", "*"], stdout=output)
     try:
         wait_until(lambda: b"psubscribe" in heard.read_bytes(), "the subscription", LIMIT)
-        old = master_of(guarded)
+        old = guarded.master
         done = subprocess.run(
             [*command, "SENTINEL", "FAILOVER", NAME],
             capture_output=True,
@@ -385,8 +379,8 @@ def test_redis_cli_hears_the_events(guarded: Guarded, tmp_path: Path) -> None:
         )
         assert done.stdout == b"OK\n"
         wait_until(lambda: b"+switch-master" in heard.read_bytes(), "the switch", LIMIT)
-        guarded.await_health()
-        new = master_of(guarded)
+        wait_for_health(guarded)
+        new = guarded.master
         lines = heard.read_text().splitlines()
         payload = lines[lines.index("+switch-master") + 1]
         assert payload == f"{NAME} 127.0.0.1 {old.port} 127.0.0.1 {new.port}"
@@ -418,16 +412,16 @@ def test_scripts_and_one_replica_at_a_time(tmp_path: Path) -> None:
             ),
         )
         (sentinel,) = guarded.sentinels
-        old = master_of(guarded)
-        fail_over(guarded, sentinel)
+        old = guarded.master
+        fail_over(sentinel)
         wait_until(lambda: "+failover-end" in sentinel.log, "the end", LIMIT)
-        guarded.await_health()
-        new = master_of(guarded)
+        wait_for_health(guarded)
+        new = guarded.master
         # The two other replicas are reconfigured one after the other.
         steps = re.findall(r"\+slave-reconf-(sent|done) slave 127.0.0.1:(\d+)", sentinel.log)
         assert [step for step, _ in steps] == ["sent", "done"] * 2
         assert steps[0][1] == steps[1][1] != steps[2][1] == steps[3][1]
-        wait_until(lambda: guarded.ask(sentinel, "SENTINEL", "PENDING-SCRIPTS") == [], limit=LIMIT)
+        wait_until(lambda: ask(sentinel, "SENTINEL", "PENDING-SCRIPTS") == [], timeout=LIMIT)
         told = (tmp_path / "notify.out").read_text()
         assert f"+monitor master {NAME} 127.0.0.1 {old.port} quorum 1\n" in told
         assert f"+switch-master {NAME} 127.0.0.1 {old.port} 127.0.0.1 {new.port}\n" in told
@@ -449,20 +443,18 @@ def test_passwords() -> None:
             sentinel_directives=("--requirepass", password, *given),
         )
         for sentinel in guarded.sentinels:
-            with sentinel.connect() as client:
+            with Client(sentinel) as client:
                 assert client("SENTINEL", "MASTERS") == Error(b"NOAUTH Authentication required.")
-        old = master_of(guarded)
+        old = guarded.master
         old.kill()
-        wait_until(
-            lambda: all(has_another(guarded, old, s) for s in guarded.sentinels), limit=LIMIT
-        )
+        wait_until(lambda: all(has_another(old, s) for s in guarded.sentinels), timeout=LIMIT)
 
 
 def test_an_acl_user() -> None:
     """The sentinel logs in to redis-server as a user with only the permissions that it needs."""
     with ExitStack() as stack:
-        master = stack.enter_context(Server(require_oracle(), name="master"))
-        with master.connect() as client:
+        master = stack.enter_context(ServerProcess(require_oracle(), name="master"))
+        with Client(master) as client:
             client(
                 *("ACL", "SETUSER", "guard", "on", ">pass", "allchannels", "+multi", "+slaveof"),
                 *("+ping", "+exec", "+subscribe", "+config|rewrite", "+role", "+publish", "+info"),
@@ -474,21 +466,21 @@ def test_an_acl_user() -> None:
             f"auth-user {NAME} guard",
             f"auth-pass {NAME} pass",
         )
-        sentinel = stack.enter_context(Sentinel(sentinel_command(), statements))
+        sentinel = stack.enter_context(SentinelProcess(sentinel_command(), statements))
 
         def row() -> dict[str, str]:
-            with sentinel.connect() as client:
+            with Client(sentinel) as client:
                 return fields(client("SENTINEL", "MASTER", NAME))
 
-        wait_until(lambda: row()["flags"] == "master" and bool(row()["runid"]), limit=LIMIT)
+        wait_until(lambda: row()["flags"] == "master" and bool(row()["runid"]), timeout=LIMIT)
 
 
 def test_endless_script_is_killed() -> None:
     """A sentinel ends a script that makes its master seem down."""
     with ExitStack() as stack:
         guarded = make(stack, ["ours"], ["ours"])
-        (master,) = guarded.masters()
-        with master.connect(timeout=scale_timeout(LIMIT)) as client:
+        master = guarded.master
+        with Client(master, timeout=scale_timeout(LIMIT)) as client:
             assert client("CONFIG", "SET", "busy-reply-threshold", 100) == OK
             error = client("EVAL", "while true do end", 0)
             assert isinstance(error, Error)
@@ -498,9 +490,9 @@ def test_endless_script_is_killed() -> None:
 @pytest.mark.parametrize("kind", ["ours", "redis"])
 def test_clients_are_told_host_names_on_request(kind: str) -> None:
     command = sentinel_command() if kind == "ours" else require_oracle_sentinel()
-    with Server(require_oracle()) as master:
+    with ServerProcess(require_oracle()) as master:
         statements = ["resolve-hostnames yes", f"monitor {NAME} localhost {master.port} 1"]
-        with Sentinel(command, statements) as sentinel, sentinel.connect() as client:
+        with SentinelProcess(command, statements) as sentinel, Client(sentinel) as client:
             port = b"%d" % master.port
             question = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)
             addresses = ([b"127.0.0.1", port], [b"::1", port])

@@ -12,10 +12,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
+from sentrio.testing.process import STOP_TIMEOUT
 from tests.conftest import StartServer
-from tests.replicas import info, wait_until
-from tests.servers import STOP_LIMIT, Server
+from tests.replicas import info
 from tests.wire import OK, Client, Closed, Error
 
 pytestmark = pytest.mark.usefixtures("without_forks")
@@ -23,21 +23,20 @@ pytestmark = pytest.mark.usefixtures("without_forks")
 LAST_LINE = "Sentrio is now ready to exit, bye bye..."
 
 
-def wait_for_end(server: Server) -> int:
+def wait_for_end(server: ServerProcess) -> int:
     """Wait until the process exits, and return its exit code."""
-    assert server.process is not None
-    return server.process.wait(scale_timeout(STOP_LIMIT))
+    return server.wait_for_exit(STOP_TIMEOUT)
 
 
-def await_line(server: Server, text: str) -> None:
+def await_line(server: ServerProcess, text: str) -> None:
     """Wait until the log contains a text."""
-    deadline = time.monotonic() + scale_timeout(STOP_LIMIT)
+    deadline = time.monotonic() + scale_timeout(STOP_TIMEOUT)
     while text not in server.log:
         assert time.monotonic() < deadline, server.log
         time.sleep(0.01)
 
 
-def is_connectable(server: Server) -> bool:
+def is_connectable(server: ServerProcess) -> bool:
     """Return whether connections to the server's address are accepted."""
     try:
         socket.create_connection(server.address, 1).close()
@@ -51,12 +50,12 @@ def test_restart(start_node: StartServer) -> None:
     server = start_node("--enable-debug-command", "yes", "--save", "3600 1")
     pid = server.pid
     for word in ("RESTART", "CRASH-AND-RECOVER"):
-        with server.connect() as client:
+        with Client(server) as client:
             client("INCR", "number")
             with pytest.raises(Closed):
                 client("DEBUG", word)
-        server.await_ready()
-        with server.connect() as client:
+        server.wait_until_ready()
+        with Client(server) as client:
             assert client("GET", "number") == b"1"
             assert info(client, "server")["process_id"] == str(pid)
 
@@ -64,7 +63,7 @@ def test_restart(start_node: StartServer) -> None:
 @pytest.mark.parametrize("options", [[], ["NOSAVE"], ["NOW", "FORCE"], ["save", "force"]])
 def test_shutdown(start_node: StartServer, options: list[str]) -> None:
     server = start_node()
-    with server.connect() as client:
+    with Client(server) as client:
         client.send("SHUTDOWN", *options)
         assert client.read_rest() == b""
     assert wait_for_end(server) == 0
@@ -74,7 +73,7 @@ def test_shutdown(start_node: StartServer, options: list[str]) -> None:
     assert not is_connectable(server)
 
 
-def lock(server: Server, locked: bool) -> None:
+def lock(server: ServerProcess, locked: bool) -> None:
     """Create a folder at the snapshot's path, so that saving fails, or remove it."""
     path = server.folder / "dump.rdb"
     if locked:
@@ -86,7 +85,7 @@ def lock(server: Server, locked: bool) -> None:
 def test_what_cannot_be_saved_keeps_the_server_up(start_node: StartServer) -> None:
     server = start_node()
     lock(server, True)
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("SHUTDOWN", "SAVE") == Error(b"ERR Errors trying to SHUTDOWN. Check logs.")
         assert client("SET", "key", "value") == OK
         log = server.log
@@ -101,20 +100,20 @@ def test_what_cannot_be_saved_keeps_the_server_up(start_node: StartServer) -> No
 
 def test_shutdown_saves(start_node: StartServer) -> None:
     server = start_node()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("SET", "key", "value") == OK
         client.send("SHUTDOWN", "SAVE")
         assert client.read_rest() == b""
     assert wait_for_end(server) == 0
     assert " * Saving the final RDB snapshot before exiting." in server.log
     server.restart()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("GET", "key") == b"value"
 
 
 def test_requests_after_shutdown_are_not_executed(start_node: StartServer) -> None:
     server = start_node()
-    with server.connect() as client:
+    with Client(server) as client:
         client.send_raw(b"SET key value\r\nSHUTDOWN NOSAVE\r\nSET key other\r\nGET key\r\n")
         assert client.read() == OK
         with pytest.raises(Closed):
@@ -124,7 +123,7 @@ def test_requests_after_shutdown_are_not_executed(start_node: StartServer) -> No
 
 def test_shutdown_is_not_for_transactions(start_node: StartServer) -> None:
     server = start_node()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("MULTI") == OK
         assert client("SHUTDOWN", "NOW") == Error(b"ERR Command not allowed inside a transaction")
         assert isinstance(client("EXEC"), Error)
@@ -132,7 +131,7 @@ def test_shutdown_is_not_for_transactions(start_node: StartServer) -> None:
 
 def test_other_clients_get_what_they_are_owed(start_node: StartServer) -> None:
     server = start_node()
-    with server.connect() as reader, server.connect() as client:
+    with Client(server) as reader, Client(server) as client:
         assert reader("SET", "big", "x" * 1000) == OK
         assert reader("SUBSCRIBE", "news") != OK
         client.send_raw(b"PUBLISH news last\r\nSHUTDOWN NOSAVE\r\n")
@@ -145,10 +144,9 @@ def test_other_clients_get_what_they_are_owed(start_node: StartServer) -> None:
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals(start_node: StartServer, number: signal.Signals) -> None:
     server = start_node()
-    assert server.process is not None
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("PING") is not None
-        server.process.send_signal(number)
+        server.send_signal(number)
         assert client.read_rest() == b""
     assert wait_for_end(server) == 0
     # Without the process ID, the date and the level.
@@ -162,33 +160,31 @@ def test_signals(start_node: StartServer, number: signal.Signals) -> None:
 def test_a_signal_while_the_first_log_is_written(start_node: StartServer) -> None:
     """Redis ignores it, and a replica that has just been synchronized would have to be killed."""
     server = start_node("--rdb-key-save-delay", "500000")
-    assert server.process is not None
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("SET", "key", "value") == OK
         assert client("CONFIG", "SET", "appendonly", "yes") == OK
         assert info(client, "persistence")["aof_pending_rewrite"] == "1"
-        server.process.send_signal(signal.SIGTERM)
+        server.send_signal(signal.SIGTERM)
         assert client.read_rest() == b""
     assert wait_for_end(server) == 0
     assert "Writing initial AOF, can't exit." in server.log
     server.directives += ["--appendonly", "yes"]
     server.restart()
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("GET", "key") == b"value"
 
 
 @pytest.mark.parametrize("first", [signal.SIGTERM, signal.SIGINT])
 def test_who_insists_does_not_wait(start_node: StartServer, first: signal.Signals) -> None:
     server = start_node("--enable-debug-command", "yes", "--save", "3600 1")
-    assert server.process is not None
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("SET", "key", "value") == OK
         # Keep the server busy for a long time.
         client.send_raw(b"DEBUG LOG goodnight\r\nDEBUG SLEEP 1000\r\n")
         await_line(server, "goodnight")
-        server.process.send_signal(first)
+        server.send_signal(first)
         await_line(server, "scheduling shutdown")
-        server.process.send_signal(signal.SIGINT)
+        server.send_signal(signal.SIGINT)
         assert wait_for_end(server) == 1
     assert "# You insist... exiting now." in server.log
     assert LAST_LINE not in server.log
@@ -197,36 +193,33 @@ def test_who_insists_does_not_wait(start_node: StartServer, first: signal.Signal
 
 def test_who_insists_leaves_no_half_of_a_snapshot(start_node: StartServer) -> None:
     server = start_node("--save", "3600 1", "--rdb-key-save-delay", "1000000000")
-    assert server.process is not None
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("MSET", "a", "1", "b", "2") == OK
-        server.process.send_signal(signal.SIGINT)
+        server.send_signal(signal.SIGINT)
         while not list(server.folder.glob("temp-*.rdb")):
-            assert server.process.poll() is None
-        server.process.send_signal(signal.SIGINT)
+            assert server.is_running
+        server.send_signal(signal.SIGINT)
         assert wait_for_end(server) == 1
     assert not list(server.folder.glob("*.rdb"))
 
 
 def test_a_terminal_that_goes_away_ends_nothing(start_node: StartServer) -> None:
     server = start_node()
-    assert server.process is not None
-    server.process.send_signal(signal.SIGHUP)
-    with server.connect() as client:
+    server.send_signal(signal.SIGHUP)
+    with Client(server) as client:
         assert client("SET", "key", "value") == OK
 
 
 def test_a_signal_that_asks_for_the_impossible(start_node: StartServer) -> None:
     server = start_node("--shutdown-on-sigint", "save")
-    assert server.process is not None
     lock(server, True)
-    server.process.send_signal(signal.SIGINT)
-    with server.connect() as client:
+    server.send_signal(signal.SIGINT)
+    with Client(server) as client:
         while "check the logs for more information" not in server.log:
             assert client("PING") is not None
         assert client("CONFIG", "SET", "shutdown-on-sigint", "default") == OK
     # The failed shutdown does not count, so this signal does not force the process to exit.
-    server.process.send_signal(signal.SIGINT)
+    server.send_signal(signal.SIGINT)
     assert wait_for_end(server) == 0
 
 
@@ -243,7 +236,7 @@ def test_crashes_for_those_who_test_what_comes_after(
     start_node: StartServer, name: str, number: signal.Signals
 ) -> None:
     server = start_node("--enable-debug-command", "yes")
-    with server.connect() as client:
+    with Client(server) as client:
         client.send("DEBUG", name)
         assert client.read_rest() == b""
     assert wait_for_end(server) == -number
@@ -259,7 +252,7 @@ def test_the_report_of_a_crash_goes_to_the_log_file_unless_it_is_switched_off(
     for words, switched in ((), True), (("--crash-log-enabled", "no"), False):
         server = start_node(*allowed, *words)
         path = server.folder / "log.txt"
-        with server.connect() as client:
+        with Client(server) as client:
             client.send("DEBUG", "SEGFAULT")
             assert client.read_rest() == b""
         assert wait_for_end(server) == -signal.SIGSEGV
@@ -268,13 +261,13 @@ def test_the_report_of_a_crash_goes_to_the_log_file_unless_it_is_switched_off(
 
 
 def test_debug_is_refused_unless_it_is_allowed(start_node: StartServer) -> None:
-    with start_node().connect() as client:
+    with Client(start_node()) as client:
         refusal = client("DEBUG", "SLEEP", "0")
         assert isinstance(refusal, Error)
         assert refusal.text.startswith(
             b'ERR DEBUG command not allowed. If the enable-debug-command option is set to "local"'
         )
-    with start_node("--enable-debug-command", "local").connect() as client:
+    with Client(start_node("--enable-debug-command", "local")) as client:
         assert client("DEBUG", "SLEEP", "0") == OK
 
 
@@ -284,7 +277,7 @@ REPLICATING = ("--repl-diskless-sync-delay", "0", "--save", "3600", "1")
 
 
 @contextmanager
-def stopped(server: Server) -> Generator[None]:
+def stopped(server: ServerProcess) -> Generator[None]:
     """Stop the process (SIGSTOP) for the duration of the context."""
     os.kill(server.pid, signal.SIGSTOP)
     try:
@@ -293,7 +286,7 @@ def stopped(server: Server) -> Generator[None]:
         os.kill(server.pid, signal.SIGCONT)
 
 
-def follow(replica: Client, master: Server, upper: Client) -> None:
+def follow(replica: Client, master: ServerProcess, upper: Client) -> None:
     """Make a server a replica, and wait until the master reports it as online."""
     replica("REPLICAOF", "127.0.0.1", master.port)
     wait_until(lambda: "state=online" in info(upper, "replication").get("slave0", ""))
@@ -305,7 +298,7 @@ def test_replicas_get_everything_first(
 ) -> None:
     """When the master has restarted, a partial resync is enough."""
     master, replica = start_node(*REPLICATING), start_oracle(*REPLICATING)
-    with master.connect() as upper, master.connect() as other, replica.connect() as lower:
+    with Client(master) as upper, Client(master) as other, Client(replica) as lower:
         follow(lower, master, upper)
         with stopped(replica):
             assert upper("SET", "key", "value") == OK
@@ -321,9 +314,8 @@ def test_replicas_get_everything_first(
         assert wait_for_end(master) == 0
         assert "1 of 1 replicas are in sync when shutting down." in master.log
         assert lower("GET", "key") == b"value"
-        master.launch()
-        master.await_ready()
-        with master.connect() as again:
+        master.start()
+        with Client(master) as again:
             wait_until(lambda: info(again, "stats")["sync_partial_ok"] == "1")
             assert info(again, "stats")["sync_full"] == "0"
             assert again("GET", "key") == b"value"
@@ -333,10 +325,10 @@ def test_replicas_that_do_not_come(start_node: StartServer, start_oracle: StartS
     """The shutdown waits for them until `shutdown-timeout`, or until SHUTDOWN ABORT."""
     master, replica = start_node(*REPLICATING), start_oracle(*REPLICATING)
     with (
-        master.connect() as upper,
-        master.connect() as other,
-        master.connect() as writer,
-        replica.connect() as lower,
+        Client(master) as upper,
+        Client(master) as other,
+        Client(master) as writer,
+        Client(replica) as lower,
     ):
         follow(lower, master, upper)
         with stopped(replica):

@@ -11,11 +11,11 @@ from sentrio.cluster.machine.message import PONG
 from sentrio.cluster.operator.tool import handover
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.testing import scale_timeout
-from tests.clusters import run_tool
+from sentrio.testing import Cluster, ClusterNode, scale_timeout
+from tests.clusters import OURS, REAL, make_cluster, run_tool
 from tests.conftest import require_oracle
-from tests.formations import OURS, REAL, Cluster, ClusterNode
 from tests.tags import tags_of
+from tests.wire import ask, call
 
 KEY = b"{%b}" % tags_of([0])[0]
 
@@ -23,13 +23,13 @@ KEY = b"{%b}" % tags_of([0])[0]
 @pytest.fixture(params=[REAL, OURS])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """The source of slot 0, the target with the greatest epoch, and a replica of the source."""
-    with Cluster(
+    with make_cluster(
         [request.param] * 3, require_oracle(), ("--cluster-node-timeout", "8000")
     ) as nodes:
         nodes.form(2, {2: 0})
-        nodes[1].do("CLUSTER", "BUMPEPOCH")
-        nodes.await_agreement()
-        nodes[0].do("SET", KEY, "value")
+        call(nodes[1], "CLUSTER", "BUMPEPOCH")
+        nodes.wait_for_agreement()
+        call(nodes[0], "SET", KEY, "value")
         yield nodes
 
 
@@ -51,13 +51,13 @@ def reshard(
         requests = list(requests)
         for words in requests:
             if "SETSLOT" in words:
-                steps.pop((cluster.by_port(self.address.port), str(words[3])), lambda: None)()
+                steps.pop((cluster.node_at(self.address.port), str(words[3])), lambda: None)()
         return await pipeline(self, requests, **options)
 
     monkeypatch.setattr(AsyncConnection, "pipeline", watched)
     words = ["--to", target.id, "--slots", "0-0", "--key-by-key", "--yes"]
     outcome = run_tool("reshard", f"127.0.0.1:{source.port}", *words)
-    assert target.ask("GET", KEY) == b"value"
+    assert ask(target, "GET", KEY) == b"value"
     assert outcome.code == 0, outcome
     assert not steps
 
@@ -69,9 +69,11 @@ def test_target_has_not_heard_of_the_epoch(
     source, _, replica = cluster.nodes
 
     def outrank() -> None:
-        source.do("CLUSTER", "BUMPEPOCH")
-        source.do("SPUBLISH", KEY, "a packet with the new epoch, for the replica alone")
-        cluster.wait(lambda: replica.rows()[source.id].epoch == source.myself().epoch, "the epoch")
+        call(source, "CLUSTER", "BUMPEPOCH")
+        call(source, "SPUBLISH", KEY, "a packet with the new epoch, for the replica alone")
+        cluster.wait_until(
+            lambda: replica.view().lines[source.id].epoch == source.myself().epoch, "the epoch"
+        )
 
     reshard(cluster, monkeypatch, {(source, "MIGRATING"): outrank})
 
@@ -83,13 +85,13 @@ def test_source_hears_the_claim_before_the_tool(
     """Otherwise Redis 7.0.15 may delete the slot's keys when they come back."""
     source, target, _ = cluster.nodes
     monkeypatch.setattr(handover, "GOSSIP_LIMIT", scale_timeout(30))
-    seen: list[str] = []
+    seen: list[int] = []
 
     def miss_broadcast() -> None:
-        source.do("DEBUG", "DROP-CLUSTER-PACKET-FILTER", PONG)
+        call(source, "DEBUG", "DROP-CLUSTER-PACKET-FILTER", PONG)
 
     def look() -> None:
-        seen.extend(source.rows()[target.id].slots)
+        seen.extend(source.view().lines[target.id].slot_set)
 
     reshard(cluster, monkeypatch, {(target, "NODE"): miss_broadcast, (source, "NODE"): look})
-    assert "0" in seen
+    assert 0 in seen

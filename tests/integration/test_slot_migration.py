@@ -7,9 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from sentrio.node.protocol.slots import find_ranges
+from sentrio.testing import Cluster, ClusterNode
+from tests.clusters import OURS, REAL, ask_owner, list_keys, make_cluster
 from tests.conftest import require_valkey
-from tests.formations import OURS, REAL, Cluster, ClusterNode, list_keys, parse_fields
-from tests.wire import OK, Client, Error
+from tests.wire import OK, Client, Error, call
 
 DATABASES = 2
 TAGS = [f"{{{n}}}" for n in range(40)]
@@ -25,13 +27,13 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
         *("--cluster-databases", str(DATABASES), "--appendonly", "yes"),
         *("--cluster-allow-replica-migration", "no"),  # masters stay masters without slots
     )
-    with Cluster(kinds, valkey, words) as nodes:
+    with make_cluster(kinds, valkey, words) as nodes:
         yield nodes.form(2, {2: 1})
 
 
 def migrations(node: ClusterNode) -> list[dict[bytes, object]]:
     """Return what GETSLOTMIGRATIONS tells, the newest first."""
-    reply = node.do("CLUSTER", "GETSLOTMIGRATIONS")
+    reply = call(node, "CLUSTER", "GETSLOTMIGRATIONS")
     assert isinstance(reply, list)
     found: list[dict[bytes, object]] = []
     for row in reply:
@@ -46,18 +48,14 @@ def migrations(node: ClusterNode) -> list[dict[bytes, object]]:
 
 def ranges_of(node: ClusterNode) -> list[str]:
     """Return all slots of a node as arguments of SLOTSRANGE."""
-    words = []
-    for text in node.myself().slots:
-        first, _, last = text.partition("-")
-        words += [first, last or first]
-    return words
+    return [str(slot) for bounds in find_ranges(node.myself().slots) for slot in bounds]
 
 
 def migrate(cluster: Cluster, source: ClusterNode, target: ClusterNode, *ranges: str) -> bytes:
     """Move slots, and return the final state of the move."""
-    assert source.do("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.id) == OK
+    assert call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.id) == OK
     for node in (source, target):
-        cluster.wait(
+        cluster.wait_until(
             lambda node=node: migrations(node) and migrations(node)[0][b"state"] in ENDED,
             "the end of the migration",
         )
@@ -71,7 +69,7 @@ def migrate(cluster: Cluster, source: ClusterNode, target: ClusterNode, *ranges:
 def read_all(node: ClusterNode) -> dict[tuple[int, bytes], object]:
     """Return the digests of all keys that a client of this node can see."""
     found: dict[tuple[int, bytes], object] = {}
-    with node.connect() as client:
+    with Client(node) as client:
         client("READONLY")
         for db in range(DATABASES):
             if client("SELECT", db) != OK:
@@ -94,7 +92,7 @@ class Counter:
         self.thread = threading.Thread(target=self.run, daemon=True)
 
     def run(self) -> None:
-        clients = {node.port: node.connect() for node in self.cluster.nodes[:2]}
+        clients = {node.port: Client(node) for node in self.cluster.nodes[:2]}
         ports = dict.fromkeys(self.counts, self.cluster.nodes[0].port)
         try:
             while not self.ended.is_set() and not self.failure:
@@ -135,8 +133,8 @@ def test_under_load(cluster: Cluster) -> None:
     ranges = ranges_of(first), ranges_of(second)
     for name, node in (("first", first), ("second", second)):
         text = f"#!lua name={name}\nredis.register_function('{name}', function() return 1 end)"
-        node.do("FUNCTION", "LOAD", text)
-    libraries = [node.do("FUNCTION", "LIST") for node in (first, second)]
+        call(node, "FUNCTION", "LOAD", text)
+    libraries = [call(node, "FUNCTION", "LIST") for node in (first, second)]
     for counter in counters:
         counter.thread.start()
     try:
@@ -151,15 +149,17 @@ def test_under_load(cluster: Cluster) -> None:
         for counter in counters:
             counter.stop()
     # Redis 8.8.0 replaces the target's libraries by the source's.
-    assert [node.do("FUNCTION", "LIST") for node in (first, second)] == libraries
+    assert [call(node, "FUNCTION", "LIST") for node in (first, second)] == libraries
     assert all(counter.redirections for counter in counters)
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     for counter in counters:
         for key, count in counter.counts.items():
-            assert cluster.call(key, "GET", key) == b"%d" % count
-            assert cluster.call(key, "LLEN", key + "l") == count
+            assert ask_owner(cluster, key, "GET", key) == b"%d" % count
+            assert ask_owner(cluster, key, "LLEN", key + "l") == count
     assert len(read_all(first)) + len(read_all(second)) == 2 * 2 * len(TAGS)
-    cluster.wait(lambda: read_all(replica) == read_all(second), "the replica's having all keys")
+    cluster.wait_until(
+        lambda: read_all(replica) == read_all(second), "the replica's having all keys"
+    )
 
 
 @pytest.fixture
@@ -169,35 +169,37 @@ def pair() -> Iterator[Cluster]:
         *("--cluster-allow-replica-migration", "no", "--appendonly", "yes"),
         *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),
     )
-    with Cluster([OURS, OURS, OURS], None, words) as nodes:
+    with make_cluster([OURS, OURS, OURS], None, words) as nodes:
         nodes.form(2, {2: 1})
         for n in range(200):
-            nodes.call(f"{n}", "SET", f"{n}", f"value {n}")
-        nodes.wait(lambda: read_all(nodes[2]) == read_all(nodes[1]), "the replica's having all")
+            ask_owner(nodes, f"{n}", "SET", f"{n}", f"value {n}")
+        nodes.wait_until(
+            lambda: read_all(nodes[2]) == read_all(nodes[1]), "the replica's having all"
+        )
         yield nodes
 
 
 def hold(cluster: Cluster) -> None:
     """Move all slots of the first node to the second, but stop before their owner changes."""
     source, target, replica = cluster.nodes[:3]
-    source.do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 1)
+    call(source, "DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 1)
     ranges = ranges_of(source)
-    assert source.do("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.id) == OK
-    cluster.wait(
+    assert call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.id) == OK
+    cluster.wait_until(
         lambda: migrations(source)[0][b"state"] == b"waiting-to-pause", "the target's having all"
     )
-    cluster.wait(lambda: len(migrations(replica)) == len(migrations(target)), "the replica")
+    cluster.wait_until(lambda: len(migrations(replica)) == len(migrations(target)), "the replica")
 
 
 def release(cluster: Cluster) -> None:
-    cluster[0].do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
-    cluster.wait(lambda: migrations(cluster[0])[0][b"state"] == b"success", "success")
-    cluster.await_agreement()
+    call(cluster[0], "DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
+    cluster.wait_until(lambda: migrations(cluster[0])[0][b"state"] == b"success", "success")
+    cluster.wait_for_agreement()
 
 
 def count_stored(node: ClusterNode) -> int:
     """Return the number of keys that the node has, also of those that clients cannot see."""
-    info = node.do("MEMORY", "STATS")
+    info = call(node, "MEMORY", "STATS")
     assert isinstance(info, list)
     fields = dict(zip(info[::2], info[1::2], strict=True))
     count = fields[b"keys.count"]
@@ -209,21 +211,23 @@ def check_failed(cluster: Cluster, before: list[dict[tuple[int, bytes], object]]
     """Check that a move has failed without a trace, and that the next one succeeds."""
     source, target, replica = cluster.nodes[:3]
     for node in (source, target):
-        cluster.wait(
+        cluster.wait_until(
             lambda node=node: all(move[b"state"] in ENDED for move in migrations(node)), "the end"
         )
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     assert [read_all(node) for node in (source, target)] == before
-    cluster.wait(lambda: read_all(replica) == before[1], "the replica's data")
-    cluster.wait(lambda: count_stored(target) == len(before[1]), "the deletion at the target")
-    cluster.wait(lambda: count_stored(replica) == len(before[1]), "the deletion at the replica")
-    source.do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
+    cluster.wait_until(lambda: read_all(replica) == before[1], "the replica's data")
+    cluster.wait_until(lambda: count_stored(target) == len(before[1]), "the deletion at the target")
+    cluster.wait_until(
+        lambda: count_stored(replica) == len(before[1]), "the deletion at the replica"
+    )
+    call(source, "DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
     assert migrate(cluster, source, target, *ranges_of(source)) == b"success"
-    cluster.await_agreement()
+    cluster.wait_for_agreement()
     everything = {**before[0], **before[1]}
     assert read_all(target) == everything
-    cluster.wait(lambda: read_all(source) == {}, "the deletion at the source")
-    cluster.wait(lambda: read_all(replica) == everything, "the replica's data")
+    cluster.wait_until(lambda: read_all(source) == {}, "the deletion at the source")
+    cluster.wait_until(lambda: read_all(replica) == everything, "the replica's data")
 
 
 def test_keys_are_invisible_until_the_owner_changes(pair: Cluster) -> None:
@@ -232,11 +236,11 @@ def test_keys_are_invisible_until_the_owner_changes(pair: Cluster) -> None:
     everything = {**before[0], **before[1]}
     hold(pair)
     assert [read_all(node) for node in pair.nodes] == before
-    pair.wait(lambda: count_stored(replica) == len(everything), "the replica's having all")
+    pair.wait_until(lambda: count_stored(replica) == len(everything), "the replica's having all")
     assert count_stored(target) == len(everything)
     moved = sorted(name for _, name in before[0])
     for node in (target, replica):
-        with node.connect() as client:
+        with Client(node) as client:
             client("READONLY")
             for key in moved[:5]:
                 slot = client("CLUSTER", "KEYSLOT", key)
@@ -252,16 +256,16 @@ def test_keys_are_invisible_until_the_owner_changes(pair: Cluster) -> None:
             assert len(scanned[1]) == len(before[1])
     release(pair)
     assert read_all(target) == everything
-    pair.wait(lambda: read_all(replica) == everything, "the replica's seeing all")
+    pair.wait_until(lambda: read_all(replica) == everything, "the replica's seeing all")
     target.restart()  # from the append-only file
-    pair.await_agreement()
+    pair.wait_for_agreement()
     assert read_all(target) == everything
 
 
 def test_a_cancelled_move_changes_nothing(pair: Cluster) -> None:
     before = [read_all(node) for node in pair.nodes[:2]]
     hold(pair)
-    assert pair[0].do("CLUSTER", "CANCELSLOTMIGRATIONS") == OK
+    assert call(pair[0], "CLUSTER", "CANCELSLOTMIGRATIONS") == OK
     assert migrations(pair[0])[0][b"state"] == b"cancelled"
     check_failed(pair, before)
 
@@ -278,9 +282,9 @@ def test_a_killed_node_changes_nothing(pair: Cluster, index: int) -> None:
 def test_a_snapshot_leaves_incoming_keys_out(pair: Cluster) -> None:
     before = [read_all(node) for node in pair.nodes[:2]]
     target = pair[1]
-    target.do("CONFIG", "SET", "appendonly", "no")
+    call(target, "CONFIG", "SET", "appendonly", "no")
     hold(pair)
-    target.do("SAVE")
+    call(target, "SAVE")
     # The replica starts empty. Otherwise it would have more than this snapshot, and take over.
     for node in (pair[2], target):
         node.kill()
@@ -295,8 +299,8 @@ def test_flushall_ends_a_move(pair: Cluster) -> None:
     first, second, _ = pair.nodes
     before = read_all(first)
     hold(pair)
-    second.do("FLUSHALL")
-    pair.wait(lambda: migrations(first)[0][b"state"] == b"failed", "the end")
+    call(second, "FLUSHALL")
+    pair.wait_until(lambda: migrations(first)[0][b"state"] == b"failed", "the end")
     assert migrations(second)[0][b"message"] == b"Data was flushed"
     check_failed(pair, [before, {}])
 
@@ -306,21 +310,23 @@ def test_a_failover_ends_a_move(pair: Cluster) -> None:
     source, _, replica = pair.nodes
     before = [read_all(node) for node in pair.nodes[:2]]
     hold(pair)
-    replica.do("CLUSTER", "FAILOVER")
-    pair.wait(lambda: replica.is_master, "the promotion")
-    pair.await_agreement()
-    pair.wait(lambda: migrations(source)[0][b"state"] == b"failed", "the end")
-    pair.wait(lambda: count_stored(replica) == len(before[1]), "the deletion")
+    call(replica, "CLUSTER", "FAILOVER")
+    pair.wait_until(lambda: replica.is_master, "the promotion")
+    pair.wait_for_agreement()
+    pair.wait_until(lambda: migrations(source)[0][b"state"] == b"failed", "the end")
+    pair.wait_until(lambda: count_stored(replica) == len(before[1]), "the deletion")
     assert [read_all(source), read_all(replica)] == before
 
 
 def test_blocked_clients_are_redirected(pair: Cluster) -> None:
     source, target, _ = pair.nodes
     slot = int(ranges_of(source)[0])
-    key = next(f"k{n}" for n in range(100000) if source.do("CLUSTER", "KEYSLOT", f"k{n}") == slot)
-    with source.connect() as client:
+    key = next(
+        f"k{n}" for n in range(100000) if call(source, "CLUSTER", "KEYSLOT", f"k{n}") == slot
+    )
+    with Client(source) as client:
         client.send("BLPOP", key, 0)
-        pair.wait(lambda: b"blocked_clients:1" in source.do("INFO", "clients"), "the wait")  # type: ignore[operator]
+        pair.wait_until(lambda: b"blocked_clients:1" in call(source, "INFO", "clients"), "the wait")  # type: ignore[operator]
         assert migrate(pair, source, target, str(slot), str(slot)) == b"success"
         assert client.read() == Error(b"MOVED %d 127.0.0.1:%d" % (slot, target.port))
 
@@ -328,16 +334,16 @@ def test_blocked_clients_are_redirected(pair: Cluster) -> None:
 def test_big_keys_move_in_small_commands(pair: Cluster) -> None:
     """The target serves its clients between them."""
     source, target, _ = pair.nodes
-    slot = source.do("CLUSTER", "KEYSLOT", "b")
+    slot = call(source, "CLUSTER", "KEYSLOT", "b")
     count = 50_000
     words = [b"%d" % (number // 2) for number in range(2 * count)]
     for command in ("RPUSH", "SADD", "ZADD", "HMSET"):
-        source.do(command, "{b}" + command, *words)
+        call(source, command, "{b}" + command, *words)
     big = {key: digest for key, digest in read_all(source).items() if b"{b}" in key[1]}
     assert len(big) == 4
     assert migrate(pair, source, target, str(slot), str(slot)) == b"success"
     assert big.items() <= read_all(target).items()
-    fields = parse_fields(target.do("INFO", "commandstats"))
+    fields = target.info("commandstats")
     for command in ("rpush", "sadd", "zadd", "hmset"):
         calls = fields["cmdstat_" + command].removeprefix("calls=").partition(",")[0]
         assert int(calls) > count / 100

@@ -9,10 +9,11 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import Cluster, free_port
 from sentrio.testing.faults import fill_disk, free_disk
 from tests.certificates import Certificates
+from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import require_valkey
-from tests.formations import OURS, REAL, Cluster
 from tests.integration.test_slot_migration import (
     check_failed,
     count_stored,
@@ -23,7 +24,8 @@ from tests.integration.test_slot_migration import (
     read_all,
     release,
 )
-from tests.servers import free_port
+from tests.servers import node_command
+from tests.wire import call
 
 WORDS: Final = ("--cluster-allow-replica-migration", "no", "--appendonly", "yes")
 # Starts our node in a process that cannot fork while the file exists.
@@ -52,11 +54,13 @@ def obstacle(tmp_path: Path) -> Path:
 def shards(obstacle: Path) -> Iterator[Cluster]:
     """Two masters with keys in all of their slots, and a replica of the second."""
     command = [sys.executable, "-c", UNABLE.format(str(obstacle)), "node"]
-    with Cluster([REAL, OURS, OURS], command, WORDS) as cluster:
+    with make_cluster([REAL, OURS, OURS], command, WORDS) as cluster:
         cluster.form(2, {2: 1})
         for n in range(200):
-            cluster.call(f"{n}", "SET", f"{n}", f"value {n}")
-        cluster.wait(lambda: read_all(cluster[2]) == read_all(cluster[1]), "the replica's data")
+            ask_owner(cluster, f"{n}", "SET", f"{n}", f"value {n}")
+        cluster.wait_until(
+            lambda: read_all(cluster[2]) == read_all(cluster[1]), "the replica's data"
+        )
         yield cluster
 
 
@@ -69,10 +73,10 @@ def fail(cluster: Cluster) -> tuple[object, object]:
 
 def test_a_target_without_memory(shards: Cluster) -> None:
     before = [read_all(node) for node in shards.nodes[:2]]
-    shards[1].do("CONFIG", "SET", "maxmemory", 1)
+    call(shards[1], "CONFIG", "SET", "maxmemory", 1)
     _, reason = fail(shards)
     assert reason == b"Ran out of memory (OOM) during slot import"
-    shards[1].do("CONFIG", "SET", "maxmemory", 0)
+    call(shards[1], "CONFIG", "SET", "maxmemory", 0)
     check_failed(shards, before)
 
 
@@ -94,7 +98,7 @@ def test_a_source_with_a_full_disk(shards: Cluster) -> None:
     everything = {**read_all(source), **read_all(target)}
     fill_disk(source.pid)
     assert migrate(shards, source, target, *ranges_of(source)) == b"success"
-    shards.await_agreement()
+    shards.wait_for_agreement()
     assert read_all(target) == everything
     free_disk(source.pid)
 
@@ -111,22 +115,22 @@ def test_a_source_that_cannot_fork(shards: Cluster, obstacle: Path) -> None:
 def test_a_replica_that_comes_during_an_import(shards: Cluster) -> None:
     """It gets its data when the import has ended, and lacks nothing."""
     everything = {**read_all(shards[0]), **read_all(shards[1])}
-    late = shards.add(OURS)
+    late = shards.add(node_command())
     shards.meet(late)
-    shards.await_members(4)
+    shards.wait_for_members(4)
     hold(shards)
-    shards.replicate(3, 1)
-    shards.wait(lambda: not late.is_master, "the new role")
+    call(shards[3], "CLUSTER", "REPLICATE", shards[1].id)
+    shards.wait_until(lambda: not late.is_master, "the new role")
     assert count_stored(shards[1]) == len(everything)
     release(shards)
-    shards.wait(lambda: read_all(late) == everything, "the data")
+    shards.wait_until(lambda: read_all(late) == everything, "the data")
 
 
 @pytest.mark.parametrize("kinds", [(OURS, OURS), (OURS, REAL), (REAL, OURS)], ids="-".join)
 def test_users_and_tls(tmp_path: Path, kinds: tuple[str, str]) -> None:
     """The link logs in as masteruser with masterauth, and speaks TLS as replication does."""
     certificates = Certificates(tmp_path / "certificates")
-    with Cluster((), require_valkey() if REAL in kinds else None, WORDS) as cluster:
+    with make_cluster((), require_valkey() if REAL in kinds else None, WORDS) as cluster:
         for kind in kinds:
             cluster.add(
                 kind,
@@ -137,13 +141,13 @@ def test_users_and_tls(tmp_path: Path, kinds: tuple[str, str]) -> None:
             )
         source, target = cluster.form(2).nodes
         for n in range(100):
-            cluster.call(f"{n}", "SET", f"{n}", n)
+            ask_owner(cluster, f"{n}", "SET", f"{n}", n)
         everything = {**read_all(source), **read_all(target)}
         assert migrate(cluster, source, target, *ranges_of(source)) == b"success"
         assert read_all(target) == everything
-        target.do("CONFIG", "SET", "masterauth", "wrong")
-        target.do("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", source.id)
-        cluster.wait(lambda: migrations(target)[0][b"state"] == b"failed", "the refusal")
+        call(target, "CONFIG", "SET", "masterauth", "wrong")
+        call(target, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", source.id)
+        cluster.wait_until(lambda: migrations(target)[0][b"state"] == b"failed", "the refusal")
         reason = migrations(target)[0][b"message"]
         assert isinstance(reason, bytes)
         assert b"WRONGPASS" in reason

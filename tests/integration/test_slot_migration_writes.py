@@ -11,10 +11,11 @@ from typing import Final
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.testing import Cluster, ClusterNode
+from tests.clusters import OURS, REAL, connected, count_blocked, make_cluster
 from tests.conftest import StartServer, require_valkey
-from tests.formations import OURS, REAL, Cluster, ClusterNode, connected, parse_fields
 from tests.integration.test_slot_migration import count_stored, migrations
-from tests.wire import NULL_ARRAY, OK, Argument, Error, render
+from tests.wire import NULL_ARRAY, OK, Argument, Client, Error, call, render
 
 SLOT: Final = key_slot(b"b")  # of the first node, like that of the key "c"
 CROSSING: Final = "allow-cross-slot-keys"
@@ -27,7 +28,7 @@ WORDS: Final = (
 @contextmanager
 def formed(*kinds: str) -> Iterator[Cluster]:
     """Start two masters."""
-    with Cluster(list(kinds), require_valkey() if REAL in kinds else None, WORDS) as cluster:
+    with make_cluster(list(kinds), require_valkey() if REAL in kinds else None, WORDS) as cluster:
         yield cluster.form(2)
 
 
@@ -39,22 +40,22 @@ def pair() -> Iterator[Cluster]:
 
 
 def await_state(cluster: Cluster, *states: bytes) -> None:
-    cluster.wait(lambda: migrations(cluster[0])[0][b"state"] in states, f"one of {states}")
+    cluster.wait_until(lambda: migrations(cluster[0])[0][b"state"] in states, f"one of {states}")
 
 
 def begin(cluster: Cluster) -> None:
-    cluster[0].do("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", cluster[1].id)
+    call(cluster[0], "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", cluster[1].id)
 
 
 def hold(cluster: Cluster) -> None:
     """Move the slot to the second node, but stop before the pause."""
-    cluster[0].do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 1)
+    call(cluster[0], "DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 1)
     begin(cluster)
     await_state(cluster, b"waiting-to-pause")
 
 
 def release(cluster: Cluster) -> None:
-    cluster[0].do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
+    call(cluster[0], "DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
     await_state(cluster, b"success")
 
 
@@ -62,7 +63,7 @@ def release(cluster: Cluster) -> None:
 @pytest.mark.parametrize("first", [0, 2])
 def test_writes_stay_in_their_database(source: str, first: int) -> None:
     """The snapshot ends in database 1. Valkey sends no SELECT before a first change in 0."""
-    with formed(source, OURS) as cluster, cluster[0].connect() as client:
+    with formed(source, OURS) as cluster, Client(cluster[0]) as client:
         for database in (0, 1):
             client("SELECT", database)
             client("SET", "b", "old")
@@ -71,7 +72,7 @@ def test_writes_stay_in_their_database(source: str, first: int) -> None:
             client("SELECT", database)
             assert client("SET", "b", database) == OK
         release(cluster)
-        with cluster[1].connect() as reader:
+        with Client(cluster[1]) as reader:
             for database, value in enumerate((b"0", b"old", b"2")):
                 reader("SELECT", database)
                 assert reader("GET", "b") == value
@@ -81,23 +82,23 @@ def test_writes_stay_in_their_database(source: str, first: int) -> None:
 def paused(cluster: Cluster) -> Iterator[None]:
     """Keep the source in the pause of a move, by stopping the target. Then complete the move."""
     hold(cluster)
-    cluster[1].process_stopped(True)
+    cluster[1].pause()
     try:
-        cluster[0].do("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
+        call(cluster[0], "DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", 0)
         await_state(cluster, b"failover-paused")
         yield
     finally:
-        cluster[1].process_stopped(False)
+        cluster[1].resume()
     await_state(cluster, b"success")
 
 
 def test_other_slots_are_written_during_the_pause(pair: Cluster) -> None:
     source, target = pair.nodes
-    source.do("SET", "b", "old")
-    with source.connect() as writer, source.connect() as client:
+    call(source, "SET", "b", "old")
+    with Client(source) as writer, Client(source) as client:
         with paused(pair):
             writer.send("SET", "b", "new")
-            pair.wait(lambda: source.count_blocked() == 1, "the write's waiting")
+            pair.wait_until(lambda: count_blocked(source) == 1, "the write's waiting")
             assert client("INCR", "c") == 1
             assert client.pipeline([[b"MULTI"], [b"INCR", b"c"], [b"EXEC"]])[-1] == [2]
             assert client("GET", "b") == b"old"
@@ -110,11 +111,11 @@ def test_nothing_writes_through_the_pause(pair: Cluster) -> None:
     """Scripts may write keys that they have not declared, and some commands name no keys."""
     source, target = pair.nodes
     body = "return redis.call('INCR', 'b')"
-    digest = source.do("SCRIPT", "LOAD", body)
+    digest = call(source, "SCRIPT", "LOAD", body)
     assert isinstance(digest, bytes)
     function = f"function_name='f', callback=function() {body} end, flags={{'{CROSSING}'}}"
-    source.do("FUNCTION", "LOAD", f"#!lua name=l\nredis.register_function{{{function}}}")
-    source.do("SET", "b", 0)
+    call(source, "FUNCTION", "LOAD", f"#!lua name=l\nredis.register_function{{{function}}}")
+    call(source, "SET", "b", 0)
     requests: list[list[Argument]] = [
         ["EVAL", body, 1, "c"],
         ["EVAL", body, 0],
@@ -132,9 +133,9 @@ def test_nothing_writes_through_the_pause(pair: Cluster) -> None:
         with paused(pair):
             for client, request in zip(clients, requests, strict=True):
                 client.send(*request)
-            pair.wait(
+            pair.wait_until(
                 lambda: (
-                    source.count_blocked() == len(clients)
+                    count_blocked(source) == len(clients)
                     or any(client.has_input() for client in clients)
                 ),
                 "the requests' arrival",
@@ -142,85 +143,85 @@ def test_nothing_writes_through_the_pause(pair: Cluster) -> None:
             assert not any(client.has_input() for client in clients)
         for client in clients:
             client.read()
-    assert target.do("GET", "b") == b"0"
+    assert call(target, "GET", "b") == b"0"
 
 
 def test_the_owner_changes_after_flushslot(pair: Cluster) -> None:
     """Deleting so many keys takes longer than the source needs to begin the pause."""
     source, target = pair.nodes
     count = 100_000
-    with source.connect() as client:
+    with Client(source) as client:
         hold(pair)
         client.send_all(
             [b"MSET", *(word for n in range(at, at + 500) for word in (b"{b}%d" % n, b""))]
             for at in range(0, count, 500)
         )
-        pair.wait(lambda: count_stored(target) == count, "the target's having all")
+        pair.wait_until(lambda: count_stored(target) == count, "the target's having all")
         client.send("CLUSTER", "FLUSHSLOT", SLOT)
-        pair.wait(lambda: source.do("DBSIZE") != count, "the first deletion")
+        pair.wait_until(lambda: call(source, "DBSIZE") != count, "the first deletion")
         release(pair)
         assert client.read() == OK
-    assert target.do("DBSIZE") == 0
+    assert call(target, "DBSIZE") == 0
 
 
 def test_the_owner_changes_after_migrate(pair: Cluster, start_node: StartServer) -> None:
     """MIGRATE deletes its key when the other server has answered, which may be much later."""
     source, target = pair.nodes
     other = start_node()
-    source.do("SET", "b", "value")
-    with source.connect() as client:
+    call(source, "SET", "b", "value")
+    with Client(source) as client:
         os.kill(other.pid, signal.SIGSTOP)
         try:
             client.send("MIGRATE", "127.0.0.1", other.port, "b", 0, 60_000)
-            pair.wait(lambda: source.count_blocked() == 1, "the wait of MIGRATE")
+            pair.wait_until(lambda: count_blocked(source) == 1, "the wait of MIGRATE")
             begin(pair)
             await_state(pair, b"waiting-to-pause", b"success")
         finally:
             os.kill(other.pid, signal.SIGCONT)
         assert client.read() == OK
     await_state(pair, b"success")
-    assert target.do("DBSIZE") == 0
+    assert call(target, "DBSIZE") == 0
 
 
 def test_moved_keys_cause_no_events(pair: Cluster) -> None:
     """Their old owner still fails watches, and invalidates caches. FLUSHSLOT does cause events."""
     source, _ = pair.nodes
-    source.do("SET", "b", 1)
-    source.do("SET", "c", 1)
-    source.do("CONFIG", "SET", "notify-keyspace-events", "EA")
-    with connected(source, source) as (listener, watcher), source.connect(3) as reader:
+    call(source, "SET", "b", 1)
+    call(source, "SET", "c", 1)
+    call(source, "CONFIG", "SET", "notify-keyspace-events", "EA")
+    with connected(source, source) as (listener, watcher), Client(source, 3) as reader:
         listener("SUBSCRIBE", "__keyevent@0__:del")
         watcher("WATCH", "b")
         reader("CLIENT", "TRACKING", "ON", "BCAST")
         begin(pair)
-        pair.wait(lambda: count_stored(source) == 1, "the deletion")
+        pair.wait_until(lambda: count_stored(source) == 1, "the deletion")
         assert "invalidate" in render(reader.read())
         assert watcher.pipeline([[b"MULTI"], [b"PING"], [b"EXEC"]])[-1] == NULL_ARRAY
-        source.do("CLUSTER", "FLUSHSLOT", key_slot(b"c"))
+        call(source, "CLUSTER", "FLUSHSLOT", key_slot(b"c"))
         assert listener.read() == [b"message", b"__keyevent@0__:del", b"c"]
 
 
 def test_keys_are_listed_by_their_owner_only(pair: Cluster) -> None:
     """Here the source keeps the keys of a slot for good, as it does for a while after a move."""
     source = pair[0]
-    source.do("MSET", *(word for number in range(500) for word in (f"{{b}}{number}", 1)))
-    source.do("SET", "c", 1)
-    source.do("CLUSTER", "DELSLOTS", SLOT)
-    source.do("CLUSTER", "SETSLOT", SLOT, "NODE", pair[1].id)
-    assert source.do("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 500
-    assert source.do("DBSIZE") == 1
-    assert source.do("KEYS", "*") == [b"c"]
-    assert source.do("SCAN", 0, "COUNT", 10_000) == [b"0", [b"c"]]
-    assert {source.do("RANDOMKEY") for _ in range(20)} == {b"c"}
-    source.do("CLUSTER", "SETSLOT", SLOT, "IMPORTING", pair[1].id)
-    assert source.do("DBSIZE") == 501
+    call(source, "MSET", *(word for number in range(500) for word in (f"{{b}}{number}", 1)))
+    call(source, "SET", "c", 1)
+    call(source, "CLUSTER", "DELSLOTS", SLOT)
+    call(source, "CLUSTER", "SETSLOT", SLOT, "NODE", pair[1].id)
+    assert call(source, "CLUSTER", "COUNTKEYSINSLOT", SLOT) == 500
+    assert call(source, "DBSIZE") == 1
+    assert call(source, "KEYS", "*") == [b"c"]
+    assert call(source, "SCAN", 0, "COUNT", 10_000) == [b"0", [b"c"]]
+    assert {call(source, "RANDOMKEY") for _ in range(20)} == {b"c"}
+    call(source, "CLUSTER", "SETSLOT", SLOT, "IMPORTING", pair[1].id)
+    assert call(source, "DBSIZE") == 501
 
 
 def test_an_empty_id_names_no_move(pair: Cluster) -> None:
     hold(pair)
     for node in pair.nodes:
-        assert node.do("CLUSTER", "MIGRATION", "STATUS", "ID", "") == []
-        assert node.do("CLUSTER", "MIGRATION", "CANCEL", "ID", "") == 0
+        assert call(node, "CLUSTER", "MIGRATION", "STATUS", "ID", "") == []
+        assert call(node, "CLUSTER", "MIGRATION", "CANCEL", "ID", "") == 0
     release(pair)
 
 
@@ -229,29 +230,31 @@ def test_the_bytes_of_a_move_are_counted(pair: Cluster) -> None:
     size = 100_000
 
     def count(node: ClusterNode, direction: str) -> int:
-        fields = parse_fields(node.do("INFO", "stats"))
+        fields = node.info("stats")
         return int(fields[f"total_net_cluster_slot_{direction}_bytes"])
 
-    source.do("SET", "b", b"x" * size)
+    call(source, "SET", "b", b"x" * size)
     hold(pair)
-    source.do("APPEND", "b", b"x" * size)
+    call(source, "APPEND", "b", b"x" * size)
     release(pair)
     assert 2 * size < count(source, "export") <= count(target, "import") < 3 * size
     assert count(source, "import") == count(target, "export") == 0
-    target.do("CONFIG", "RESETSTAT")
+    call(target, "CONFIG", "RESETSTAT")
     assert count(target, "import") == 0
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["source", "target"])
 def test_migration_cancel_ends_a_running_move(pair: Cluster, index: int) -> None:
     source, target = pair.nodes
-    source.do("SET", "b", "value")
+    call(source, "SET", "b", "value")
     hold(pair)
     name = migrations(source)[0][b"name"]
     assert isinstance(name, bytes)
     words: list[str | bytes] = ["ID", name] if index else ["ALL"]
-    assert pair[index].do("CLUSTER", "MIGRATION", "CANCEL", *words) == 1
-    pair.wait(lambda: migrations(pair[index])[0][b"state"] == b"cancelled", "the cancellation")
+    assert call(pair[index], "CLUSTER", "MIGRATION", "CANCEL", *words) == 1
+    pair.wait_until(
+        lambda: migrations(pair[index])[0][b"state"] == b"cancelled", "the cancellation"
+    )
     await_state(pair, b"cancelled", b"failed")
-    pair.wait(lambda: count_stored(target) == 0, "the deletion at the target")
-    assert source.do("GET", "b") == b"value"
+    pair.wait_until(lambda: count_stored(target) == 0, "the deletion at the target")
+    assert call(source, "GET", "b") == b"value"

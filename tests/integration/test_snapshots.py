@@ -17,11 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests import metered
 from tests.conftest import StartServer, require_oracle
-from tests.replicas import wait_until
-from tests.servers import Server, node_command
+from tests.servers import node_command
 from tests.wire import OK, Argument, Client, Closed, Error, Simple
 
 DEBUG = ("--enable-debug-command", "yes")
@@ -86,9 +85,9 @@ def test_snapshots_travel(compression: str, ours_first: bool) -> None:
         commands.reverse()
         names.reverse()
     options = (*DEBUG, "--rdbcompression", compression)
-    writer = Server(commands[0], *options, name=names[0])
-    reader = Server(commands[1], *options, name=names[1])
-    with writer, writer.connect() as client:
+    writer = ServerProcess(commands[0], *options, name=names[0])
+    reader = ServerProcess(commands[1], *options, name=names[1])
+    with writer, Client(writer) as client:
         fill(client)
         expected = digest(client)
         assert client("BGSAVE") == Simple(b"Background saving started")
@@ -101,19 +100,19 @@ def test_snapshots_travel(compression: str, ours_first: bool) -> None:
         check=False,
     )
     assert checked.returncode == 0, checked.stdout
-    with reader, reader.connect() as client:
+    with reader, Client(reader) as client:
         assert digest(client) == expected
 
 
 def test_start_lines(start_node: StartServer) -> None:
     node = start_node(*DEBUG)
-    with node.connect() as client:
+    with Client(node) as client:
         fill(client)
         expected = digest(client)
         keys = sum(int(value[5:].split(",")[0]) for value in info(client, "keyspace").values())
         assert client("SAVE") == OK
     node.restart()
-    with node.connect() as client:
+    with Client(node) as client:
         assert digest(client) == expected
     lines = messages(node.log)
     lines = lines[lines.index("* Server initialized", lines.index("* Server initialized") + 1) :]
@@ -130,7 +129,7 @@ def test_start_lines(start_node: StartServer) -> None:
 
 def test_log_lines_of_a_snapshot(start_node: StartServer) -> None:
     node = start_node("--save", "1", "1")
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("SET", "key", "value") == OK
         wait_until(lambda: "terminated" in node.log)
         saved(client)
@@ -150,7 +149,7 @@ def test_signals_save_where_there_are_save_points(
     start_node: StartServer, number: signal.Signals
 ) -> None:
     node = start_node("--save", "3600", "1000", "--rdb-key-save-delay", "0")
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("SET", "key", "value") == OK
         assert client("CONFIG", "SET", "rdb-key-save-delay", "10000000") == OK
         assert client("BGSAVE") == Simple(b"Background saving started")
@@ -158,7 +157,7 @@ def test_signals_save_where_there_are_save_points(
         os.kill(node.pid, number)
         with pytest.raises(Closed):
             client.read()
-    assert node.await_end() == 0
+    assert node.wait_for_exit() == 0
     lines = messages(node.log)
     lines = lines[lines.index("* User requested shutdown...") :]
     assert lines[:5] == [
@@ -169,16 +168,15 @@ def test_signals_save_where_there_are_save_points(
         "* DB saved on disk",
     ]
     assert [path.name for path in node.folder.glob("*rdb")] == ["dump.rdb"]
-    node.launch()
-    node.await_ready()
-    with node.connect() as client:
+    node.start()
+    with Client(node) as client:
         assert client("GET", "key") == b"value"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the policy")
 def test_a_child_gives_way_to_its_parent(start_node: StartServer) -> None:
     node = start_node("--rdb-key-save-delay", "10000000")
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("SET", "key", "value") == OK
         assert client("BGSAVE") == Simple(b"Background saving started")
         (child,) = Path(f"/proc/{node.pid}/task/{node.pid}/children").read_text().split()
@@ -191,7 +189,7 @@ def test_a_child_gives_way_to_its_parent(start_node: StartServer) -> None:
 @pytest.mark.parametrize("victim", ["child", "parent", "both"])
 def test_kill_while_saving_leaves_the_old_snapshot(start_node: StartServer, victim: str) -> None:
     node = start_node()
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("SET", "key", "old") == OK
         assert client("SAVE") == OK
         old = (node.folder / "dump.rdb").read_bytes()
@@ -219,16 +217,15 @@ def test_kill_while_saving_leaves_the_old_snapshot(start_node: StartServer, vict
             assert not aside.exists()
             node.kill()
     assert (node.folder / "dump.rdb").read_bytes() == old
-    node.launch()
-    node.await_ready()
-    with node.connect() as client:
+    node.start()
+    with Client(node) as client:
         assert client("GET", "key") == b"old"
 
 
 def test_a_snapshot_is_of_one_moment(start_node: StartServer) -> None:
     """Keys that are always written together are equal in it, however long it takes."""
     node = start_node(*DEBUG)
-    with node.connect() as client, node.connect() as writer:
+    with Client(node) as client, Client(node) as writer:
         assert client("DEBUG", "POPULATE", 20_000) == OK
         assert client("CONFIG", "SET", "rdb-key-save-delay", "60") == OK
         rounds = 0
@@ -248,9 +245,8 @@ def test_a_snapshot_is_of_one_moment(start_node: StartServer) -> None:
         assert rounds > 1
         assert int(info(client)["rdb_changes_since_last_save"]) == (rounds - 1) * 150
     node.kill()
-    node.launch()
-    node.await_ready()
-    with node.connect() as client:
+    node.start()
+    with Client(node) as client:
         for number in range(50):
             assert client("MGET", f"a:{number}", f"b:{number}") == [b"1", b"1"]
             assert client("LLEN", f"list:{number}") == 1
@@ -259,7 +255,7 @@ def test_a_snapshot_is_of_one_moment(start_node: StartServer) -> None:
 def test_who_leaves_while_a_snapshot_is_written_is_gone(start_node: StartServer) -> None:
     """The child inherits the sockets, but must not keep them open."""
     node = start_node()
-    with node.connect() as client, node.connect() as leaver:
+    with Client(node) as client, Client(node) as leaver:
         assert client("SET", "key", "value") == OK
         assert client("CONFIG", "SET", "rdb-key-save-delay", "100000000") == OK
         assert client("BGSAVE") == Simple(b"Background saving started")
@@ -274,10 +270,10 @@ def test_who_leaves_while_a_snapshot_is_written_is_gone(start_node: StartServer)
 def test_fields_of_info(logged: str) -> None:
     options = ("--save", "", "--appendonly", logged)
     with (
-        Server(node_command(), *options) as node,
-        Server(require_oracle(), *options, name="oracle") as oracle,
-        node.connect() as client,
-        oracle.connect() as other,
+        ServerProcess(node_command(), *options) as node,
+        ServerProcess(require_oracle(), *options, name="oracle") as oracle,
+        Client(node) as client,
+        Client(oracle) as other,
     ):
         assert info(client).keys() == info(other).keys()
 
@@ -286,10 +282,10 @@ def test_fields_of_info(logged: str) -> None:
 
 
 @pytest.fixture
-def loading_node(start_node: StartServer) -> Server:
+def loading_node(start_node: StartServer) -> ServerProcess:
     """A node that loads slowly: ten milliseconds for each of a thousand keys."""
     node = start_node(*DEBUG)
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("DEBUG", "POPULATE", 1000) == OK
         assert client("SAVE") == OK
     node.kill()
@@ -298,18 +294,18 @@ def loading_node(start_node: StartServer) -> Server:
     return node
 
 
-def connect(node: Server) -> Client:
+def connect(node: ServerProcess) -> Client:
     """Connect as soon as the node accepts connections."""
     deadline = time.monotonic() + scale_timeout(PATIENCE)
     while True:
         try:
-            return node.connect()
+            return Client(node)
         except OSError:
             assert time.monotonic() < deadline
             time.sleep(0.01)
 
 
-def test_clients_while_loading(loading_node: Server) -> None:
+def test_clients_while_loading(loading_node: ServerProcess) -> None:
     with connect(loading_node) as client:
         for request in (["PING"], ["GET", "key:1"], ["SET", "key:1", "x"], ["SAVE"], ["DBSIZE"]):
             assert client(*request) == LOADING
@@ -326,7 +322,7 @@ def test_clients_while_loading(loading_node: Server) -> None:
 
 
 @pytest.mark.parametrize("how", ["SHUTDOWN", "SHUTDOWN SAVE", "SIGTERM", "SIGINT"])
-def test_the_end_while_loading(loading_node: Server, how: str) -> None:
+def test_the_end_while_loading(loading_node: ServerProcess, how: str) -> None:
     path = loading_node.folder / "dump.rdb"
     before = path.read_bytes(), path.stat().st_mtime_ns
     with connect(loading_node) as client:
@@ -336,7 +332,7 @@ def test_the_end_while_loading(loading_node: Server, how: str) -> None:
         else:
             client.send(*how.split())
         assert client.read_rest() == b""
-    assert loading_node.await_end() == 0
+    assert loading_node.wait_for_exit() == 0
     assert (path.read_bytes(), path.stat().st_mtime_ns) == before
     if how.startswith("SIG"):
         assert "Received shutdown signal during loading, scheduling shutdown." in loading_node.log
@@ -344,9 +340,9 @@ def test_the_end_while_loading(loading_node: Server, how: str) -> None:
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "empty"])
 def test_a_damaged_snapshot_ends_the_start(damage: str) -> None:
-    node = Server(node_command(), *DEBUG)
+    node = ServerProcess(node_command(), *DEBUG)
     path = node.folder / "dump.rdb"
-    with node, node.connect() as client:
+    with node, Client(node) as client:
         fill(client)
         assert client("SAVE") == OK
         content = bytearray(path.read_bytes())
@@ -360,7 +356,7 @@ def test_a_damaged_snapshot_ends_the_start(damage: str) -> None:
         path.write_bytes(content)
         before = path.stat().st_mtime_ns
         node.launch()
-        assert node.await_end() == 1
+        assert node.wait_for_exit() == 1
         lines = messages(node.log)
         assert re.search(
             rf"# Bad file format reading the RDB file {re.escape(str(path))} at offset \d+: .",
@@ -380,7 +376,7 @@ PORTION_LIMIT = 20.0
 
 def test_neither_forking_nor_loading_holds_the_server_up() -> None:
     with metered.start(*DEBUG) as node:
-        with node.connect(timeout=PATIENCE) as client:
+        with Client(node, timeout=PATIENCE) as client:
             for first in range(0, KEYS, 10_000):
                 assert client("DEBUG", "POPULATE", 10_000, f"key:{first}", 20) == OK
             metered.longest_run(client)
@@ -416,7 +412,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a file system")
 def test_a_full_disk(start_node: StartServer, small_disk: Path) -> None:
     node = start_node("--save", "3600", "1", "--enable-protected-configs", "yes")
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("CONFIG", "SET", "dir", str(small_disk)) == OK
         assert client("SET", "key", "old") == OK
         assert client("SAVE") == OK
@@ -450,7 +446,7 @@ def test_a_full_disk(start_node: StartServer, small_disk: Path) -> None:
         assert info(client)["rdb_last_bgsave_status"] == "ok"
         client.send("SHUTDOWN", "NOSAVE")
         assert client.read_rest() == b""
-    assert node.await_end() == 0
+    assert node.wait_for_exit() == 0
 
 
 def remount(place: Path, options: str) -> None:

@@ -7,10 +7,8 @@ from typing import Final
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests import metered
-from tests.replicas import wait_until
-from tests.servers import Server
 from tests.wire import OK, Client, Error, Simple
 
 MEMBERS: Final = 1_000_000
@@ -34,7 +32,7 @@ VALUES: Final[dict[str, tuple[bytes, Maker]]] = {
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
+def server() -> Iterator[ServerProcess]:
     with metered.start("--enable-debug-command", "yes") as node:
         yield node
 
@@ -56,7 +54,7 @@ def pending(client: Client) -> bool:
 
 
 @pytest.mark.parametrize("kind", VALUES)
-def test_a_value_of_a_million_goes(server: Server, kind: str) -> None:
+def test_a_value_of_a_million_goes(server: ServerProcess, kind: str) -> None:
     """It expires, is deleted, or is overwritten by SET or RENAME."""
     how = {
         "list": ["PEXPIRE big 1"],
@@ -64,21 +62,21 @@ def test_a_value_of_a_million_goes(server: Server, kind: str) -> None:
         "hash": ["SET big x"],
         "zset": ["DEL big"],
     }[kind]
-    with server.connect(timeout=60.0) as client:
+    with Client(server, timeout=60.0) as client:
         assert client("FLUSHALL") == OK
         make_value(client, kind)
         metered.longest_run(client)
         for request in how:
             assert not isinstance(client(*request.split()), Error)
-        wait_until(lambda: client("TYPE", "big") != Simple(kind.encode()), limit=PATIENCE)
-        wait_until(lambda: not pending(client), limit=PATIENCE)
+        wait_until(lambda: client("TYPE", "big") != Simple(kind.encode()), timeout=PATIENCE)
+        wait_until(lambda: not pending(client), timeout=PATIENCE)
         longest, task = metered.longest_run(client)
         assert longest < scale_timeout(LONGEST_RUN), task
 
 
 @pytest.mark.long
-def test_many_keys_are_flushed_and_expire(server: Server) -> None:
-    with server.connect(timeout=60.0) as client:
+def test_many_keys_are_flushed_and_expire(server: ServerProcess) -> None:
+    with Client(server, timeout=60.0) as client:
         assert client("FLUSHALL") == OK
         assert client("CONFIG", "RESETSTAT") == OK
         assert client("DEBUG", "SET-ACTIVE-EXPIRE", 0) == OK
@@ -89,13 +87,13 @@ def test_many_keys_are_flushed_and_expire(server: Server) -> None:
         metered.longest_run(client)
 
         assert client("FLUSHDB", "ASYNC") == OK
-        wait_until(lambda: not pending(client), limit=PATIENCE)
+        wait_until(lambda: not pending(client), timeout=PATIENCE)
         longest, task = metered.longest_run(client)
         assert longest < scale_timeout(LONGEST_RUN), task
 
         assert client("SELECT", 1) == OK
         assert client("DEBUG", "SET-ACTIVE-EXPIRE", 1) == OK
-        wait_until(lambda: client("DBSIZE") == 0, limit=PATIENCE)
+        wait_until(lambda: client("DBSIZE") == 0, timeout=PATIENCE)
         longest, task = metered.longest_run(client)
         assert longest < scale_timeout(LONGEST_RUN), task
         info = client("INFO", "stats")

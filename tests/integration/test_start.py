@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 import redis
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, free_port, scale_timeout
 from tests.conftest import StartServer
-from tests.servers import Server, environment, free_port, node_command
+from tests.servers import node_command
 from tests.wire import OK, PONG, Client, Error
 
 pytestmark = pytest.mark.usefixtures("without_forks")
@@ -36,7 +36,7 @@ def run(
         capture_output=True,
         text=True,
         cwd=folder,
-        env={**environment(), **(variables or {})},
+        env={**os.environ, **(variables or {})},
         timeout=scale_timeout(LIMIT),
         check=False,
     )
@@ -56,7 +56,7 @@ def running(
             stderr=subprocess.STDOUT,
             text=True,
             cwd=folder,
-            env={**environment(), **(variables or {})},
+            env={**os.environ, **(variables or {})},
         )
     try:
         if process.stdin is not None:
@@ -280,7 +280,7 @@ def test_systemd_is_told_when_clients_can_connect(tmp_path: Path) -> None:
 
 def test_renamed_commands(start_node: StartServer) -> None:
     node = start_node("--rename-command", "PING", "pong", "--rename-command", "ECHO", "")
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("PONG") == PONG
         for gone in ("PING", "ECHO"):
             reply = client(gone, "x")
@@ -292,7 +292,7 @@ def test_changes_while_running(start_node: StartServer) -> None:
     node = start_node("--enable-protected-configs", "yes")
     (node.folder / "sub").mkdir()
     other = free_port()
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("CONFIG", "SET", "loglevel", "debug", "dir", "sub") == OK
         folder = str(node.folder.resolve() / "sub").encode()
         assert client("CONFIG", "GET", "dir") == [b"dir", folder]
@@ -308,14 +308,14 @@ def test_changes_while_running(start_node: StartServer) -> None:
         with Client(("127.0.0.1", other)) as second:
             assert second("PING") == PONG
         with pytest.raises(ConnectionRefusedError):
-            node.connect()
+            Client(node)
         assert client("PING") == PONG
 
 
 def test_rewriting_the_file(tmp_path: Path) -> None:
     path = tmp_path / "node.conf"
     path.write_text("# kept\nhz 20\n")
-    with Server([*node_command(), str(path)]) as node, node.connect() as client:
+    with ServerProcess([*node_command(), str(path)]) as node, Client(node) as client:
         assert client("CONFIG", "SET", "hz", "30", "maxmemory", "1gb") == OK
         assert client("CONFIG", "REWRITE") == OK
         lines = path.read_text().splitlines()
@@ -327,7 +327,7 @@ def test_rewriting_the_file(tmp_path: Path) -> None:
         (path.parent / "node.conf").mkdir()
         reply = client("CONFIG", "REWRITE")
         assert reply == Error(b"ERR Rewriting config file: Is a directory")
-    with Server([*node_command(), "-"]) as node, node.connect() as client:
+    with ServerProcess([*node_command(), "-"]) as node, Client(node) as client:
         assert client("CONFIG", "REWRITE") == Error(
             b"ERR The server is running without a config file"
         )
@@ -372,7 +372,7 @@ def test_processes_are_called_what_they_are(start_node: StartServer) -> None:
     assert Path(f"/proc/{node.pid}/comm").read_text() == "sentrio\n"
     # The title does not overwrite the environment, which `sentrio chaos` reads.
     assert b"PATH=" in Path(f"/proc/{node.pid}/environ").read_bytes()
-    with node.connect() as client:
+    with Client(node) as client:
         assert client("SET", "a", 1) == OK
         client("BGSAVE")
         (child,) = Path(f"/proc/{node.pid}/task/{node.pid}/children").read_text().split()

@@ -21,10 +21,8 @@ from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.retry import Retry
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.testing import Cluster, Sentinels, Server, StartFailed, Unsupported
-from sentrio.testing.ports import reserve_port
-from tests.replicas import wait_until
-from tests.servers import environment
+from sentrio.testing import Cluster, Sentinels, Server, StartFailed, Unsupported, wait_until
+from sentrio.testing.ports import free_port
 
 
 def write_on(client: redis.Redis) -> None:
@@ -343,15 +341,15 @@ def test_an_error_has_the_logs_of_all_servers() -> None:
 def test_ports_stay_reserved_while_a_server_is_down(sentrio_server: Server) -> None:
     port = sentrio_server.nodes[0].own_port
     with sentrio_server.killed():
-        others = {reserve_port() for _ in range(100)}
+        others = {free_port() for _ in range(100)}
         with socket.socket() as other:
             other.bind(("127.0.0.1", 0))
             others.add(other.getsockname()[1])
         assert port not in others
 
 
-def test_servers_end_with_their_keeper() -> None:
-    """Not even a killed keeper leaves servers behind (on Linux)."""
+def test_servers_end_with_their_fork_server() -> None:
+    """Not even a killed fork server leaves servers behind (on Linux)."""
     program = """
         import os, signal
         from sentrio.testing import Server
@@ -370,6 +368,5 @@ def _run(program: str) -> str:
         stdout=subprocess.PIPE,
         text=True,
         check=False,
-        env=environment(),
     )
     return done.stdout

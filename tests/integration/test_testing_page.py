@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -12,7 +13,7 @@ import pytest
 
 from sentrio.testing import scale_timeout
 from tests.installation import ROOT
-from tests.servers import PACKAGES, environment
+from tests.servers import PACKAGES
 
 PAGE: Final = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
 EXAMPLES: Final = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
@@ -76,6 +77,6 @@ def run_python(folder: Path, *words: str) -> None:
         check=False,
         cwd=folder,
         # Options for this run are not for that of the example.
-        env={**environment(), "PYTEST_ADDOPTS": ""},
+        env={**os.environ, "PYTEST_ADDOPTS": ""},
     )
     assert done.returncode == 0, done.stdout

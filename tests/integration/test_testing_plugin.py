@@ -10,9 +10,9 @@ from collections.abc import Callable
 import psutil
 import pytest
 
+from sentrio.testing import wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.replicas import wait_until
-from tests.servers import PACKAGES, environment
+from tests.servers import PACKAGES
 from tests.suites import long
 
 PLUGIN = "sentrio.testing.plugin"
@@ -24,7 +24,7 @@ RunProject = Callable[..., pytest.RunResult]
 @pytest.fixture
 def run_project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> RunProject:
     """Return a function that runs the tests of a new project, which contains only them."""
-    for name, value in environment().items():
+    for name, value in dict(os.environ).items():
         monkeypatch.setenv(name, value)
 
     def run(tests: str, *arguments: str) -> pytest.RunResult:
@@ -145,10 +145,10 @@ def test_a_failed_test_shows_the_logs_of_its_servers(run_project: RunProject) ->
     result.assert_outcomes(passed=1, failed=1)
     result.stdout.fnmatch_lines(
         [
-            "*log of node-1 on port *, which runs*",
-            "*words 0*",
             "*log of node-2 on port *, which ended with -9*",
             "*words 1*",
+            "*log of node-1 on port *, which runs*",
+            "*words 0*",
         ]
     )
     result.stdout.no_fnmatch_line("*earlier words*")
@@ -177,7 +177,7 @@ def test_three_workers_have_servers_of_their_own(run_project: RunProject) -> Non
     "end",
     [
         "os.kill(os.getpid(), signal.SIGKILL)",
-        # A fork of the tests has the same connection to the keeper.
+        # A fork of the tests has the same connection to the fork server.
         "os.fork() and os.kill(os.getpid(), signal.SIGKILL); time.sleep(5)",
         "os._exit(0)",
         "pass",
@@ -194,9 +194,9 @@ def test_no_process_is_left(run_project: RunProject, pytester: pytest.Pytester, 
         def test_it(sentrio_server, start_sentrio_sentinels):
             shop = start_sentrio_sentinels(replicas=1, sentinels=1)
             nodes = [*sentrio_server.nodes, *shop.nodes, *shop.sentinels]
-            processes = get_launcher()
-            folders = [str(processes.folder), str(Path(processes.proxy.address).parent)]
-            pids = [processes.pid, processes.proxy.pid, *(node.pid for node in nodes)]
+            launcher = get_launcher()
+            folders = [str(launcher.folder), str(Path(launcher.proxy.address).parent)]
+            pids = [launcher.pid, launcher.proxy.pid, *(node.pid for node in nodes)]
             Path("pids").write_text(" ".join(map(str, pids)))
             Path("folders").write_text(" ".join(folders))
             nodes[0].paused().begin()  # a stopped process must end, too
@@ -264,6 +264,5 @@ print(*sorted(set(sys.modules) - before))
         stdout=subprocess.PIPE,
         text=True,
         check=False,
-        env=environment(),
     )
     assert done.stdout.split() == ["sentrio", "sentrio.testing", PLUGIN]

@@ -12,11 +12,10 @@ from pathlib import Path
 import pytest
 import redis
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ServerProcess, free_port, scale_timeout, wait_until
 from tests.certificates import Certificates
 from tests.conftest import StartServer, require_program
-from tests.replicas import info, wait_for_link, wait_until
-from tests.servers import Server, free_port
+from tests.replicas import info, wait_for_link
 from tests.wire import OK, Client, Error
 
 
@@ -31,7 +30,7 @@ def port() -> int:
 
 
 @pytest.fixture
-def server(start_node: StartServer, certificates: Certificates, port: int) -> Server:
+def server(start_node: StartServer, certificates: Certificates, port: int) -> ServerProcess:
     return start_node(*certificates.directives(port))
 
 
@@ -65,17 +64,17 @@ def run(*words: str, input: str = "") -> str:
 # Clients.
 
 
-def test_redis_cli(server: Server, certificates: Certificates, port: int) -> None:
+def test_redis_cli(server: ServerProcess, certificates: Certificates, port: int) -> None:
     cli = [require_program("redis-cli"), "-p", str(port), *certificates.options()]
     assert run(*cli, "SET", "apple", "green") == "OK\n"
     assert run(*cli, "GET", "apple") == "green\n"
-    with server.connect() as plain:
+    with Client(server) as plain:
         assert plain("GET", "apple") == b"green"
         assert f"name=tls,bind=127.0.0.1,port={port}" in info(plain, "server")["listener1"]
     assert "Ready to accept connections tls" in server.log
 
 
-def test_redis_py(server: Server, certificates: Certificates, port: int) -> None:
+def test_redis_py(server: ServerProcess, certificates: Certificates, port: int) -> None:
     db = redis.Redis(
         port=port,
         ssl=True,
@@ -94,7 +93,7 @@ def test_redis_py(server: Server, certificates: Certificates, port: int) -> None
     db.close()
 
 
-def test_openssl_client(server: Server, certificates: Certificates, port: int) -> None:
+def test_openssl_client(server: ServerProcess, certificates: Certificates, port: int) -> None:
     options = [
         *("-connect", f"127.0.0.1:{port}", "-CAfile", str(certificates.authority_file)),
         *("-cert", str(certificates.folder / "client.crt")),
@@ -108,13 +107,13 @@ def test_openssl_client(server: Server, certificates: Certificates, port: int) -
 
 def test_tls_alone(start_node: StartServer, certificates: Certificates, port: int) -> None:
     server = start_node(*certificates.directives(port))
-    with server.connect() as plain:
+    with Client(server) as plain:
         assert plain("CONFIG", "SET", "port", 0) == OK
     with connect(certificates, port) as client:
         assert b"tcp_port:%d\r\n" % port in call(client, "INFO server")
 
 
-def test_sessions_are_resumed(server: Server, certificates: Certificates, port: int) -> None:
+def test_sessions_are_resumed(server: ServerProcess, certificates: Certificates, port: int) -> None:
     context = certificates.context()
     session = None
     for attempt in range(2):
@@ -162,7 +161,7 @@ def fail_foreign(certificates: Certificates, port: int) -> None:
     ],
 )
 def test_client_is_refused(
-    server: Server,
+    server: ServerProcess,
     certificates: Certificates,
     port: int,
     attempt: Callable[[Certificates, int], None],
@@ -178,20 +177,22 @@ def test_client_is_refused(
 
 
 def test_slow_handshakes_disturb_nobody(
-    server: Server, certificates: Certificates, port: int
+    server: ServerProcess, certificates: Certificates, port: int
 ) -> None:
     silent = [socket.create_connection(("127.0.0.1", port)) for _ in range(100)]
     for number, sock in enumerate(silent):
         sock.sendall(b"\x16\x03\x01\x02\x00\x01"[: number % 7])  # the beginning of a handshake
-    with connect(certificates, port) as client, server.connect() as plain:
+    with connect(certificates, port) as client, Client(server) as plain:
         assert call(client, "PING") == b"+PONG\r\n"
         assert info(plain, "clients")["connected_clients"] == "2"
     for sock in silent:
         sock.close()
 
 
-def test_authentication_is_optional(server: Server, certificates: Certificates, port: int) -> None:
-    with server.connect() as plain:
+def test_authentication_is_optional(
+    server: ServerProcess, certificates: Certificates, port: int
+) -> None:
+    with Client(server) as plain:
         for mode in ("optional", "no"):
             assert plain("CONFIG", "SET", "tls-auth-clients", mode) == OK
             with connect(certificates, port, "") as client:
@@ -201,11 +202,13 @@ def test_authentication_is_optional(server: Server, certificates: Certificates, 
         fail_foreign(certificates, port)
 
 
-def test_certificate_names_the_user(server: Server, certificates: Certificates, port: int) -> None:
+def test_certificate_names_the_user(
+    server: ServerProcess, certificates: Certificates, port: int
+) -> None:
     """As with Redis 8.6 and Valkey 9."""
     for name in ("reader", "stranger", "locked"):
         certificates.issue(name)
-    with server.connect() as plain:
+    with Client(server) as plain:
         assert plain("CONFIG", "SET", "tls-auth-clients-user", "CN") == OK
         assert plain("ACL", "SETUSER", "reader", "on", "+@read", "+acl|whoami", "~*") == OK
         assert plain("ACL", "SETUSER", "locked", "off", "+@all", "~*") == OK
@@ -220,7 +223,9 @@ def test_certificate_names_the_user(server: Server, certificates: Certificates, 
 # Certificates.
 
 
-def test_certificates_are_renewed(server: Server, certificates: Certificates, port: int) -> None:
+def test_certificates_are_renewed(
+    server: ServerProcess, certificates: Certificates, port: int
+) -> None:
     def serial() -> str:
         with connect(certificates, port) as client:
             certificate = client.getpeercert()
@@ -229,7 +234,7 @@ def test_certificates_are_renewed(server: Server, certificates: Certificates, po
 
     first = serial()
     path = str(certificates.folder / "server.crt")
-    with connect(certificates, port) as before, server.connect() as plain:
+    with connect(certificates, port) as before, Client(server) as plain:
         certificates.issue("server")
         assert serial() == first
         assert (
@@ -291,7 +296,7 @@ def test_protocols_and_ciphers(
     )
     with connect(certificates, port) as client:
         assert client.cipher() == ("TLS_CHACHA20_POLY1305_SHA256", "TLSv1.3", 256)
-    with server.connect() as plain:
+    with Client(server) as plain:
         ciphers = "ECDHE-ECDSA-AES256-GCM-SHA384"
         assert plain("CONFIG", "SET", "tls-protocols", "TLSv1.2", "tls-ciphers", ciphers) == OK
     with connect(certificates, port) as client:
@@ -301,9 +306,11 @@ def test_protocols_and_ciphers(
 # Much data.
 
 
-def test_client_that_reads_slowly(server: Server, certificates: Certificates, port: int) -> None:
+def test_client_that_reads_slowly(
+    server: ServerProcess, certificates: Certificates, port: int
+) -> None:
     value = bytes(range(97, 123)) * 40_000
-    with server.connect() as plain:
+    with Client(server) as plain:
         plain("SET", "large", value)
         reply = b"$%d\r\n%b\r\n" % (len(value), value)
         with connect(certificates, port) as slow, connect(certificates, port) as other:
@@ -325,7 +332,9 @@ def _line_of(plain: Client, connection: ssl.SSLSocket) -> str:
     return next((line for line in text.decode().splitlines() if address in line), "")
 
 
-def test_requests_in_small_pieces(server: Server, certificates: Certificates, port: int) -> None:
+def test_requests_in_small_pieces(
+    server: ServerProcess, certificates: Certificates, port: int
+) -> None:
     with connect(certificates, port) as client:
         for byte in b"SET k v\r\nGET k\r\n":
             client.sendall(bytes([byte]))
@@ -341,7 +350,7 @@ def pair(
     start_node: StartServer,
     start_oracle: StartServer,
     certificates: Certificates,
-) -> tuple[Server, Server, int]:
+) -> tuple[ServerProcess, ServerProcess, int]:
     """A replica, and a master with its port for TLS."""
     start = {"ours": start_node, "redis": start_oracle}
     replica, _, master = request.param.partition(" to ")
@@ -352,9 +361,11 @@ def pair(
     return second, first, port
 
 
-def test_replication(pair: tuple[Server, Server, int], certificates: Certificates) -> None:
+def test_replication(
+    pair: tuple[ServerProcess, ServerProcess, int], certificates: Certificates
+) -> None:
     replica, master, port = pair
-    with master.connect() as write, replica.connect() as read:
+    with Client(master) as write, Client(replica) as read:
         write("SET", "large", b"x" * 3_000_000)
         assert read("REPLICAOF", "127.0.0.1", port) == OK
         wait_for_link(read)
@@ -374,7 +385,7 @@ def test_replication(pair: tuple[Server, Server, int], certificates: Certificate
 def test_migrate(start_node: StartServer, certificates: Certificates, port: int) -> None:
     target = start_node(*certificates.directives(port), "--tls-cluster", "yes")
     source = start_node(*certificates.directives(free_port()), "--tls-cluster", "yes")
-    with source.connect() as give, target.connect() as take:
+    with Client(source) as give, Client(target) as take:
         for number in range(20):
             give("SET", f"k{number}", "x" * number * 1000)
         keys = [f"k{number}" for number in range(20)]

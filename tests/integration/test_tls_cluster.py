@@ -10,13 +10,21 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import (
+    SENTRIO,
+    ClusterNode,
+    SentinelProcess,
+    free_port,
+    scale_timeout,
+    wait_until,
+)
 from tests.certificates import Certificates
+from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import StartServer, require_oracle, require_oracle_sentinel
-from tests.formations import OURS, REAL, Cluster, ClusterNode
-from tests.replicas import info, wait_for_link, wait_until
-from tests.sentinels import NAME, Sentinel, fields
-from tests.servers import SENTRIO, environment, free_port, sentinel_command
+from tests.replicas import info, wait_for_link
+from tests.sentinels import NAME, fields
+from tests.servers import sentinel_command
+from tests.wire import Client, call
 
 
 def ask(certificates: Certificates, port: int, request: str) -> str:
@@ -31,7 +39,7 @@ def ask(certificates: Certificates, port: int, request: str) -> str:
 def test_mixed_cluster_fails_over(tmp_path: Path, first: str) -> None:
     certificates = Certificates(tmp_path / "certificates")
     other = REAL if first == OURS else OURS
-    with Cluster((), require_oracle()) as cluster:
+    with make_cluster((), require_oracle()) as cluster:
         ports = {}
         for kind in (first, other, first, other):
             port = free_port()
@@ -43,12 +51,12 @@ def test_mixed_cluster_fails_over(tmp_path: Path, first: str) -> None:
             ports[node] = port
         cluster.form(3, {3: 0})
         for number in range(100):
-            cluster.call(f"key:{number}", "SET", f"key:{number}", number)
+            ask_owner(cluster, f"key:{number}", "SET", f"key:{number}", number)
         # Each client is told the ports that it can use.
-        ours = next(node for node in cluster.nodes if node.kind == OURS)
+        ours = next(node for node in cluster.nodes if node.is_ours)
         stranger = next(node for node in cluster.nodes[:3] if node is not ours)
         # Replicas are listed once the others know that they have data.
-        cluster.wait(
+        cluster.wait_until(
             lambda: all(
                 f":{port}\r\n" in ask(certificates, ports[ours], "CLUSTER SLOTS")
                 for port in ports.values()
@@ -56,24 +64,24 @@ def test_mixed_cluster_fails_over(tmp_path: Path, first: str) -> None:
             "all nodes in CLUSTER SLOTS",
         )
         slots = ask(certificates, ports[ours], "CLUSTER SLOTS")
-        plain = str(ours.do("CLUSTER", "SLOTS"))
+        plain = str(call(ours, "CLUSTER", "SLOTS"))
         for node in cluster.nodes:
             assert f":{node.port}\r\n" not in slots
             assert f" {node.port}," in plain
             assert f"{ports[node]}" not in plain
-        key = next(f"k{n}" for n in range(1000) if cluster.master_of(_slot(ours, n)) is stranger)
+        key = next(f"k{n}" for n in range(1000) if cluster.owner_of(_slot(ours, n)) is stranger)
         moved = ask(certificates, ports[ours], f"GET {key}")
         assert moved.startswith("-MOVED")
         assert moved.endswith(f":{ports[stranger]}\r\n")
         cluster.nodes[0].kill()
-        cluster.wait(lambda: cluster.nodes[3].is_master, "the failover")
-        cluster.await_agreement()
+        cluster.wait_until(lambda: cluster.nodes[3].is_master, "the failover")
+        cluster.wait_for_agreement()
         for number in range(100):
-            assert cluster.call(f"key:{number}", "GET", f"key:{number}") == b"%d" % number
+            assert ask_owner(cluster, f"key:{number}", "GET", f"key:{number}") == b"%d" % number
 
 
 def _slot(node: ClusterNode, number: int) -> int:
-    slot = node.do("CLUSTER", "KEYSLOT", f"k{number}")
+    slot = call(node, "CLUSTER", "KEYSLOT", f"k{number}")
     assert isinstance(slot, int)
     return slot
 
@@ -84,7 +92,7 @@ def test_sentinels_of_both_kinds(start_node: StartServer, tmp_path: Path) -> Non
     own = ("--tls-replication", "yes", "--repl-diskless-sync-delay", "0")
     ports = [free_port(), free_port()]
     master, replica = (start_node(*certificates.directives(port), *own) for port in ports)
-    with replica.connect() as client:
+    with Client(replica) as client:
         client("REPLICAOF", "127.0.0.1", ports[0])
         wait_for_link(client)
     lines = (
@@ -93,10 +101,10 @@ def test_sentinels_of_both_kinds(start_node: StartServer, tmp_path: Path) -> Non
         f"failover-timeout {NAME} 20000",
     )
     with ExitStack() as stack:
-        sentinels: dict[int, Sentinel] = {}
+        sentinels: dict[int, SentinelProcess] = {}
         for command in (require_oracle_sentinel(), sentinel_command(), require_oracle_sentinel()):
             port = free_port()
-            sentinel = Sentinel(
+            sentinel = SentinelProcess(
                 command, lines, *certificates.directives(port), "--tls-replication", "yes"
             )
             stack.callback(sentinel.stop)
@@ -107,7 +115,7 @@ def test_sentinels_of_both_kinds(start_node: StartServer, tmp_path: Path) -> Non
             """Return what the sentinels say of the master."""
             rows = []
             for sentinel in sentinels.values():
-                with sentinel.connect() as client:
+                with Client(sentinel) as client:
                     rows.append(fields(client("SENTINEL", "MASTER", NAME)))
             return {row[name] for row in rows}
 
@@ -121,7 +129,7 @@ def test_sentinels_of_both_kinds(start_node: StartServer, tmp_path: Path) -> Non
         )
         master.kill()
         wait_until(lambda: report("port") == {str(ports[1])}, "the failover", 60)
-        with replica.connect() as client:
+        with Client(replica) as client:
             assert info(client, "replication")["role"] == "master"
 
 
@@ -132,7 +140,6 @@ def test_guarded_cluster_of_up(tmp_path: Path) -> None:
         done = subprocess.run(
             [*SENTRIO, *words],
             cwd=tmp_path,
-            env=environment(),
             capture_output=True,
             text=True,
             timeout=scale_timeout(90),

@@ -21,12 +21,11 @@ from sentrio.cluster.operator.top.survey import Event, Failover, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
-from sentrio.testing import scale_timeout
-from tests.clusters import Node, nodes_running, run_tool, wait_for_state
+from sentrio.testing import SENTRIO, ClusterNode, Sentinels, ServerProcess, scale_timeout
+from tests.clusters import nodes_running, run_tool, wait_until_up
 from tests.conftest import require_oracle
-from tests.replicas import wait_for_link
-from tests.sentinels import Guarded
-from tests.servers import SENTRIO, Server, environment, node_command
+from tests.sentinels import start_monitored
+from tests.servers import node_command
 
 LIMIT = 60.0
 LEAVE_SCREEN = b"\x1b[?1049l"
@@ -39,7 +38,7 @@ def run_top(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         [*SENTRIO, "top", *words],
         capture_output=True,
         text=True,
-        env={**environment(), **variables},
+        env={**os.environ, **variables},
         timeout=scale_timeout(LIMIT),
         check=False,
     )
@@ -52,31 +51,31 @@ def read_json(*words: str) -> dict[str, Any]:
 
 
 @pytest.fixture(scope="module", params=["redis", "ours"])
-def cluster(request: pytest.FixtureRequest) -> Iterator[list[Node]]:
+def cluster(request: pytest.FixtureRequest) -> Iterator[list[ClusterNode]]:
     """Three masters with one replica each."""
     command = {"redis": require_oracle, "ours": node_command}[request.param]()
     with nodes_running(command, 6) as nodes:
-        outcome = run_tool("create", *(node.at for node in nodes), "--replicas", "1", "--yes")
+        outcome = run_tool("create", *(node.endpoint for node in nodes), "--replicas", "1", "--yes")
         assert outcome.code == 0, outcome
-        wait_for_state(nodes)
+        wait_until_up(nodes)
         for node in nodes[3:]:
-            wait_for_link(node.client)
+            node.wait_until_synchronized()
         yield nodes
 
 
-def test_state_is_printed_once_without_a_terminal(cluster: Sequence[Node]) -> None:
+def test_state_is_printed_once_without_a_terminal(cluster: Sequence[ClusterNode]) -> None:
     outcome = run_top(str(cluster[5].port), COLUMNS="80")
     assert outcome.returncode == 0, outcome
     lines = outcome.stdout.splitlines()
     assert "cluster  3 masters, 3 replicas" in lines[0]
     assert max(map(len, lines)) <= 80
-    assert all(any(node.at in line for line in lines) for node in cluster)
+    assert all(any(node.endpoint in line for line in lines) for node in cluster)
     masters = [line for line in lines if "━" in line]
     assert len(masters) == 3
 
 
-def test_json(cluster: Sequence[Node]) -> None:
-    document = read_json(cluster[0].at)
+def test_json(cluster: Sequence[ClusterNode]) -> None:
+    document = read_json(cluster[0].endpoint)
     assert document["cluster"] is True
     roles = [node["role"] for node in document["nodes"]]
     assert roles == ["master", "replica"] * 3
@@ -84,7 +83,7 @@ def test_json(cluster: Sequence[Node]) -> None:
     assert document["nodes"][1]["master"] == document["nodes"][0]["address"]
 
 
-def observe(entry: Server, act: Any, is_done: Any) -> tuple[Survey, list[Event]]:
+def observe(entry: ServerProcess, act: Any, is_done: Any) -> tuple[Survey, list[Event]]:
     """Observe servers until a condition holds for the survey.
 
     Call ``act`` with the first survey that has all servers.
@@ -111,9 +110,9 @@ def observe(entry: Server, act: Any, is_done: Any) -> tuple[Survey, list[Event]]
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
-def test_failover_of_a_cluster_is_measured(cluster: Sequence[Node], number: int) -> None:
+def test_failover_of_a_cluster_is_measured(cluster: Sequence[ClusterNode], number: int) -> None:
     by_port = {node.port: node for node in cluster}
-    victims: list[Node] = []
+    victims: list[ClusterNode] = []
 
     def fail(survey: Survey) -> None:
         victims.append(by_port[survey.masters[-1].address.port])
@@ -123,59 +122,59 @@ def test_failover_of_a_cluster_is_measured(cluster: Sequence[Node], number: int)
         entry = next(node for node in cluster if node.view().own.is_master)
         survey, events = observe(entry, fail, lambda survey: survey.failovers)
     finally:
-        victims[0].forget_client()
         victims[0].kill()
-        victims[0].launch()
-        victims[0].await_ready()
-        wait_for_state(cluster)
-        wait_for_link(victims[0].client)
+        victims[0].start()
+        wait_until_up(cluster)
+        victims[0].wait_until_synchronized()
     (failover,) = survey.failovers
-    assert failover.old == victims[0].at
+    assert failover.old == victims[0].endpoint
     assert not failover.is_planned
     # A cluster waits for its node timeout before it replaces a master.
     assert failover.seconds is not None
     assert 1.0 < failover.seconds < scale_timeout(LIMIT)
     texts = [event.text for event in events]
     state = "down" if number == signal.SIGKILL else "no answer"
-    assert any(victims[0].at in text and text.endswith(state) for text in texts), texts
+    assert any(victims[0].endpoint in text and text.endswith(state) for text in texts), texts
 
 
 @pytest.fixture(scope="module")
-def guarded() -> Iterator[Guarded]:
+def guarded() -> Iterator[Sentinels]:
     """A master with two replicas and three sentinels."""
     with ExitStack() as stack:
-        yield Guarded(stack, ["redis"] * 3, ["redis"] * 3, down_after=1000, failover_timeout=20_000)
+        yield start_monitored(
+            stack, ["redis"] * 3, ["redis"] * 3, down_after_ms=1000, failover_timeout_ms=20_000
+        )
 
 
-def test_sentinels_are_found(guarded: Guarded) -> None:
-    for entry in (guarded.servers[1], guarded.sentinels[0]):
+def test_sentinels_are_found(guarded: Sentinels) -> None:
+    for entry in (guarded.nodes[1], guarded.sentinels[0]):
         document = read_json(str(entry.port))
         assert document["cluster"] is False
         found = {(node["role"], node["address"]) for node in document["nodes"]}
-        addresses = [f"127.0.0.1:{server.port}" for server in guarded.servers]
+        addresses = [f"127.0.0.1:{server.port}" for server in guarded.nodes]
         sentinels = {("sentinel", f"127.0.0.1:{each.port}") for each in guarded.sentinels}
         replicas = {("replica", address) for address in addresses[1:]}
         assert found == {("master", addresses[0]), *replicas, *sentinels}
 
 
-def test_failover_by_sentinels_is_measured(guarded: Guarded) -> None:
-    master = guarded.servers[0]
+def test_failover_by_sentinels_is_measured(guarded: Sentinels) -> None:
+    master = guarded.nodes[0]
 
     def is_done(survey: Survey) -> bool:
         return bool(survey.failovers)
 
-    survey, _ = observe(guarded.servers[1], lambda _: master.kill(), is_done)
+    survey, _ = observe(guarded.nodes[1], lambda _: master.kill(), is_done)
     failover: Failover = survey.failovers[0]
     assert failover.old == f"127.0.0.1:{master.port}"
     assert failover.seconds is not None
     assert failover.seconds >= 1.0
 
 
-def test_errors_name_the_remedy(cluster: Sequence[Node]) -> None:
+def test_errors_name_the_remedy(cluster: Sequence[ClusterNode]) -> None:
     closed = run_top("127.0.0.1:1")
     assert (closed.returncode, closed.stderr) == (3, "Error: 127.0.0.1:1: Connection refused\n")
     assert run_top("nowhere").returncode == 2
-    with Server(require_oracle(), "--requirepass", "secret") as locked:
+    with ServerProcess(require_oracle(), "--requirepass", "secret") as locked:
         refused = run_top(str(locked.port))
         assert refused.returncode == 3
         assert "set SENTRIO_AUTH" in refused.stderr
@@ -183,7 +182,7 @@ def test_errors_name_the_remedy(cluster: Sequence[Node]) -> None:
 
 
 @pytest.mark.parametrize("end", [b"q", b"\x03", signal.SIGTERM])
-def test_terminal_is_left_clean(cluster: Sequence[Node], end: bytes | int) -> None:
+def test_terminal_is_left_clean(cluster: Sequence[ClusterNode], end: bytes | int) -> None:
     terminal, far_end = pty.openpty()
     before = termios.tcgetattr(far_end)
     process = subprocess.Popen(
@@ -191,7 +190,7 @@ def test_terminal_is_left_clean(cluster: Sequence[Node], end: bytes | int) -> No
         stdin=far_end,
         stdout=far_end,
         stderr=far_end,
-        env={**environment(), "TERM": "xterm-256color", "COLUMNS": "80", "LINES": "24"},
+        env={**os.environ, "TERM": "xterm-256color", "COLUMNS": "80", "LINES": "24"},
     )
     output = b""
     try:
@@ -213,9 +212,9 @@ def test_terminal_is_left_clean(cluster: Sequence[Node], end: bytes | int) -> No
         os.close(far_end)
 
 
-def test_the_default_is_the_cluster_of_up(node: Server, tmp_path: Path) -> None:
+def test_the_default_is_the_cluster_of_up(node: ServerProcess, tmp_path: Path) -> None:
     folder = tmp_path / "sentrio-cluster"
     folder.mkdir()
     (folder / "up.json").write_text(json.dumps({"shards": 1, "replicas": 0, "port": node.port}))
-    printed = subprocess.check_output([*SENTRIO, "top", "--json"], cwd=tmp_path, env=environment())
+    printed = subprocess.check_output([*SENTRIO, "top", "--json"], cwd=tmp_path)
     assert [each["address"] for each in json.loads(printed)["nodes"]] == [f"127.0.0.1:{node.port}"]

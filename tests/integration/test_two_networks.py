@@ -13,22 +13,24 @@ import redis.sentinel
 from redis.cluster import RedisCluster
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.testing import scale_timeout
+from sentrio.node.client.topology import parse_view
+from sentrio.testing import (
+    Cluster,
+    ClusterNode,
+    SentinelProcess,
+    ServerProcess,
+    scale_timeout,
+    wait_until,
+)
+from sentrio.testing.group import SYNC_AT_ONCE
+from tests.clusters import NODE_DIRECTIVES
 from tests.conftest import require_program
 from tests.containers import CONTAINER, Programs, read_compose, read_settings
-from tests.formations import Cluster, ClusterNode, parse_rows
-from tests.hosts import (
-    Guest,
-    Host,
-    HostedCluster,
-    HostedNode,
-    Network,
-    find_obstacle,
-)
-from tests.replicas import wait_for_link, wait_until
-from tests.sentinels import NAME, Sentinel
+from tests.hosts import Host, Network, find_obstacle, make_hosted_cluster
+from tests.replicas import wait_for_link
+from tests.sentinels import NAME
 from tests.servers import node_command, sentinel_command
-from tests.wire import OK, Client
+from tests.wire import OK, Client, call
 
 KEYS: Final = [f"key-{number}" for number in range(40)]
 
@@ -89,16 +91,16 @@ def test_clients_of_all_networks_follow_slots_and_failovers(network: Network) ->
     *nodes, inside, first_gateway, second_gateway = network.hosts
     routed = network.add_outsider(first_gateway, "192.0.2.7", hidden=False)
     hidden = network.add_outsider(second_gateway, "198.51.100.7", hidden=True)
-    with HostedCluster(nodes) as cluster, ExitStack() as clients:
+    with make_hosted_cluster(nodes) as cluster, ExitStack() as clients:
         cluster.form(3, {3: 0})
         for node, host in zip(cluster.nodes, nodes, strict=True):
             routes = []
             for outsider, seen in ((routed, "192.0.2.0/24"), (hidden, second_gateway.ip)):
                 outsider.let_in(node.port, host)
                 routes += [seen, outsider.entrance, str(node.port)]
-            node.do("CONFIG", "SET", "cluster-announce-for", " ".join(routes))
+            call(node, "CONFIG", "SET", "cluster-announce-for", " ".join(routes))
 
-        cluster.wait(
+        cluster.wait_until(
             lambda: all(sees_all(each, each.entrance, cluster) for each in (routed, hidden))
         )
         sides = [Side(inside, cluster)]
@@ -109,9 +111,9 @@ def test_clients_of_all_networks_follow_slots_and_failovers(network: Network) ->
 
         # While a slot moves, its new keys are on the other node (ASK), and then all (MOVED).
         source, target = cluster[1], cluster[2]
-        slot = next(slot for slot in map(slot_of, KEYS) if cluster.master_of(slot) is source)
-        target.do("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
-        source.do("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        slot = next(slot for slot in map(slot_of, KEYS) if cluster.owner_of(slot) is source)
+        call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+        call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
         names = [key for key in KEYS if slot_of(key) == slot]
         # Operators are outside, too. The target's address there is of no use to the source.
         with routed.inside(), Client((routed.entrance, source.port)) as operator:
@@ -119,33 +121,31 @@ def test_clients_of_all_networks_follow_slots_and_failovers(network: Network) ->
             assert operator("MIGRATE", *place, "", 0, 5000, "KEYS", *names) == OK
         check(sides, "while the slot moves")
         for node in (target, source):
-            node.do("CLUSTER", "SETSLOT", slot, "NODE", target.id)
+            call(node, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
         check(sides, "when it has moved")
 
         cluster[0].kill()
-        cluster.wait(lambda: cluster[3].is_master, "a failover")
+        cluster.wait_until(lambda: cluster[3].is_master, "a failover")
         check(sides, "after a failover")
 
 
-class ContainerizedNode(HostedNode):
-    """A node that the container's script starts, as in docker-compose.yml."""
+class ContainerizedNode(ClusterNode):
+    """A node that the container's script starts on a host, as in docker-compose.yml."""
 
-    def _launch(self) -> None:
+    def __init__(self, host: Host) -> None:
+        script = str(CONTAINER / "sentrio-container")
+        super().__init__([script, "node"], *NODE_DIRECTIVES, *SYNC_AT_ONCE, name=host.name)
+        host.admit(self)
         settings = read_compose(["docker-compose.yml"], read_settings())["services"]["node-1"]
-        variables = Programs().environment(
+        self._programs = Programs()
+        self.variables = self._programs.environment(
             DATA=str(self.folder),
             OUTSIDE_ADDRESS=settings["environment"]["OUTSIDE_ADDRESS"],
             OPTIONS=f"--save 1000 1 {' '.join(self.directives)}",
         )
-        script = str(CONTAINER / "sentrio-container")
-        self._spawn(self.host.wrap([script, "node", "--port", str(self.port)]), variables)
 
-
-class ContainerizedCluster(HostedCluster):
-    """A cluster of such nodes."""
-
-    def _make(self, kind: str, command: list[str], *directives: str) -> ClusterNode:
-        return ContainerizedNode(self._hosts[len(self.nodes)], command, *directives)
+    def build_command(self) -> list[str]:
+        return [*self.command, "--port", str(self.port)]
 
 
 def test_published_ports_and_containers(network: Network) -> None:
@@ -153,27 +153,21 @@ def test_published_ports_and_containers(network: Network) -> None:
     *containers, other, machine = network.hosts
     for host in network.hosts[:-1]:
         host.route_through(machine)
-    with ContainerizedCluster(containers[:4]) as cluster, ExitStack() as clients:
+    cluster = Cluster.of([])
+    cluster.nodes += map(ContainerizedNode, containers[:4])
+    with cluster, ExitStack() as clients:
         cluster.form(3, {3: 0})
         for node, container in zip(cluster.nodes, containers, strict=False):
             machine.publish(node.port, container)
-        cluster.wait(lambda: sees_all(machine, "127.0.0.1", cluster))
+        cluster.wait_until(lambda: sees_all(machine, "127.0.0.1", cluster))
         sides = [Side(other, cluster), Side(machine, cluster, "127.0.0.1")]
         sides.append(Side(containers[0], cluster))
         for side in sides:
             clients.callback(side.client.close)
         check(sides, "first")
         cluster[0].kill()
-        cluster.wait(lambda: cluster[3].is_master, "a failover")
+        cluster.wait_until(lambda: cluster[3].is_master, "a failover")
         check(sides, "after a failover")
-
-
-class HostedServer(Guest):
-    """A single server on a host of its own."""
-
-
-class HostedSentinel(Guest, Sentinel):
-    """A sentinel on a host of its own."""
 
 
 def test_sentinels_name_addresses_of_the_clients_network(network: Network) -> None:
@@ -181,12 +175,12 @@ def test_sentinels_name_addresses_of_the_clients_network(network: Network) -> No
     *hosts, gateway = network.hosts
     outsider = network.add_outsider(gateway, "198.51.100.7", hidden=True)
     with ExitStack() as stack:
-        first, second = HostedServer(node_command()), HostedServer(node_command())
+        first, second = ServerProcess(node_command()), ServerProcess(node_command())
         for server, host in zip((first, second), hosts, strict=False):
-            server.settle(host)
+            host.admit(server)
             stack.enter_context(server)
             outsider.let_in(server.port, host)
-        with second.connect() as client:
+        with Client(second) as client:
             assert client("REPLICAOF", hosts[0].ip, first.port) == OK
             wait_for_link(client)
         statements = [
@@ -194,8 +188,8 @@ def test_sentinels_name_addresses_of_the_clients_network(network: Network) -> No
             f"down-after-milliseconds {NAME} {round(scale_timeout(1000))}",
             f"announce-for {gateway.ip} * * {outsider.entrance} *",
         ]
-        sentinel = HostedSentinel(sentinel_command(), statements)
-        sentinel.settle(hosts[2])
+        sentinel = SentinelProcess(sentinel_command(), statements)
+        hosts[2].admit(sentinel)
         stack.enter_context(sentinel)
         outsider.let_in(sentinel.port, hosts[2])
         stack.enter_context(outsider.inside())
@@ -216,7 +210,7 @@ def sees_all(host: Host, entrance: str, cluster: Cluster) -> bool:
     seen: set[tuple[str, int]] = set()
     for node in cluster.nodes:
         with host.inside(), Client((entrance, node.port)) as client:
-            rows = parse_rows(client("CLUSTER", "NODES")).values()
+            rows = parse_view(client("CLUSTER", "NODES")).lines.values()
         seen |= {(row.host, row.port) for row in rows}
     return seen == {(entrance, node.port) for node in cluster.nodes}
 

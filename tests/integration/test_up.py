@@ -22,12 +22,13 @@ import psutil
 import pytest
 from redis.cluster import RedisCluster
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import SENTRIO, ServerProcess, free_port_range, scale_timeout, wait_until
+from sentrio.testing.ports import is_free
 from tests.conftest import StartServer, require_oracle
-from tests.guarded import fields_of
-from tests.local_clusters import LIMIT, free_ports, up, up_words
-from tests.replicas import info, wait_until
-from tests.servers import SENTRIO, Server, environment, is_free, node_command
+from tests.local_clusters import LIMIT, up, up_words
+from tests.replicas import info
+from tests.sentinels import fields
+from tests.servers import node_command
 from tests.wire import OK, Client, Error
 
 KINDS = os.environ.get("SENTRIO_CLUSTER_KINDS", "redis").split(",")
@@ -87,7 +88,7 @@ def count_synchronized(port: int) -> int:
 def sentrio(*words: str) -> subprocess.CompletedProcess[str]:
     """Run a command to its end."""
     command = [*SENTRIO, *words]
-    return subprocess.run(command, capture_output=True, env=environment(), check=False, text=True)
+    return subprocess.run(command, capture_output=True, check=False, text=True)
 
 
 def tool(*words: str) -> Any:
@@ -112,7 +113,7 @@ def await_sentinels(port: int) -> None:
             with Client(("127.0.0.1", port + 20000 + n)) as client:
                 reply = client("SENTINEL", "CLUSTERS")
                 assert isinstance(reply, list)
-                known = fields_of(reply[0])
+                known = fields(reply[0])
             if (known["num-shards"], known["num-other-sentinels"]) != (3, SENTINELS - 1):
                 return False
         return True
@@ -122,7 +123,7 @@ def await_sentinels(port: int) -> None:
 
 @pytest.mark.parametrize("command", ["ours"], indirect=True)
 def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     folder = tmp_path / "cluster"
     with up(command, port, folder) as first:
         first.wait_for("Connect with")
@@ -174,7 +175,7 @@ def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
 def test_nothing_is_left_when_it_is_killed(command: str, tmp_path: Path, victim: str) -> None:
     if victim == "its supervisor" and sys.platform != "linux":
         pytest.skip("needs prctl")
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     folder = tmp_path / "cluster"
     with up(command, port, folder) as run:
         run.wait_for(" started (process", NODES + SENTINELS)
@@ -195,7 +196,7 @@ def test_nothing_is_left_when_it_is_killed(command: str, tmp_path: Path, victim:
 
 
 def test_a_node_that_does_not_start(command: str, tmp_path: Path) -> None:
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     with up(command, port, tmp_path / "cluster", "--", "--maxmemory", "much") as run:
         assert run.process.wait(scale_timeout(LIMIT)) == 1
         assert f"127.0.0.1:{port} did not start: exited with code 1." in run.output
@@ -206,15 +207,15 @@ def test_a_node_that_does_not_start(command: str, tmp_path: Path) -> None:
         assert "No such file" in run.output
 
 
-def occupy(server: Server, port: int) -> Client:
+def occupy(server: ServerProcess, port: int) -> Client:
     """Have a server listen on a certain port, and return a connection to it."""
-    with server.connect() as client:
+    with Client(server) as client:
         assert client("CONFIG", "SET", "port", port) == OK
     return Client(("127.0.0.1", port))
 
 
 def test_servers_that_are_there_are_left_alone(start_oracle: StartServer, tmp_path: Path) -> None:
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     with occupy(start_oracle(), port + 3) as client:
         before = info(client, "stats")["total_connections_received"]
         with up("redis-server", port, tmp_path / "cluster") as run:
@@ -228,7 +229,7 @@ def test_servers_that_are_there_are_left_alone(start_oracle: StartServer, tmp_pa
 def test_another_program_that_answers_is_not_taken_for_a_node(
     start_oracle: StartServer, tmp_path: Path
 ) -> None:
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     idle = f"{sys.executable} -c 'import time; time.sleep(1000)'"
     with up(idle, port, tmp_path / "cluster") as run:
         run.wait_for(" started (process", NODES)
@@ -256,7 +257,7 @@ def test_it_finds_free_ports(command: str, tmp_path: Path) -> None:
 
 def test_one_shard_with_a_password(command: str, tmp_path: Path) -> None:
     """Directives need no `--`, and the password reaches nodes, sentinels and the display."""
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     words = ("--json", "--shards", "1", "--password", 'a "b"', "--maxmemory", "100mb")
     with up(command, port, tmp_path / "cluster", *words) as run:
         run.wait_for('"connect": {')  # all nodes have been observed, so a failover is measured
@@ -274,7 +275,7 @@ def test_one_shard_with_a_password(command: str, tmp_path: Path) -> None:
             def count_others() -> str:
                 reply = sentinel("SENTINEL", "CLUSTERS")
                 assert isinstance(reply, list)
-                return str(fields_of(reply[0])["num-other-sentinels"])
+                return str(fields(reply[0])["num-other-sentinels"])
 
             wait_until(lambda: count_others() == "2", "sentinels that know each other", LIMIT)
         listener(port).kill()
@@ -291,13 +292,12 @@ def background(command: str, tmp_path: Path) -> Iterator[Callable[..., Any]]:
     result. In the end the cluster is stopped.
     """
     folder = tmp_path / "cluster"
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
 
     def start(*words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [*up_words(command, port, folder), "--wait", "--json", *words],
             capture_output=True,
-            env=environment(),
             check=False,
             text=True,
             timeout=scale_timeout(LIMIT),
@@ -393,7 +393,7 @@ def test_nothing_is_left_if_it_does_not_start(
 
 
 def test_ctrl_c_while_it_waits(command: str, tmp_path: Path) -> None:
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     with up(command, port, tmp_path / "cluster", "--wait") as run:
         run.wait_for(" started (process", NODES)
         assert run.end() == 1
@@ -410,7 +410,7 @@ def test_a_folder_without_a_cluster(tmp_path: Path) -> None:
 
 def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
     """Its nodes serve metrics, and standard output has only the document."""
-    port, metrics = free_ports(NODES), free_ports(NODES)
+    port, metrics = free_port_range(NODES), free_port_range(NODES)
     folder = tmp_path / ("long-name" * 15)  # too long for the path of a Unix socket
     path = tmp_path / "document"
     words = up_words(" ".join(node_command()), port, folder)
@@ -419,7 +419,6 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
             [*words, "--json", "--metrics-port", str(metrics)],
             stdout=output,
             stderr=subprocess.DEVNULL,
-            env=environment(),
         )
     try:
         wait_until(lambda: path.read_bytes().endswith(b"}\n"), "the document", LIMIT)
@@ -439,7 +438,7 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
 
 
 def test_ports_for_metrics_are_checked(command: str, tmp_path: Path) -> None:
-    port, metrics = free_ports(NODES), free_ports(NODES)
+    port, metrics = free_port_range(NODES), free_port_range(NODES)
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", metrics + 2))
         listener.listen()
@@ -454,7 +453,7 @@ def test_ports_for_metrics_are_checked(command: str, tmp_path: Path) -> None:
 
 def test_too_few_masters_without_sentinels(command: str, tmp_path: Path) -> None:
     words = ("--shards", "2", "--sentinels", "0")
-    with up(command, free_ports(NODES), tmp_path / "cluster", *words) as run:
+    with up(command, free_port_range(NODES), tmp_path / "cluster", *words) as run:
         assert run.process.wait(scale_timeout(LIMIT)) == 2
         assert "needs at least 3 masters" in run.output
 
@@ -466,7 +465,7 @@ def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_pat
         with suppress(OSError):  # in use already
             other.bind(("127.0.0.1", 6379))
             other.listen()
-        with up(command, free_ports(NODES), folder) as running:
+        with up(command, free_port_range(NODES), folder) as running:
             running.wait_for("Without cluster support: redis-cli -p ")
             router = where(folder)["router"]
             assert router["port"] > 6379
@@ -484,7 +483,7 @@ def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_pat
 
 
 def test_without_a_router(command: str, tmp_path: Path) -> None:
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     done = sentrio("up", "--router", str(port), "--port", str(port), "--dir", str(tmp_path))
     assert done.returncode == 2
     assert "--router" in done.stderr
@@ -495,7 +494,7 @@ def test_without_a_router(command: str, tmp_path: Path) -> None:
 
 
 def test_of_two_at_once_one_runs(command: str, tmp_path: Path) -> None:
-    port = free_ports(NODES + 1)
+    port = free_port_range(NODES + 1)
     for name in ("one", "two"):
         (tmp_path / name).mkdir()
     with (
@@ -525,7 +524,7 @@ def in_terminal(
         stdin=theirs,
         stdout=theirs,
         stderr=theirs,
-        env={**environment(), "COLUMNS": "140", "LINES": "50", "TERM": "xterm"},
+        env={**os.environ, "COLUMNS": "140", "LINES": "50", "TERM": "xterm"},
         start_new_session=True,
         pass_fds=pass_fds,
         # The terminal's end ends the session only if it controls it.
@@ -549,7 +548,7 @@ def read_until(terminal: int, text: bytes) -> bytes:
 
 
 def test_on_a_terminal_it_is_a_table(command: str, tmp_path: Path) -> None:
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     words = [*up_words(command, port, tmp_path / "cluster"), "--", "--maxmemory", "100mb"]
     with in_terminal(*words) as (process, terminal):
         shown = read_until(terminal, b"all ok")
@@ -568,7 +567,7 @@ def test_on_a_terminal_it_is_a_table(command: str, tmp_path: Path) -> None:
 
 
 def test_it_ends_with_its_terminal(command: str, tmp_path: Path) -> None:
-    port = free_ports(NODES)
+    port = free_port_range(NODES)
     folder = tmp_path / "cluster"
     words = up_words(command, port, folder)
     with in_terminal(*words) as (process, terminal):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import urllib.request
 from contextlib import ExitStack
@@ -9,15 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import scale_timeout
-from tests.formations import OURS, Cluster
-from tests.local_clusters import free_ports
-from tests.replicas import info, wait_until
-from tests.routers import Router
-from tests.sentinels import NAME, Guarded
-from tests.servers import SENTRIO, Server, environment, node_command
+from sentrio.testing import (
+    SENTRIO,
+    RouterProcess,
+    ServerProcess,
+    free_port_range,
+    scale_timeout,
+    wait_until,
+)
+from tests.clusters import OURS, make_cluster
+from tests.replicas import info
+from tests.sentinels import NAME, QUICK, start_monitored
+from tests.servers import node_command
 from tests.users import ON_SENTINELS, PASSWORD, RIGHTS, define
-from tests.wire import OK, Client
+from tests.wire import OK, Client, log_in
 
 pytestmark = pytest.mark.timeout(scale_timeout(400))
 LIMIT = 90.0
@@ -35,13 +41,13 @@ def test_replicas_and_sentinels(kind: str) -> None:
     """They fail over, and nothing that they have asked was denied."""
     users = {name: ["--user", name, *RIGHTS[name]] for name in ("replica", "sentinel", "peer")}
     with ExitStack() as stack:
-        guarded = Guarded(
+        guarded = start_monitored(
             stack,
             [kind, "ours"],
             ["ours", "ours"],
-            down_after=round(scale_timeout(1200)),
-            failover_timeout=round(scale_timeout(4000)),
-            quick=True,
+            down_after_ms=round(scale_timeout(1200)),
+            failover_timeout_ms=round(scale_timeout(4000)),
+            periods=QUICK,
             statements=(f"auth-user {NAME} sentinel", f"auth-pass {NAME} {PASSWORD}"),
             directives=(
                 *(*users["replica"], *users["sentinel"], "--requirepass", PASSWORD),
@@ -54,19 +60,19 @@ def test_replicas_and_sentinels(kind: str) -> None:
                 *("--sentinel", "sentinel-pass", PASSWORD),
             ),
         )
-        old, new = guarded.servers
+        old, new = guarded.nodes
 
         def replication() -> dict[str, str]:
-            with guarded.connect(new) as client:  # a promotion disconnects the clients
+            with log_in(new) as client:  # a promotion disconnects the clients
                 return info(client, "replication")
 
         wait_until(lambda: replication()["master_link_status"] == "up")
-        with guarded.connect(old) as client:
+        with log_in(old) as client:
             assert read_denials(client) == []
         old.kill()
-        wait_until(lambda: replication()["role"] == "master", limit=LIMIT)
+        wait_until(lambda: replication()["role"] == "master", timeout=LIMIT)
         for server in (new, *guarded.sentinels):
-            with guarded.connect(server) as client:
+            with log_in(server) as client:
                 assert read_denials(client) == []
 
 
@@ -74,7 +80,7 @@ def run(*words: str) -> str:
     """Run one of our programs, and return what it prints."""
     done = subprocess.run(
         [*SENTRIO, *words],
-        env={**environment(), "SENTRIO_AUTH": PASSWORD},
+        env={**os.environ, "SENTRIO_AUTH": PASSWORD},
         capture_output=True,
         text=True,
         timeout=scale_timeout(LIMIT),
@@ -90,8 +96,8 @@ def test_programs_for_clusters(tmp_path: Path) -> None:
     users = tmp_path / "users.acl"
     users.write_text(define("viewer", "chaos") + f"user operator {' '.join(operator)}\n")
     folder = str(tmp_path / "cluster")
-    port = free_ports(6)
-    metrics = free_ports(6)
+    port = free_port_range(6)
+    metrics = free_port_range(6)
     nodes = [port + number for number in range(6)]
     sentinels = [port + 20000 + number for number in range(3)]
     at = f"127.0.0.1:{port}"
@@ -141,7 +147,7 @@ EXPORTED = (
 
 def test_an_exporter_reads_no_data() -> None:
     words = ["--user", "exporter", *RIGHTS["exporter"]]
-    with Server(node_command(), *words) as server, server.connect() as client:
+    with ServerProcess(node_command(), *words) as server, Client(server) as client:
         assert client("AUTH", "exporter", PASSWORD) == OK
         for request in EXPORTED:
             reply = client(*request.split())
@@ -151,9 +157,9 @@ def test_an_exporter_reads_no_data() -> None:
 
 
 def test_a_router_only_asks() -> None:
-    with Cluster([OURS]) as cluster, cluster.form(1)[0].connect() as admin:
+    with make_cluster([OURS]) as cluster, Client(cluster.form(1)[0]) as admin:
         assert admin("ACL", "SETUSER", "router", *RIGHTS["router"]) == OK
         words = ("--masteruser", "router", "--masterauth", PASSWORD)
-        with Router(cluster.nodes, *words) as router, router.connect() as client:
+        with RouterProcess(cluster.nodes, *words) as router, Client(router) as client:
             assert client("SET", "a", 1) == client("CONFIG", "SET", "timeout", 0) == OK
         assert read_denials(admin) == []

@@ -7,9 +7,9 @@ import signal
 from collections.abc import Generator
 from contextlib import contextmanager
 
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import info, wait_for_equality, wait_for_link, wait_until
-from tests.servers import Server
+from tests.replicas import info, wait_for_equality, wait_for_link
 from tests.wire import OK, Client, Error
 
 AT_ONCE = ("--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes")
@@ -17,7 +17,7 @@ LOGGED = (*AT_ONCE, "--appendonly", "yes")
 NO_LOG = Error(b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
 
 
-def follow(replica: Client, master: Server) -> None:
+def follow(replica: Client, master: ServerProcess) -> None:
     """Make a server a replica of ``master``, and wait until it is connected."""
     assert replica("REPLICAOF", "127.0.0.1", master.port) == OK
     wait_for_link(replica)
@@ -29,7 +29,7 @@ def blocked(client: Client) -> bool:
 
 
 @contextmanager
-def stopped(server: Server) -> Generator[None]:
+def stopped(server: ServerProcess) -> Generator[None]:
     """Stop the process (SIGSTOP) for the duration of the context."""
     os.kill(server.pid, signal.SIGSTOP)
     try:
@@ -39,7 +39,7 @@ def stopped(server: Server) -> Generator[None]:
 
 
 def test_what_is_refused(start_node: StartServer) -> None:
-    with start_node(*AT_ONCE).connect() as client:
+    with Client(start_node(*AT_ONCE)) as client:
         assert client("WAITAOF", 1, 0, 0) == NO_LOG
         assert client("WAITAOF", 0, 0, 0) == [0, 0]
         assert client("WAITAOF", 0, 1, 10) == [0, 0]
@@ -62,7 +62,7 @@ def test_what_is_refused(start_node: StartServer) -> None:
 
 def test_the_own_disk(start_node: StartServer) -> None:
     node = start_node(*LOGGED)
-    with node.connect() as client, node.connect() as other:
+    with Client(node) as client, Client(node) as other:
         assert client("WAITAOF", 1, 0, 0) == [1, 0]
         for n in range(3):
             client("SET", "key", n)
@@ -97,10 +97,10 @@ def test_the_own_disk(start_node: StartServer) -> None:
 def test_the_disks_of_replicas(start_node: StartServer) -> None:
     master, replica, other = start_node(*AT_ONCE), start_node(*LOGGED), start_node(*AT_ONCE)
     with (
-        master.connect() as upper,
-        master.connect() as another,
-        replica.connect() as lower,
-        other.connect() as third,
+        Client(master) as upper,
+        Client(master) as another,
+        Client(replica) as lower,
+        Client(other) as third,
     ):
         follow(lower, master)
         follow(third, master)
@@ -123,9 +123,8 @@ def test_the_disks_of_replicas(start_node: StartServer) -> None:
         upper("SET", "key", "safe")
         assert upper("WAITAOF", 0, 1, 0) == [0, 1]
         replica.kill()
-        replica.launch()
-        replica.await_ready()
-        with replica.connect() as lower_again:
+        replica.start()
+        with Client(replica) as lower_again:
             assert lower_again("GET", "key") == b"safe"
 
 
@@ -134,14 +133,14 @@ def test_a_redis_that_does_not_know_of_it(
 ) -> None:
     """redis-server 7.0 works with our node, as its master and as its replica."""
     master, replica = start_oracle(*AT_ONCE), start_node(*LOGGED)
-    with master.connect() as upper, replica.connect() as lower:
+    with Client(master) as upper, Client(replica) as lower:
         follow(lower, master)
         for n in range(5):
             upper("SET", "key", n)
             assert upper("WAIT", 1, 0) == 1
         wait_for_equality(upper, lower)
     master, replica = start_node(*LOGGED), start_oracle(*LOGGED)
-    with master.connect() as upper, replica.connect() as lower:
+    with Client(master) as upper, Client(replica) as lower:
         follow(lower, master)
         upper("SET", "key", "value")
         assert upper("WAIT", 1, 0) == 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import threading
@@ -13,12 +14,12 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY
-from sentrio.testing import scale_timeout
-from tests.clusters import Books, Node, nodes_running, run_tool
+from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
+from tests.clusters import Books, nodes_running, read_keys, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey
-from tests.replicas import wait_until
-from tests.servers import SENTRIO, environment, node_command
+from tests.servers import node_command
 from tests.tags import tags_of
+from tests.wire import Client, call
 
 # Between nodes of Valkey with several databases ("valkey-16"), the tool moves key by key.
 DATABASES = {"ours": (0, 3, 15), "valkey": (0,), "redis": (0,), "valkey-16": (0, 3, 15)}
@@ -36,73 +37,73 @@ def kind(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def cluster(kind: str) -> Iterator[list[Node]]:
+def cluster(kind: str) -> Iterator[list[ClusterNode]]:
     """Three masters."""
     commands = {"ours": node_command, "valkey": require_valkey, "redis": require_newest}
     command = commands[kind.removesuffix("-16")]()
     directives = ["--cluster-databases", "16"] if len(DATABASES[kind]) > 1 else []
     with nodes_running(command, 3, *directives, "--enable-debug-command", "yes") as nodes:
-        outcome = run_tool("create", *(node.at for node in nodes), "--yes")
+        outcome = run_tool("create", *(node.endpoint for node in nodes), "--yes")
         assert outcome.code == 0, outcome
         yield nodes
 
 
 @pytest.fixture
-def masters(cluster: list[Node]) -> Iterator[list[Node]]:
+def masters(cluster: list[ClusterNode]) -> Iterator[list[ClusterNode]]:
     """The same masters, without keys."""
     yield cluster
     for node in cluster:
-        node("CONFIG", "SET", "rdb-key-save-delay", 0)
-        node("CONFIG", "SET", "maxmemory", 0)
-        node("FLUSHALL")
+        call(node, "CONFIG", "SET", "rdb-key-save-delay", 0)
+        call(node, "CONFIG", "SET", "maxmemory", 0)
+        call(node, "FLUSHALL")
 
 
 @pytest.fixture
-def movers(kind: str, masters: list[Node]) -> list[Node]:
+def movers(kind: str, masters: list[ClusterNode]) -> list[ClusterNode]:
     """The same masters, if the tool moves slots whole between them."""
     if kind == "valkey-16":
         pytest.skip("slots move key by key")
     return masters
 
 
-def fill(kind: str, node: Node, slots: Sequence[int], each: int = 3) -> Data:
+def fill(kind: str, node: ClusterNode, slots: Sequence[int], each: int = 3) -> Data:
     """Write keys to these slots in several databases. The same keys have different values there."""
     data: Data = {}
     for database in DATABASES[kind]:
-        node("SELECT", database)
+        call(node, "SELECT", database)
         for tag in tags_of(slots).values():
             for number in range(each):
                 key, value = b"{%s}%d" % (tag, number), b"%d in %d" % (number, database)
-                node("SET", key, value)
+                call(node, "SET", key, value)
                 data[database, key] = value
-    node("SELECT", 0)
+    call(node, "SELECT", 0)
     return data
 
 
-def contents(kind: str, nodes: Sequence[Node]) -> Data:
+def contents(kind: str, nodes: Sequence[ClusterNode]) -> Data:
     """Return all data, and check that no key is on two nodes."""
     found: Data = {}
     for node in nodes:
         for database in DATABASES[kind]:
-            node("SELECT", database)
-            for key in node.list_keys():
-                value = node("GET", key)
+            call(node, "SELECT", database)
+            for key in read_keys(node):
+                value = call(node, "GET", key)
                 assert isinstance(value, bytes)
                 assert (database, key) not in found
                 found[database, key] = value
-        node("SELECT", 0)
+        call(node, "SELECT", 0)
     return found
 
 
-def is_moving(kind: str, node: Node) -> bool:
+def is_moving(kind: str, node: ClusterNode) -> bool:
     """Return whether the node copies slots now."""
     dialect = DIALECTS[kind]
-    jobs = dialect.parse(node(*dialect.listing))
+    jobs = dialect.parse(call(node, *dialect.listing))
     return any(job.state in ("snapshotting", "accumulate-buffer") for job in jobs)
 
 
-def reshard(source: Node, target: Node, slots: Sequence[int]) -> list[str]:
-    words = ["reshard", source.at, "--to", target.id, "--yes", "--slots"]
+def reshard(source: ClusterNode, target: ClusterNode, slots: Sequence[int]) -> list[str]:
+    words = ["reshard", source.endpoint, "--to", target.id, "--yes", "--slots"]
     return [*words, ",".join(f"{slot}-{slot}" for slot in slots)]
 
 
@@ -114,7 +115,7 @@ def started(words: Sequence[str], folder: Path) -> Iterator[subprocess.Popen[str
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        env={**environment(), "XDG_STATE_HOME": str(folder)},
+        env={**os.environ, "XDG_STATE_HOME": str(folder)},
     )
     try:
         yield process
@@ -124,7 +125,7 @@ def started(words: Sequence[str], folder: Path) -> Iterator[subprocess.Popen[str
 
 
 @pytest.mark.parametrize("how", [[], ["--key-by-key"]], ids=["whole", "key by key"])
-def test_all_databases_move(kind: str, masters: list[Node], how: list[str]) -> None:
+def test_all_databases_move(kind: str, masters: list[ClusterNode], how: list[str]) -> None:
     source, target, _ = masters
     slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots)
@@ -134,24 +135,24 @@ def test_all_databases_move(kind: str, masters: list[Node], how: list[str]) -> N
     assert outcome.document["moved"]["keys"] == len(data)
     assert set(slots) <= target.view().own.slot_set
     assert contents(kind, masters) == data
-    assert run_tool("check", source.at).code == 0
+    assert run_tool("check", source.endpoint).code == 0
     dialect = DIALECTS[kind]
-    was_whole = set(slots) in [job.slots for job in dialect.parse(source(*dialect.listing))]
+    was_whole = set(slots) in [job.slots for job in dialect.parse(call(source, *dialect.listing))]
     assert was_whole == (not how and kind != "valkey-16")
 
 
-def test_writes_stay_in_their_database(kind: str, masters: list[Node]) -> None:
+def test_writes_stay_in_their_database(kind: str, masters: list[ClusterNode]) -> None:
     """Valkey 9.1 would move them whole into the last database that has keys of the slots."""
     source, target, _ = masters
     slot = min(source.view().own.slot_set)
     data = fill(kind, source, [slot], 10)
     key = b"{%s}counter" % tags_of([slot])[slot]
-    source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
-    counts = [source("INCR", key)]
+    call(source, "CONFIG", "SET", "rdb-key-save-delay", DELAY)
+    counts = [call(source, "INCR", key)]
     stop = threading.Event()
 
     def count() -> None:
-        with source.connect() as client:
+        with Client(source) as client:
             while not stop.is_set() and isinstance(reply := client("INCR", key), int):
                 counts[0] = reply
 
@@ -167,65 +168,67 @@ def test_writes_stay_in_their_database(kind: str, masters: list[Node]) -> None:
     assert ("into another database" in outcome.stdout) == (kind == "valkey-16")
 
 
-def test_slots_move_whole_under_load(movers: list[Node], tmp_path: Path) -> None:
+def test_slots_move_whole_under_load(movers: list[ClusterNode], tmp_path: Path) -> None:
     with Books(movers) as books:
         for target, count in ((movers[1], 3000), (movers[0], 5000)):
-            words = ["reshard", movers[2].at, "--from", "all", "--to", target.id]
+            words = ["reshard", movers[2].endpoint, "--from", "all", "--to", target.id]
             outcome = run_tool(*words, "--slots", str(count), "--yes", "--json", state=tmp_path)
             assert outcome.code == 0, outcome
             assert outcome.document["moved"]["slots"] == count
         before = books.requests
         wait_until(lambda: books.requests > before + 50, "traffic", 30)
     books.audit(movers)
-    assert run_tool("check", movers[0].at).code == 0
+    assert run_tool("check", movers[0].endpoint).code == 0
 
 
-def test_an_interrupt_cancels_the_move(kind: str, movers: list[Node], tmp_path: Path) -> None:
+def test_an_interrupt_cancels_the_move(
+    kind: str, movers: list[ClusterNode], tmp_path: Path
+) -> None:
     source, target, _ = movers
     slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots, 50)
-    source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
+    call(source, "CONFIG", "SET", "rdb-key-save-delay", DELAY)
     manager = target if kind == "redis" else source
     with started(reshard(source, target, slots), tmp_path) as process:
         wait_until(lambda: is_moving(kind, manager), "the move", 30)
         process.send_signal(signal.SIGINT)
         text, _ = process.communicate(timeout=scale_timeout(30))
     assert process.returncode == 130, text
-    assert f"{source.at} ({source.id[:8]}) still has the 20 slots" in text
+    assert f"{source.endpoint} ({source.id[:8]}) still has the 20 slots" in text
     assert not is_moving(kind, manager)
     assert set(slots) <= source.view().own.slot_set
     assert contents(kind, movers) == data
-    assert run_tool("check", source.at).code == 0
+    assert run_tool("check", source.endpoint).code == 0
 
 
 @pytest.mark.parametrize("then", ["again", "fix"])
 def test_a_move_that_still_runs_is_awaited(
-    kind: str, movers: list[Node], tmp_path: Path, then: str
+    kind: str, movers: list[ClusterNode], tmp_path: Path, then: str
 ) -> None:
     source, target, _ = movers
     slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots, 50)
-    source("CONFIG", "SET", "rdb-key-save-delay", DELAY)
+    call(source, "CONFIG", "SET", "rdb-key-save-delay", DELAY)
     manager = target if kind == "redis" else source
     words = reshard(source, target, slots)
     with started(words, tmp_path) as process:
         wait_until(lambda: is_moving(kind, manager), "the move", 30)
         process.kill()
     assert is_moving(kind, manager)
-    outcome = run_tool(*words) if then == "again" else run_tool("fix", source.at, "--yes")
+    outcome = run_tool(*words) if then == "again" else run_tool("fix", source.endpoint, "--yes")
     assert outcome.code == 0, outcome
     assert f"{source.id[:8]} is moving 20 slots to {target.id[:8]} already" in outcome.stdout
     assert set(slots) <= target.view().own.slot_set
     assert contents(kind, movers) == data
 
 
-def test_a_failed_move_changes_nothing(kind: str, movers: list[Node]) -> None:
+def test_a_failed_move_changes_nothing(kind: str, movers: list[ClusterNode]) -> None:
     if kind == "redis":
         pytest.skip("Redis imports slots even if memory is short")
     source, target, _ = movers
     slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots)
-    target("CONFIG", "SET", "maxmemory", 1)
+    call(target, "CONFIG", "SET", "maxmemory", 1)
     outcome = run_tool(*reshard(source, target, slots))
     assert outcome.code == 1, outcome
     assert "20 slots are still on" in outcome.stdout
@@ -234,48 +237,52 @@ def test_a_failed_move_changes_nothing(kind: str, movers: list[Node]) -> None:
     assert contents(kind, movers) == data
 
 
-def test_slots_of_which_the_target_has_keys_move_key_by_key(kind: str, masters: list[Node]) -> None:
+def test_slots_of_which_the_target_has_keys_move_key_by_key(
+    kind: str, masters: list[ClusterNode]
+) -> None:
     source, target, _ = masters
     slots = sorted(source.view().own.slot_set)[:3]
     data = fill(kind, source, slots)
     key = b"{%s}stray" % tags_of(slots)[slots[1]]
-    target("CLUSTER", "SETSLOT", slots[1], "IMPORTING", source.id)
-    target("ASKING")
-    target("SET", key, "stray")
-    target("CLUSTER", "SETSLOT", slots[1], "STABLE")
+    call(target, "CLUSTER", "SETSLOT", slots[1], "IMPORTING", source.id)
+    call(target, "ASKING")
+    call(target, "SET", key, "stray")
+    call(target, "CLUSTER", "SETSLOT", slots[1], "STABLE")
     outcome = run_tool(*reshard(source, target, slots))
     assert outcome.code == 0, outcome
     assert contents(kind, masters) == {**data, (0, key): b"stray"}
 
 
-def test_refused_slots_move_key_by_key(kind: str, movers: list[Node]) -> None:
+def test_refused_slots_move_key_by_key(kind: str, movers: list[ClusterNode]) -> None:
     """A source without ``masterauth`` cannot log in at the target. MIGRATE can."""
     source, target, _ = movers
     slots = sorted(source.view().own.slot_set)[:5]
     data = fill(kind, source, slots)
     for node in movers:
-        node("CONFIG", "SET", "requirepass", "secret")
-        node("AUTH", "secret")
+        call(node, "CONFIG", "SET", "requirepass", "secret")
+        call(node, "AUTH", "secret")
     try:
         outcome = run_tool(*reshard(source, target, slots), "-a", "secret")
     finally:
         for node in movers:
-            node("CONFIG", "SET", "requirepass", "")
+            call(node, "CONFIG", "SET", "requirepass", "")
     assert outcome.code == 0, outcome
     assert ("will be moved key by key" in outcome.stdout) == (kind != "redis")
     assert contents(kind, movers) == data
 
 
 def test_import_of_several_databases(
-    kind: str, masters: list[Node], start_oracle: StartServer
+    kind: str, masters: list[ClusterNode], start_oracle: StartServer
 ) -> None:
     source = start_oracle()
     data = {(database, b"%d" % n): b"%d" % database for database in (0, 3) for n in range(40)}
-    with source.connect() as client:
+    with Client(source) as client:
         for (database, key), value in data.items():
             client("SELECT", database)
             client("SET", key, value)
-        outcome = run_tool("import", masters[0].at, "--from", f"127.0.0.1:{source.port}", "--yes")
+        outcome = run_tool(
+            "import", masters[0].endpoint, "--from", f"127.0.0.1:{source.port}", "--yes"
+        )
         assert outcome.code == 0, outcome
         assert client("DBSIZE") == (0 if 3 in DATABASES[kind] else 40)
     there = {name: value for name, value in data.items() if name[0] in DATABASES[kind]}
@@ -283,11 +290,11 @@ def test_import_of_several_databases(
     assert ("40 keys stay" in outcome.stdout) == (3 not in DATABASES[kind])
 
 
-def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
+def test_rebalance_by_load(kind: str, masters: list[ClusterNode]) -> None:
     source = masters[0]
     slots = sorted(source.view().own.slot_set)[:6]
     data = fill(kind, source, slots, 40)
-    words = ["rebalance", source.at, "--by"]
+    words = ["rebalance", source.endpoint, "--by"]
     by_keys = run_tool(*words, "keys", "--dry-run", "--json")
     assert by_keys.code == 0, by_keys
     assert sum(step["slots_count"] for step in by_keys.document["plan"]) == 4
@@ -300,15 +307,15 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
     assert "Set cluster-slot-stats-enabled" in refused.stdout
     measured = "cpu net" if kind == "redis" else "yes"
     dialect = DIALECTS[kind]
-    earlier = {job.id for job in dialect.parse(source(*dialect.listing))}
+    earlier = {job.id for job in dialect.parse(call(source, *dialect.listing))}
     owned = source.view().own.slot_set
     hot = [b"{%s}0" % tag for tag in list(tags_of(slots).values())[:3]]
     for node in masters:
-        node("CONFIG", "SET", "cluster-slot-stats-enabled", measured)
+        call(node, "CONFIG", "SET", "cluster-slot-stats-enabled", measured)
     stop = threading.Event()
 
     def read_hot_keys() -> None:
-        with source.connect() as client:
+        with Client(source) as client:
             while not stop.is_set():
                 client.pipeline([[b"GET", key] for key in hot])
 
@@ -320,12 +327,12 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
         stop.set()
         thread.join()
         for node in masters:
-            node("CONFIG", "SET", "cluster-slot-stats-enabled", "no")
+            call(node, "CONFIG", "SET", "cluster-slot-stats-enabled", "no")
     assert by_load.code == 0, by_load
     assert "Load: bytes received, bytes sent" in by_load.stdout
     owners = [{key_slot(key) in node.view().own.slot_set for key in hot} for node in masters]
     assert [True in found for found in owners] == [True] * 3
-    jobs = [job for job in dialect.parse(source(*dialect.listing)) if job.id not in earlier]
+    jobs = [job for job in dialect.parse(call(source, *dialect.listing)) if job.id not in earlier]
     whole = {slot for job in jobs if job.has_succeeded for slot in job.slots}
     lost = owned - source.view().own.slot_set
     assert lost
@@ -335,12 +342,12 @@ def test_rebalance_by_load(kind: str, masters: list[Node]) -> None:
 
 def test_a_removed_master_hands_its_slots_over_whole() -> None:
     with nodes_running(node_command(), 3, "--cluster-databases", "16") as nodes:
-        assert run_tool("create", *(node.at for node in nodes), "--yes").code == 0
+        assert run_tool("create", *(node.endpoint for node in nodes), "--yes").code == 0
         leaving, *heirs = nodes
         slots = leaving.view().own.slot_set
         data = fill("ours", leaving, [min(slots), max(slots)])
-        outcome = run_tool("del-node", heirs[0].at, leaving.id, "--empty", "--yes")
+        outcome = run_tool("del-node", heirs[0].endpoint, leaving.id, "--empty", "--yes")
         assert outcome.code == 0, outcome
         assert contents("ours", heirs) == data
-        jobs = [job for heir in heirs for job in VALKEY.parse(heir(*VALKEY.listing))]
+        jobs = [job for heir in heirs for job in VALKEY.parse(call(heir, *VALKEY.listing))]
         assert {slot for job in jobs if job.has_succeeded for slot in job.slots} == slots

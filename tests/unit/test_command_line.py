@@ -17,7 +17,6 @@ from sentrio.node.config import ConfigFileError, make_config
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log
 from sentrio.testing import scale_timeout
-from tests.servers import environment
 
 
 class StoppedClock(Clock):
@@ -45,7 +44,7 @@ def test_modules_of_an_app_are_not_taken_for_ours(tmp_path: Path, program: str) 
     """An application may have its own `cluster.py`, and run with `PYTHONPATH=.`."""
     for name in ("node", "cluster", "sentinel", "bench"):
         (tmp_path / f"{name}.py").write_text("raise RuntimeError('a module of the app')\n")
-    ours = environment()
+    ours = dict(os.environ)
     paths = [str(tmp_path), *filter(None, [ours.get("PYTHONPATH")])]
     done = subprocess.run(
         [sys.executable, "-m", "sentrio", program, "--help"],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -13,7 +14,6 @@ from click.testing import CliRunner
 from sentrio import command_line
 from sentrio.help import Command
 from tests.pages import list_commands
-from tests.servers import environment
 
 COMMANDS = list_commands()
 every_command = pytest.mark.parametrize("name", COMMANDS)
@@ -70,7 +70,7 @@ def test_completion_imports_little() -> None:
     done = subprocess.run(
         [sys.executable, "-X", "importtime", "-m", "sentrio"],
         env={
-            **environment(),
+            **os.environ,
             "_SENTRIO_COMPLETE": "bash_complete",
             "COMP_WORDS": "sentrio cluster reshard 7000 --sl",
             "COMP_CWORD": "4",

@@ -8,7 +8,6 @@ import sys
 import pytest
 
 from sentrio.testing import scale_timeout
-from tests.servers import environment
 
 # Remove everything that only Linux has. Libraries are loaded first, since they handle its absence.
 PROGRAM = """
@@ -51,7 +50,6 @@ def test_every_module_can_be_imported_on_macos() -> None:
         capture_output=True,
         text=True,
         check=False,
-        env=environment(),
         timeout=scale_timeout(120),
     )
     assert result.returncode == 0, result.stderr

@@ -14,9 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import scale_timeout, wait_until
 from tests.installation import ROOT
-from tests.replicas import wait_until
 
 UV = """#!/bin/sh
 for last; do :; done

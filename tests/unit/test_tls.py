@@ -18,10 +18,9 @@ from sentrio.node.protocol.resp import encode_request
 from sentrio.node.system import tls
 from sentrio.node.system.tls_wire import TlsWire
 from sentrio.node.system.wire import Wire, open_wire
-from sentrio.testing import scale_timeout
+from sentrio.testing import free_port, scale_timeout
 from tests.certificates import Certificates
 from tests.served import serving
-from tests.servers import free_port
 
 
 async def test_slow_handshakes_are_ended(tmp_path: Path) -> None:

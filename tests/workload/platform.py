@@ -51,7 +51,7 @@ class Process(Protocol):
         """Return its file system and its folder there, which has ``CONFIG_FILE``."""
         ...
 
-    def start(self) -> None:
+    def start(self) -> object:
         """Start the process, without waiting for it."""
         ...
 

@@ -12,10 +12,9 @@ import trio
 from sentrio.node.engine.component import find_component
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server.server import Server
-from sentrio.testing import scale_timeout
+from sentrio.testing import free_port, scale_timeout
 from tests.inprocess import LocalClient
 from tests.served import serving
-from tests.servers import free_port
 from tests.wire import OK
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
@@ -16,7 +17,6 @@ from sentrio.node.telemetry.telemetry import Telemetry
 from tests.inprocess import LocalServer
 from tests.installation import ROOT
 from tests.scraping import Series, parse
-from tests.servers import environment
 
 
 async def scrape(local: LocalServer) -> dict[Series, float]:
@@ -159,6 +159,6 @@ def test_libraries_are_imported_only_where_there_is_a_port() -> None:
         "import sys; from tests.inprocess import LocalServer; LocalServer();"
         "sys.exit(sum(name in sys.modules for name in ('h11', 'prometheus_client')))"
     )
-    environ = environment()
+    environ = dict(os.environ)
     environ["PYTHONPATH"] = str(ROOT)
     subprocess.run([sys.executable, "-c", program], env=environ, cwd=ROOT, check=True)

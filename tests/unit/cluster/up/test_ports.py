@@ -11,7 +11,7 @@ import pytest
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.up.ports import claim_ports, find_listener, find_ports, is_free
-from tests.local_clusters import free_ports
+from sentrio.testing import free_port_range
 
 HOST = "127.0.0.1"
 linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
@@ -19,7 +19,7 @@ linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 @pytest.fixture
 def ports() -> list[int]:
-    first = free_ports(3)
+    first = free_port_range(3)
     return [first, first + 1, first + 2]
 
 
@@ -49,7 +49,7 @@ def test_a_port_in_use_is_refused_with_free_ones_instead(ports: list[int], taken
 @linux
 def test_the_program_that_uses_a_port_is_named(taken: int) -> None:
     assert find_listener(taken).endswith(f"(process {os.getpid()})")
-    assert find_listener(free_ports(1)) == ""
+    assert find_listener(free_port_range(1)) == ""
 
 
 @linux

@@ -1,0 +1,76 @@
+"""The process of a sentinel, ours or Redis's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from sentrio.node.client.codec import parse_pairs
+from sentrio.testing.process import ServerProcess
+from sentrio.testing.programs import SENTINEL, Command
+from sentrio.testing.waiting import TIMEOUT
+
+
+class SentinelProcess(ServerProcess):
+    """A sentinel with its configuration file, ``file``. See :class:`ServerProcess`.
+
+    ``statements`` are lines of the file, without the word `sentinel`. ``periods`` are set by
+    SENTINEL DEBUG after each start, in milliseconds: ``{"ping-period": 100}``.
+
+    ```python
+    with SentinelProcess(statements=[f"monitor shop 127.0.0.1 {master.port} 1"]) as sentinel:
+        assert sentinel.master_port("shop") == master.port
+    ```
+    """
+
+    def __init__(
+        self,
+        command: Command = SENTINEL,
+        statements: Iterable[str] = (),
+        *directives: str,
+        name: str = "sentinel",
+        parent_folder: Path | None = None,
+    ) -> None:
+        super().__init__(command, *directives, name=name, parent_folder=parent_folder)
+        self.file = self.configure()
+        self.periods: Mapping[str, int] = {}
+        self.add_statements(*statements)
+
+    def add_statements(self, *statements: str) -> None:
+        """Append lines to the file, each after the word `sentinel`."""
+        self.configure(*(f"sentinel {statement}" for statement in statements))
+
+    def _announce(self) -> None:
+        self.add_statements(f"announce-ip {self.ip}", f"announce-port {self.port}")
+
+    def wait_until_ready(self, timeout: float = TIMEOUT) -> None:
+        """Wait until the sentinel answers, and set its periods. Raises StartFailed."""
+        super().wait_until_ready(timeout)
+        for name, milliseconds in self.periods.items():
+            self.call("SENTINEL", "DEBUG", name, milliseconds)
+
+    def master_port(self, service: str) -> int:
+        """Return the port of the master that this sentinel tells its clients."""
+        return int(self.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service)[1])
+
+    def describe_master(self, service: str) -> dict[str, str]:
+        """Return the fields of SENTINEL MASTER."""
+        return parse_pairs(self.call("SENTINEL", "MASTER", service))
+
+    def describe_shards(self, service: str) -> dict[str, dict[str, Any]]:
+        """Return the fields of each shard in SENTINEL CLUSTER, by the shard's name.
+
+        `master` has the fields of a node, and `replicas` is a list of such.
+        """
+        return parse_shards(self.call("SENTINEL", "CLUSTER", service))
+
+
+def parse_shards(reply: object) -> dict[str, dict[str, Any]]:
+    """Parse the reply to SENTINEL CLUSTER (see `describe_shards`). Raises ErrorReply."""
+    shards = {}
+    for shard in map(parse_pairs, parse_pairs(reply)["shards"]):
+        shard["master"] = parse_pairs(shard["master"])
+        shard["replicas"] = [parse_pairs(replica) for replica in shard["replicas"]]
+        shards[shard["name"]] = shard
+    return shards
