@@ -16,9 +16,11 @@ If there is a compiler and the build fails, so does the installation.
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 import sysconfig
+from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from multiprocessing import get_context
 from pathlib import Path
@@ -151,6 +153,7 @@ FAST = [*COMMON, "-O2"]
 FAST_GCC = [*FAST, "-fno-tree-pre", "-fno-gcse"]
 QUICK = [*COMMON, "-Og"]
 LIBRARY = "sentrio__mypyc"
+NATIVE = Path("sentrio/node/native")
 # Says why nothing was compiled, in the installed package.
 REASON = "sentrio/node/system/uncompiled.txt"
 
@@ -211,6 +214,14 @@ def join_shims(sources: list[str]) -> str:
     return str(path)
 
 
+def write_includes(name: str, sources: Iterable[Path]) -> str:
+    """Write a C file that only includes these, and return its path."""
+    path = Path(f"build/{name}.c")
+    path.parent.mkdir(exist_ok=True)
+    path.write_text("".join(f'#include "{source.absolute()}"\n' for source in sources))
+    return str(path)
+
+
 def bundle(sources: list[str], name: str) -> list[str]:
     """Write C files that include these, and return their paths.
 
@@ -221,38 +232,43 @@ def bundle(sources: list[str], name: str) -> list[str]:
     bundles: list[list[str]] = [[] for _ in range(4 * (os.cpu_count() or 1))]
     for source in sorted(sources, key=sizes.__getitem__, reverse=True):
         min(bundles, key=lambda held: sum(map(sizes.__getitem__, held))).append(source)
-    paths = []
-    for number, included in enumerate(filter(None, bundles)):
-        path = Path(f"build/{name}_{number}.c")
-        path.write_text("".join(f'#include "{Path(each).absolute()}"\n' for each in included))
-        paths.append(str(path))
-    return paths
+    return [
+        write_includes(f"{name}_{number}", map(Path, included))
+        for number, included in enumerate(filter(None, bundles))
+    ]
+
+
+def find_units(source: Path) -> list[Path]:
+    """Return a C file and those whose headers it includes, directly or indirectly."""
+    files = [source]
+    for path in files:  # grows meanwhile
+        for name in re.findall(r'^#include "(.+)"', path.read_text(), re.MULTILINE):
+            unit = (NATIVE / name, (NATIVE / name).with_suffix(".c"))
+            files += [each for each in unit if each.exists() and each not in files]
+    return [path for path in files if path.suffix == ".c"]
 
 
 def own_extensions() -> list[Extension]:
-    """Return the extensions that are written in C."""
-    scripting = sorted(map(str, Path("sentrio/node/native/lua").glob("*.c")))
-    headers = sorted(map(str, Path("sentrio/node").glob("*/*.h")))
-    table = Extension(
-        "sentrio.node.native.key_table",
-        ["sentrio/node/native/key_table.c"],
-        depends=headers,
-    )
-    values = [
+    """Return the extensions that are written in C: one for each C file at the top of NATIVE.
+
+    Each is compiled as a single translation unit. So calls between its units are inlined without
+    link-time optimization, which not every toolchain has, and Python.h is parsed only once.
+    """
+    options = [
+        "-fvisibility=hidden",
+        "-ffp-contract=off",  # Distances must equal those of geohash.py on every processor.
+    ]
+    if "-UNDEBUG" not in os.environ.get("CFLAGS", ""):
+        options.append("-DNDEBUG")  # Python's own flags may lack it, and CFLAGS replaces them.
+    return [
         Extension(
-            f"sentrio.node.native.{name}",
-            [f"sentrio/node/native/{name}.c"],
-            # Distances must be equal to those of geohash.py on every processor.
-            extra_compile_args=["-ffp-contract=off"],
-            depends=headers,
+            f"sentrio.node.native.{source.stem}",
+            [write_includes(f"native_{source.stem}", find_units(source))],
+            include_dirs=[str(NATIVE)],
+            extra_compile_args=options,
         )
-        for name in ("bits", "containers")
+        for source in sorted(NATIVE.glob("*.c"))
     ]
-    others = [
-        Extension(f"sentrio.node.native.{name}", [f"sentrio/node/native/{name}.c"])
-        for name in ("scanner", "arenas", "sockets")
-    ]
-    return [table, *values, Extension("sentrio.node.native.lua_libraries", scripting), *others]
 
 
 class CoreDistribution(Distribution):
@@ -268,6 +284,7 @@ class ParallelBuild(build_ext):
     def finalize_options(self) -> None:
         super().finalize_options()
         self.parallel = os.cpu_count()
+        self.force = True  # setuptools cannot see which files the sources include.
 
     def build_extension(self, ext: Extension) -> None:
         """Compile the files of the core in bundles, and the others separately."""

@@ -1,76 +1,83 @@
-/* Puts the data into huge pages, where Linux offers them. With ten million keys, a fork then takes
-   5 ms instead of 14.
+/* The extension `arenas`: puts Python's objects into huge pages, where Linux offers them. With ten
+   million keys, a fork then takes 5 ms instead of 14.
 
-   Python's allocator gets its memory in arenas. After the first FEW of them, so that small servers
-   remain small, they come from one range of addresses, which the system fills with huge pages. */
+   Python's allocator gets its memory in arenas. The first few come from the default allocator, so
+   that small servers stay small. The others come from one reserved range:
 
-#define PY_SSIZE_T_CLEAN
-#include <Python.h>
+       | huge page 0     | huge page 1     | ... | not committed yet ...
+       | arena | arena   | arena | free    |     ^ arenas_page_count */
 
-#include "pages.h"
+#include "base/platform.h"
 
-#define RANGE ((size_t)1 << 40)
-#define FEW ((size_t)16 << 20) /* bytes */
+#include "base/huge_pages.h"
+#include "base/pyutil.h"
 
-#ifdef HAS_HUGE_PAGES
+#ifdef HUGE_PAGES_SUPPORTED
 
-#define MOST_PARTS 8 /* arenas in a huge page */
+#define ARENAS_RANGE_BYTES ((size_t)1 << 40)
+#define ARENAS_MAX_DEFAULT_BYTES ((size_t)16 << 20)
+#define ARENAS_MAX_PER_PAGE 8 /* the bits of a mask */
 
-static PyObjectArenaAllocator before;
-static size_t size_before; /* of the arenas from elsewhere */
-static size_t arena_size;
+static PyObjectArenaAllocator arenas_default;
+static size_t arenas_default_bytes; /* currently allocated from it */
 
-static char *begin;
-static size_t pages; /* of the range that were used at some time */
-/* For each of them, a bit for each arena that is free. */
-static unsigned char spare[RANGE / HUGE];
-static size_t lowest; /* no page below this one has a free arena */
+static char *arenas_range;
+static size_t arenas_size;       /* of each arena in the range; 0 before the first one */
+static size_t arenas_page_count; /* committed so far */
+static size_t arenas_first_free; /* No page before this one has a free arena. */
+/* For each page, a bit for each free arena. */
+static unsigned char arenas_free_masks[ARENAS_RANGE_BYTES / HUGE_PAGE_BYTES];
 
+/* Return the mask of a page that is entirely free. */
 static unsigned char
-all_parts(void)
+arenas_all_free(void)
 {
-    return (unsigned char)((1u << HUGE / arena_size) - 1);
+    return (unsigned char)((1u << HUGE_PAGE_BYTES / arenas_size) - 1);
 }
 
 /* Return the first free arena, so that one huge page is filled before the next is touched. */
 static void *
-allocate(void *context, size_t size)
+arenas_alloc(void *Py_UNUSED(context), size_t size)
 {
-    if (size_before < FEW || (arena_size && size != arena_size) || HUGE % size
-        || HUGE / size > MOST_PARTS) {
-        void *arena = before.alloc(before.ctx, size);
-        size_before += arena == NULL ? 0 : size;
+    if (arenas_default_bytes < ARENAS_MAX_DEFAULT_BYTES || (arenas_size && size != arenas_size)
+        || HUGE_PAGE_BYTES % size || HUGE_PAGE_BYTES / size > ARENAS_MAX_PER_PAGE) {
+        void *arena = arenas_default.alloc(arenas_default.ctx, size);
+        arenas_default_bytes += arena == NULL ? 0 : size;
         return arena;
     }
-    arena_size = size;
-    while (lowest < pages && !spare[lowest])
-        lowest++;
-    char *page = begin + lowest * HUGE;
-    if (lowest == pages) {
-        if (pages == RANGE / HUGE || !commit_range(page, HUGE))
-            return before.alloc(before.ctx, size);
-        spare[pages++] = all_parts();
+    arenas_size = size;
+    while (arenas_first_free < arenas_page_count && !arenas_free_masks[arenas_first_free])
+        arenas_first_free++;
+    char *page = arenas_range + arenas_first_free * HUGE_PAGE_BYTES;
+    if (arenas_first_free == arenas_page_count) {
+        if (arenas_page_count == ARENAS_RANGE_BYTES / HUGE_PAGE_BYTES
+            || !huge_pages_commit(page, HUGE_PAGE_BYTES))
+            return arenas_default.alloc(arenas_default.ctx, size);
+        arenas_free_masks[arenas_page_count++] = arenas_all_free();
     }
-    int part = __builtin_ctz(spare[lowest]);
-    spare[lowest] &= ~(1u << part);
-    return page + part * size;
+    assert(arenas_free_masks[arenas_first_free] != 0);
+    int index = __builtin_ctz(arenas_free_masks[arenas_first_free]);
+    arenas_free_masks[arenas_first_free] &= ~(1u << index);
+    return page + index * size;
 }
 
 static void
-release(void *context, void *arena, size_t size)
+arenas_free(void *Py_UNUSED(context), void *arena, size_t size)
 {
-    size_t offset = (uintptr_t)arena - (uintptr_t)begin, page = offset / HUGE;
-    if (page >= pages) {
-        size_before -= Py_MIN(size, size_before); /* Some are older than the range. */
-        before.free(before.ctx, arena, size);
+    size_t offset = (uintptr_t)arena - (uintptr_t)arenas_range, page = offset / HUGE_PAGE_BYTES;
+    if (page >= arenas_page_count) {
+        arenas_default_bytes -= Py_MIN(size, arenas_default_bytes); /* Some were never counted. */
+        arenas_default.free(arenas_default.ctx, arena, size);
         return;
     }
-    spare[page] |= 1u << offset % HUGE / size;
-    lowest = Py_MIN(lowest, page);
-    /* A huge page that is freed in parts leaves a table of small pages, with which it would be
-       filled again. Since 6.14, Linux drops the table if it is told to free the whole. */
-    if (spare[page] == all_parts())
-        madvise(begin + page * HUGE, HUGE, MADV_DONTNEED);
+    assert(size == arenas_size
+           && !(arenas_free_masks[page] & 1u << offset % HUGE_PAGE_BYTES / size));
+    arenas_free_masks[page] |= 1u << offset % HUGE_PAGE_BYTES / size;
+    arenas_first_free = Py_MIN(arenas_first_free, page);
+    /* Freeing a huge page in parts leaves a table of small pages, which would be used to fill it
+       again. Since 6.14, Linux drops that table if the whole page is freed at once. */
+    if (arenas_free_masks[page] == arenas_all_free())
+        madvise(arenas_range + page * HUGE_PAGE_BYTES, HUGE_PAGE_BYTES, MADV_DONTNEED);
     else
         madvise(arena, size, MADV_DONTNEED);
 }
@@ -78,16 +85,16 @@ release(void *context, void *arena, size_t size)
 #endif
 
 static PyObject *
-use_huge_pages(PyObject *module, PyObject *nothing)
+arenas_use_huge_pages(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(ignored))
 {
-#ifdef HAS_HUGE_PAGES
-    if (begin != NULL)
+#ifdef HUGE_PAGES_SUPPORTED
+    if (arenas_range != NULL)
         Py_RETURN_TRUE;
-    begin = reserve_range(RANGE);
-    if (begin == NULL)
+    arenas_range = huge_pages_reserve(ARENAS_RANGE_BYTES);
+    if (arenas_range == NULL)
         Py_RETURN_FALSE;
-    PyObject_GetArenaAllocator(&before);
-    PyObjectArenaAllocator ours = {NULL, allocate, release};
+    PyObject_GetArenaAllocator(&arenas_default);
+    PyObjectArenaAllocator ours = {NULL, arenas_alloc, arenas_free};
     PyObject_SetArenaAllocator(&ours);
     Py_RETURN_TRUE;
 #else
@@ -95,20 +102,20 @@ use_huge_pages(PyObject *module, PyObject *nothing)
 #endif
 }
 
-static PyMethodDef functions[] = {
-    {"use_huge_pages", use_huge_pages, METH_NOARGS, NULL},
-    {NULL, NULL, 0, NULL},
+static PyMethodDef module_functions[] = {
+    PY_METHOD("use_huge_pages", arenas_use_huge_pages, METH_NOARGS),
+    {0},
 };
 
-static struct PyModuleDef definition = {
+static PyModuleDef module_definition = {
     PyModuleDef_HEAD_INIT,
     .m_name = "sentrio.node.native.arenas",
     .m_size = -1,
-    .m_methods = functions,
+    .m_methods = module_functions,
 };
 
 PyMODINIT_FUNC
 PyInit_arenas(void)
 {
-    return PyModule_Create(&definition);
+    return PyModule_Create(&module_definition);
 }

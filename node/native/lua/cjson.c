@@ -1,30 +1,36 @@
-/* The library `cjson`: JSON, with the results, options and errors of lua-cjson 2.1 in Redis. */
+#include "lua/cjson.h"
 
-#include "buffer.h"
-
-#include <limits.h>
-#include <math.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <strings.h>
+
+#include "base/number.h"
+#include "lua/machine.h"
+#include "lua/strbuf.h"
 
 /* What scripts can set. Each table that cjson.new() returns has options of its own. */
 typedef struct {
     int sparse_convert; /* Encode sparse arrays as objects instead of refusing them. */
-    int sparse_ratio;   /* An array is sparse if it has so many times more places than elements, */
-    int sparse_safe;    /* and more places than this. */
+    int sparse_ratio;   /* An array is sparse if it has so many times more slots than elements, */
+    int sparse_safe;    /* and more slots than this. */
     int encode_depth;
     int decode_depth;
     int encode_invalid; /* NaN and infinity: 0 refuses them, 1 writes them, 2 writes null. */
     int decode_invalid; /* Accept NaN, infinity, hexadecimal numbers and leading zeros. */
     int keep_buffer;    /* Has no effect. */
     int precision;      /* Significant digits of encoded numbers. */
-} Options;
+} CjsonOptions;
 
-static const Options standard = {0, 2, 10, 1000, 1000, 0, 1, 1, 14};
+static const CjsonOptions cjson_defaults = {
+    .sparse_ratio = 2,
+    .sparse_safe = 10,
+    .encode_depth = 1000,
+    .decode_depth = 1000,
+    .decode_invalid = 1,
+    .keep_buffer = 1,
+    .precision = 14,
+};
 
-static Options *
-get_options(lua_State *L)
+static CjsonOptions *
+cjson_get_options(lua_State *L)
 {
     return lua_touserdata(L, lua_upvalueindex(2));
 }
@@ -32,15 +38,15 @@ get_options(lua_State *L)
 /* Encoding. */
 
 static void
-encode_string(Buffer *buffer, const char *text, size_t length)
+cjson_encode_string(Strbuf *buffer, const char *text, size_t length)
 {
-    buffer_add_byte(buffer, '"');
+    strbuf_add_byte(buffer, '"');
     size_t copied = 0;
     for (size_t i = 0; i < length; i++) {
         unsigned char c = (unsigned char)text[i];
         if (c >= ' ' && c != '"' && c != '\\' && c != '/' && c != 127)
             continue;
-        buffer_add(buffer, text + copied, i - copied);
+        strbuf_add(buffer, text + copied, i - copied);
         copied = i + 1;
         char escape[7] = {'\\', (char)c, 0};
         switch (c) {
@@ -66,14 +72,14 @@ encode_string(Buffer *buffer, const char *text, size_t length)
         default:
             snprintf(escape, sizeof escape, "\\u%04x", c);
         }
-        buffer_add(buffer, escape, strlen(escape));
+        strbuf_add(buffer, escape, strlen(escape));
     }
-    buffer_add(buffer, text + copied, length - copied);
-    buffer_add_byte(buffer, '"');
+    strbuf_add(buffer, text + copied, length - copied);
+    strbuf_add_byte(buffer, '"');
 }
 
 static void
-encode_number(Buffer *buffer, const Options *options, double number)
+cjson_encode_number(Strbuf *buffer, const CjsonOptions *options, double number)
 {
     char text[40];
     int length;
@@ -84,30 +90,25 @@ encode_number(Buffer *buffer, const Options *options, double number)
                            : isnan(number)              ? "nan"
                            : number < 0                 ? "-inf"
                                                         : "inf";
-        buffer_add(buffer, word, strlen(word));
+        strbuf_add(buffer, word, strlen(word));
         return;
     }
-    /* "%.14g" writes an integer of up to 14 digits as it is. This loop is many times faster. */
+    /* "%.14g" writes an integer of up to 14 digits as it is. This is many times faster. */
     if (options->precision == 14 && fabs(number) < 1e14 && number == (double)(int64_t)number
         && !(number == 0 && signbit(number))) {
-        uint64_t rest = (uint64_t)fabs(number);
-        char *end = text + sizeof text, *start = end;
-        do
-            *--start = (char)('0' + rest % 10);
-        while (rest /= 10);
-        if (number < 0)
-            *--start = '-';
-        buffer_add(buffer, start, (size_t)(end - start));
+        unsigned char digits[NUMBER_MAX_INT_BYTES];
+        strbuf_add(buffer, digits, number_write_int(digits, (int64_t)number) - digits);
         return;
     }
     length = snprintf(text, sizeof text, "%.*g", options->precision, number);
-    buffer_add(buffer, text, (size_t)length);
+    strbuf_add(buffer, text, (size_t)length);
 }
 
 /* Return the length of the array on top of the stack, or 0 for a table that becomes an object. */
 static int
-measure_array(lua_State *L, const Options *options)
+cjson_measure_array(lua_State *L, const CjsonOptions *options)
 {
+    assert(lua_type(L, -1) == LUA_TTABLE);
     int last = 0, count = 0;
     lua_pushnil(L);
     while (lua_next(L, -2)) {
@@ -116,7 +117,7 @@ measure_array(lua_State *L, const Options *options)
             lua_pop(L, 2);
             return 0;
         }
-        /* Redis gets the smallest int from a conversion that does not fit. */
+        /* In Redis, a conversion that overflows yields the smallest int. */
         if (key > last)
             last = key <= INT_MAX ? (int)key : INT_MIN;
         count++;
@@ -133,7 +134,7 @@ measure_array(lua_State *L, const Options *options)
 
 /* Add the value on top of the stack, and leave it there. It is in `depth` tables. */
 static void
-encode_value(Buffer *buffer, const Options *options, int depth)
+cjson_encode_value(Strbuf *buffer, const CjsonOptions *options, int depth)
 {
     lua_State *L = buffer->L;
     size_t length;
@@ -142,16 +143,16 @@ encode_value(Buffer *buffer, const Options *options, int depth)
     switch (type) {
     case LUA_TSTRING:
         text = lua_tolstring(L, -1, &length);
-        encode_string(buffer, text, length);
+        cjson_encode_string(buffer, text, length);
         return;
     case LUA_TNUMBER:
-        encode_number(buffer, options, lua_tonumber(L, -1));
+        cjson_encode_number(buffer, options, lua_tonumber(L, -1));
         return;
     case LUA_TBOOLEAN:
         if (lua_toboolean(L, -1))
-            buffer_add(buffer, "true", 4);
+            strbuf_add(buffer, "true", 4);
         else
-            buffer_add(buffer, "false", 5);
+            strbuf_add(buffer, "false", 5);
         return;
     case LUA_TTABLE:
         break;
@@ -160,49 +161,49 @@ encode_value(Buffer *buffer, const Options *options, int depth)
             luaL_error(L, "Cannot serialise %s: type not supported", lua_typename(L, type));
         /* fall through */
     case LUA_TNIL:
-        buffer_add(buffer, "null", 4);
+        strbuf_add(buffer, "null", 4);
         return;
     default:
         luaL_error(L, "Cannot serialise %s: type not supported", lua_typename(L, type));
     }
     depth++;
-    if (depth > options->encode_depth || !lua_checkstack(L, 3) || !has_c_stack(0))
+    if (depth > options->encode_depth || !lua_checkstack(L, 3) || !machine_has_c_stack(0))
         luaL_error(L, "Cannot serialise, excessive nesting (%d)", depth);
-    int elements = measure_array(L, options);
+    int elements = cjson_measure_array(L, options);
     if (elements > 0) {
         for (int i = 1; i <= elements; i++) {
-            buffer_add_byte(buffer, i == 1 ? '[' : ',');
+            strbuf_add_byte(buffer, i == 1 ? '[' : ',');
             lua_rawgeti(L, -1, i);
-            encode_value(buffer, options, depth);
+            cjson_encode_value(buffer, options, depth);
             lua_pop(L, 1);
         }
-        buffer_add_byte(buffer, ']');
+        strbuf_add_byte(buffer, ']');
         return;
     }
-    buffer_add_byte(buffer, '{');
+    strbuf_add_byte(buffer, '{');
     lua_pushnil(L);
     for (int i = 0; lua_next(L, -2); i++) {
         if (i > 0)
-            buffer_add_byte(buffer, ',');
+            strbuf_add_byte(buffer, ',');
         switch (lua_type(L, -2)) {
         case LUA_TNUMBER:
-            buffer_add_byte(buffer, '"');
-            encode_number(buffer, options, lua_tonumber(L, -2));
-            buffer_add_byte(buffer, '"');
+            strbuf_add_byte(buffer, '"');
+            cjson_encode_number(buffer, options, lua_tonumber(L, -2));
+            strbuf_add_byte(buffer, '"');
             break;
         case LUA_TSTRING:
             text = lua_tolstring(L, -2, &length);
-            encode_string(buffer, text, length);
+            cjson_encode_string(buffer, text, length);
             break;
         default:
             luaL_error(L, "Cannot serialise %s: table key must be a number or string",
                        lua_typename(L, lua_type(L, -2)));
         }
-        buffer_add_byte(buffer, ':');
-        encode_value(buffer, options, depth);
+        strbuf_add_byte(buffer, ':');
+        cjson_encode_value(buffer, options, depth);
         lua_pop(L, 1);
     }
-    buffer_add_byte(buffer, '}');
+    strbuf_add_byte(buffer, '}');
 }
 
 static int
@@ -210,64 +211,64 @@ cjson_encode(lua_State *L)
 {
     if (lua_gettop(L) != 1)
         return luaL_argerror(L, 1, "expected 1 argument");
-    Buffer buffer;
-    buffer_open(&buffer, L);
-    encode_value(&buffer, get_options(L), 0);
-    buffer_push(&buffer);
+    Strbuf buffer;
+    strbuf_open(&buffer, L);
+    cjson_encode_value(&buffer, cjson_get_options(L), 0);
+    strbuf_push(&buffer);
     return 1;
 }
 
 /* Decoding. */
 
 typedef enum {
-    OBJECT_START,
-    OBJECT_END,
-    ARRAY_START,
-    ARRAY_END,
-    STRING,
-    NUMBER,
-    BOOLEAN,
-    NOTHING, /* null */
-    COLON,
-    COMMA,
-    END,
-    INVALID,
-} Kind;
+    CJSON_OBJECT_START,
+    CJSON_OBJECT_END,
+    CJSON_ARRAY_START,
+    CJSON_ARRAY_END,
+    CJSON_STRING,
+    CJSON_NUMBER,
+    CJSON_BOOLEAN,
+    CJSON_NULL, /* null */
+    CJSON_COLON,
+    CJSON_COMMA,
+    CJSON_END,
+    CJSON_INVALID,
+} CjsonTokenKind;
 
-static const char *const kind_names[] = {
+static const char *const cjson_token_names[] = {
     "T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END", "T_STRING", "T_NUMBER",
     "T_BOOLEAN",   "T_NULL",    "T_COLON",     "T_COMMA",   "T_END",
 };
 
 typedef struct {
-    Kind kind;
+    CjsonTokenKind kind;
     size_t position;
     const char *text; /* A string's bytes until the next token, or why the token is invalid. */
     size_t length;
     double number; /* Also 1 for true and 0 for false. */
-} Token;
+} CjsonToken;
 
 /* The text ends with a zero byte, as all strings of Lua do, and a zero byte inside ends it, too. */
 typedef struct {
     lua_State *L;
-    const Options *options;
+    const CjsonOptions *options;
     const char *text;
     const char *next;
     int depth;
-    Buffer unescaped;
-} Reader;
+    Strbuf unescaped;
+} CjsonReader;
 
 static void
-mark_invalid(Reader *reader, Token *token, const char *at, const char *reason)
+cjson_mark_invalid(CjsonReader *reader, CjsonToken *token, const char *at, const char *reason)
 {
-    token->kind = INVALID;
+    token->kind = CJSON_INVALID;
     token->position = (size_t)(at - reader->text);
     token->text = reason;
 }
 
 /* Return the value of four hexadecimal digits, or -1. */
 static int
-read_hex(const char *digits)
+cjson_read_hex(const char *digits)
 {
     int value = 0;
     for (int i = 0; i < 4; i++) {
@@ -285,78 +286,80 @@ read_hex(const char *digits)
 
 /* Add the character of a \u escape as UTF-8. Return what follows, or NULL if it is invalid. */
 static const char *
-read_unicode(Buffer *buffer, const char *escape)
+cjson_read_unicode(Strbuf *buffer, const char *escape)
 {
-    int code = read_hex(escape + 2);
+    assert(escape[0] == '\\' && escape[1] == 'u');
+    int code = cjson_read_hex(escape + 2);
     if (code < 0)
         return NULL;
     escape += 6;
     if ((code & 0xf800) == 0xd800) { /* The first half of a pair, or a second half alone. */
         if (code >= 0xdc00 || escape[0] != '\\' || escape[1] != 'u')
             return NULL;
-        int second = read_hex(escape + 2);
+        int second = cjson_read_hex(escape + 2);
         if (second < 0 || (second & 0xfc00) != 0xdc00)
             return NULL;
         code = 0x10000 + ((code & 0x3ff) << 10) + (second & 0x3ff);
         escape += 6;
     }
     if (code < 0x80) {
-        buffer_add_byte(buffer, (char)code);
+        strbuf_add_byte(buffer, (char)code);
     } else if (code < 0x800) {
-        buffer_add_byte(buffer, (char)(0xc0 | code >> 6));
-        buffer_add_byte(buffer, (char)(0x80 | (code & 0x3f)));
+        strbuf_add_byte(buffer, (char)(0xc0 | code >> 6));
+        strbuf_add_byte(buffer, (char)(0x80 | (code & 0x3f)));
     } else if (code < 0x10000) {
-        buffer_add_byte(buffer, (char)(0xe0 | code >> 12));
-        buffer_add_byte(buffer, (char)(0x80 | (code >> 6 & 0x3f)));
-        buffer_add_byte(buffer, (char)(0x80 | (code & 0x3f)));
+        strbuf_add_byte(buffer, (char)(0xe0 | code >> 12));
+        strbuf_add_byte(buffer, (char)(0x80 | (code >> 6 & 0x3f)));
+        strbuf_add_byte(buffer, (char)(0x80 | (code & 0x3f)));
     } else {
-        buffer_add_byte(buffer, (char)(0xf0 | code >> 18));
-        buffer_add_byte(buffer, (char)(0x80 | (code >> 12 & 0x3f)));
-        buffer_add_byte(buffer, (char)(0x80 | (code >> 6 & 0x3f)));
-        buffer_add_byte(buffer, (char)(0x80 | (code & 0x3f)));
+        strbuf_add_byte(buffer, (char)(0xf0 | code >> 18));
+        strbuf_add_byte(buffer, (char)(0x80 | (code >> 12 & 0x3f)));
+        strbuf_add_byte(buffer, (char)(0x80 | (code >> 6 & 0x3f)));
+        strbuf_add_byte(buffer, (char)(0x80 | (code & 0x3f)));
     }
     return escape;
 }
 
 static void
-read_string(Reader *reader, Token *token)
+cjson_read_string(CjsonReader *reader, CjsonToken *token)
 {
-    Buffer *buffer = &reader->unescaped;
+    Strbuf *buffer = &reader->unescaped;
+    assert(*reader->next == '"');
     const char *start = reader->next + 1, *at = start;
     buffer->length = 0;
     while (*at != '"') {
         if (*at == 0) {
-            mark_invalid(reader, token, at, "unexpected end of string");
+            cjson_mark_invalid(reader, token, at, "unexpected end of string");
             return;
         }
         if (*at != '\\') {
             at++;
             continue;
         }
-        buffer_add(buffer, start, (size_t)(at - start));
+        strbuf_add(buffer, start, (size_t)(at - start));
         if (at[1] == 'u') {
-            start = read_unicode(buffer, at);
+            start = cjson_read_unicode(buffer, at);
             if (start == NULL) {
-                mark_invalid(reader, token, at, "invalid unicode escape code");
+                cjson_mark_invalid(reader, token, at, "invalid unicode escape code");
                 return;
             }
         } else {
             static const char escapes[] = "\"\\/bfnrt", characters[] = "\"\\/\b\f\n\r\t";
             const char *found = at[1] == 0 ? NULL : strchr(escapes, at[1]);
             if (found == NULL) {
-                mark_invalid(reader, token, at, "invalid escape code");
+                cjson_mark_invalid(reader, token, at, "invalid escape code");
                 return;
             }
-            buffer_add_byte(buffer, characters[found - escapes]);
+            strbuf_add_byte(buffer, characters[found - escapes]);
             start = at + 2;
         }
         at = start;
     }
-    token->kind = STRING;
+    token->kind = CJSON_STRING;
     token->text = start;
     token->length = (size_t)(at - start);
     if (buffer->length > 0) {
-        buffer_add(buffer, start, (size_t)(at - start));
+        strbuf_add(buffer, start, (size_t)(at - start));
         token->text = buffer->data;
         token->length = buffer->length;
     }
@@ -364,25 +367,25 @@ read_string(Reader *reader, Token *token)
 }
 
 static int
-is_digit(char c)
+cjson_is_digit(char c)
 {
     return c >= '0' && c <= '9';
 }
 
 static void
-read_number(Reader *reader, Token *token)
+cjson_read_number(CjsonReader *reader, CjsonToken *token)
 {
     const char *at = reader->next, *digits = at + (*at == '-'), *end = digits;
     int64_t value = 0;
     if (!reader->options->decode_invalid) {
-        int has_zero = *digits == '0' && (is_digit(digits[1]) || (digits[1] | 32) == 'x');
-        if (has_zero || !(is_digit(*digits) || *digits == '.')) {
-            mark_invalid(reader, token, at, "invalid number");
+        int has_zero = *digits == '0' && (cjson_is_digit(digits[1]) || (digits[1] | 32) == 'x');
+        if (has_zero || !(cjson_is_digit(*digits) || *digits == '.')) {
+            cjson_mark_invalid(reader, token, at, "invalid number");
             return;
         }
     }
-    token->kind = NUMBER;
-    while (is_digit(*end) && end - digits < 16)
+    token->kind = CJSON_NUMBER;
+    while (cjson_is_digit(*end) && end - digits < 16)
         value = value * 10 + (*end++ - '0');
     /* Most numbers are short integers; -0 is not one. */
     if (value > 0 && end - digits < 16 && *end != '.' && (*end | 32) != 'e' && (*end | 32) != 'x') {
@@ -393,12 +396,13 @@ read_number(Reader *reader, Token *token)
     char *after;
     token->number = strtod(at, &after);
     if (after == at)
-        mark_invalid(reader, token, at, "invalid number");
+        cjson_mark_invalid(reader, token, at, "invalid number");
     reader->next = after;
 }
 
 static int
-read_word(Reader *reader, Token *token, const char *word, Kind kind, double number)
+cjson_read_word(CjsonReader *reader, CjsonToken *token, const char *word, CjsonTokenKind kind,
+                double number)
 {
     size_t length = strlen(word);
     if (strncmp(reader->next, word, length) != 0)
@@ -410,119 +414,119 @@ read_word(Reader *reader, Token *token, const char *word, Kind kind, double numb
 }
 
 static void
-read_token(Reader *reader, Token *token)
+cjson_read_token(CjsonReader *reader, CjsonToken *token)
 {
     reader->next += strspn(reader->next, " \t\r\n");
     const char *at = reader->next;
     token->position = (size_t)(at - reader->text);
     switch (*at) {
     case '{':
-        token->kind = OBJECT_START;
+        token->kind = CJSON_OBJECT_START;
         break;
     case '}':
-        token->kind = OBJECT_END;
+        token->kind = CJSON_OBJECT_END;
         break;
     case '[':
-        token->kind = ARRAY_START;
+        token->kind = CJSON_ARRAY_START;
         break;
     case ']':
-        token->kind = ARRAY_END;
+        token->kind = CJSON_ARRAY_END;
         break;
     case ':':
-        token->kind = COLON;
+        token->kind = CJSON_COLON;
         break;
     case ',':
-        token->kind = COMMA;
+        token->kind = CJSON_COMMA;
         break;
     case 0:
-        token->kind = END;
+        token->kind = CJSON_END;
         return;
     case '"':
-        read_string(reader, token);
+        cjson_read_string(reader, token);
         return;
     default:
-        if (is_digit(*at) || *at == '-'
+        if (cjson_is_digit(*at) || *at == '-'
             || (reader->options->decode_invalid
                 && (*at == '+' || !strncasecmp(at, "inf", 3) || !strncasecmp(at, "nan", 3)))) {
-            read_number(reader, token);
+            cjson_read_number(reader, token);
             return;
         }
-        if (!read_word(reader, token, "true", BOOLEAN, 1)
-            && !read_word(reader, token, "false", BOOLEAN, 0)
-            && !read_word(reader, token, "null", NOTHING, 0))
-            mark_invalid(reader, token, at, "invalid token");
+        if (!cjson_read_word(reader, token, "true", CJSON_BOOLEAN, 1)
+            && !cjson_read_word(reader, token, "false", CJSON_BOOLEAN, 0)
+            && !cjson_read_word(reader, token, "null", CJSON_NULL, 0))
+            cjson_mark_invalid(reader, token, at, "invalid token");
         return;
     }
     reader->next++;
 }
 
 static void
-refuse_token(Reader *reader, const Token *token, const char *expected)
+cjson_unexpected_token(CjsonReader *reader, const CjsonToken *token, const char *expected)
 {
     luaL_error(reader->L, "Expected %s but found %s at character %d", expected,
-               token->kind == INVALID ? token->text : kind_names[token->kind],
+               token->kind == CJSON_INVALID ? token->text : cjson_token_names[token->kind],
                (int)token->position + 1);
 }
 
 static void
-descend(Reader *reader, int slots)
+cjson_descend(CjsonReader *reader, int slots)
 {
     if (++reader->depth > reader->options->decode_depth || !lua_checkstack(reader->L, slots)
-        || !has_c_stack(0))
+        || !machine_has_c_stack(0))
         luaL_error(reader->L, "Found too many nested data structures (%d) at character %d",
                    reader->depth, (int)(reader->next - reader->text));
 }
 
-static void decode_value(Reader *reader, Token *token);
+static void cjson_decode_value(CjsonReader *reader, CjsonToken *token);
 
 static void
-decode_object(Reader *reader)
+cjson_decode_object(CjsonReader *reader)
 {
     lua_State *L = reader->L;
-    Token token;
-    descend(reader, 3);
+    CjsonToken token;
+    cjson_descend(reader, 3);
     lua_createtable(L, 0, 0);
-    read_token(reader, &token);
-    if (token.kind != OBJECT_END) {
+    cjson_read_token(reader, &token);
+    if (token.kind != CJSON_OBJECT_END) {
         for (;;) {
-            if (token.kind != STRING)
-                refuse_token(reader, &token, "object key string");
+            if (token.kind != CJSON_STRING)
+                cjson_unexpected_token(reader, &token, "object key string");
             lua_pushlstring(L, token.text, token.length);
-            read_token(reader, &token);
-            if (token.kind != COLON)
-                refuse_token(reader, &token, "colon");
-            read_token(reader, &token);
-            decode_value(reader, &token);
+            cjson_read_token(reader, &token);
+            if (token.kind != CJSON_COLON)
+                cjson_unexpected_token(reader, &token, "colon");
+            cjson_read_token(reader, &token);
+            cjson_decode_value(reader, &token);
             lua_rawset(L, -3);
-            read_token(reader, &token);
-            if (token.kind == OBJECT_END)
+            cjson_read_token(reader, &token);
+            if (token.kind == CJSON_OBJECT_END)
                 break;
-            if (token.kind != COMMA)
-                refuse_token(reader, &token, "comma or object end");
-            read_token(reader, &token);
+            if (token.kind != CJSON_COMMA)
+                cjson_unexpected_token(reader, &token, "comma or object end");
+            cjson_read_token(reader, &token);
         }
     }
     reader->depth--;
 }
 
 static void
-decode_array(Reader *reader)
+cjson_decode_array(CjsonReader *reader)
 {
     lua_State *L = reader->L;
-    Token token;
-    descend(reader, 2);
+    CjsonToken token;
+    cjson_descend(reader, 2);
     lua_createtable(L, 0, 0);
-    read_token(reader, &token);
-    if (token.kind != ARRAY_END) {
+    cjson_read_token(reader, &token);
+    if (token.kind != CJSON_ARRAY_END) {
         for (int i = 1;; i++) {
-            decode_value(reader, &token);
+            cjson_decode_value(reader, &token);
             lua_rawseti(L, -2, i);
-            read_token(reader, &token);
-            if (token.kind == ARRAY_END)
+            cjson_read_token(reader, &token);
+            if (token.kind == CJSON_ARRAY_END)
                 break;
-            if (token.kind != COMMA)
-                refuse_token(reader, &token, "comma or array end");
-            read_token(reader, &token);
+            if (token.kind != CJSON_COMMA)
+                cjson_unexpected_token(reader, &token, "comma or array end");
+            cjson_read_token(reader, &token);
         }
     }
     reader->depth--;
@@ -530,29 +534,29 @@ decode_array(Reader *reader)
 
 /* Push the value that begins with the token. */
 static void
-decode_value(Reader *reader, Token *token)
+cjson_decode_value(CjsonReader *reader, CjsonToken *token)
 {
     switch (token->kind) {
-    case STRING:
+    case CJSON_STRING:
         lua_pushlstring(reader->L, token->text, token->length);
         return;
-    case NUMBER:
+    case CJSON_NUMBER:
         lua_pushnumber(reader->L, token->number);
         return;
-    case BOOLEAN:
+    case CJSON_BOOLEAN:
         lua_pushboolean(reader->L, token->number != 0);
         return;
-    case NOTHING:
+    case CJSON_NULL:
         lua_pushlightuserdata(reader->L, NULL);
         return;
-    case OBJECT_START:
-        decode_object(reader);
+    case CJSON_OBJECT_START:
+        cjson_decode_object(reader);
         return;
-    case ARRAY_START:
-        decode_array(reader);
+    case CJSON_ARRAY_START:
+        cjson_decode_array(reader);
         return;
     default:
-        refuse_token(reader, token, "value");
+        cjson_unexpected_token(reader, token, "value");
     }
 }
 
@@ -565,42 +569,43 @@ cjson_decode(lua_State *L)
     const char *text = luaL_checklstring(L, 1, &length);
     if (length >= 2 && (text[0] == 0 || text[1] == 0))
         return luaL_error(L, "JSON parser does not support UTF-16 or UTF-32");
-    Reader reader = {.L = L, .options = get_options(L), .text = text, .next = text};
-    buffer_open(&reader.unescaped, L);
-    Token token;
-    read_token(&reader, &token);
-    decode_value(&reader, &token);
-    read_token(&reader, &token);
-    if (token.kind != END)
-        refuse_token(&reader, &token, "the end");
+    CjsonReader reader = {.L = L, .options = cjson_get_options(L), .text = text, .next = text};
+    strbuf_open(&reader.unescaped, L);
+    CjsonToken token;
+    cjson_read_token(&reader, &token);
+    cjson_decode_value(&reader, &token);
+    cjson_read_token(&reader, &token);
+    if (token.kind != CJSON_END)
+        cjson_unexpected_token(&reader, &token, "the end");
+    assert(reader.depth == 0);
     return 1;
 }
 
 /* Options: each function sets those that are given, and returns all of its own. */
 
 static void
-take_arguments(lua_State *L, int most)
+cjson_limit_arguments(lua_State *L, int max)
 {
-    if (lua_gettop(L) > most)
-        luaL_argerror(L, most + 1, "found too many arguments");
-    lua_settop(L, most);
+    if (lua_gettop(L) > max)
+        luaL_argerror(L, max + 1, "found too many arguments");
+    lua_settop(L, max);
 }
 
 static void
-set_integer(lua_State *L, int argument, int *option, int least, int most)
+cjson_set_integer(lua_State *L, int argument, int *option, int min, int max)
 {
     if (lua_type(L, argument) != LUA_TNIL) {
         int value = (int)luaL_checkinteger(L, argument);
-        if (value < least || value > most)
+        if (value < min || value > max)
             luaL_argerror(L, 1, /* Whichever argument it is, as in lua-cjson. */
-                          lua_pushfstring(L, "expected integer between %d and %d", least, most));
+                          lua_pushfstring(L, "expected integer between %d and %d", min, max));
         *option = value;
     }
     lua_pushinteger(L, *option);
 }
 
 static void
-set_choice(lua_State *L, int argument, int *option, const char *const words[])
+cjson_set_choice(lua_State *L, int argument, int *option, const char *const words[])
 {
     if (lua_type(L, argument) == LUA_TBOOLEAN)
         *option = lua_toboolean(L, argument);
@@ -612,44 +617,45 @@ set_choice(lua_State *L, int argument, int *option, const char *const words[])
         lua_pushboolean(L, *option);
 }
 
-static const char *const off_on[] = {"off", "on", NULL};
-static const char *const off_on_null[] = {"off", "on", "null", NULL};
+static const char *const cjson_off_on[] = {"off", "on", NULL};
+static const char *const cjson_off_on_null[] = {"off", "on", "null", NULL};
 
 static int
 cjson_encode_sparse_array(lua_State *L)
 {
-    Options *options = get_options(L);
-    take_arguments(L, 3);
-    set_choice(L, 1, &options->sparse_convert, off_on);
-    set_integer(L, 2, &options->sparse_ratio, 0, INT_MAX);
-    set_integer(L, 3, &options->sparse_safe, 0, INT_MAX);
+    CjsonOptions *options = cjson_get_options(L);
+    cjson_limit_arguments(L, 3);
+    cjson_set_choice(L, 1, &options->sparse_convert, cjson_off_on);
+    cjson_set_integer(L, 2, &options->sparse_ratio, 0, INT_MAX);
+    cjson_set_integer(L, 3, &options->sparse_safe, 0, INT_MAX);
     return 3;
 }
 
-#define SETTER(name, set, ...)             \
-    static int name(lua_State *L)          \
-    {                                      \
-        Options *options = get_options(L); \
-        take_arguments(L, 1);              \
-        set(L, 1, __VA_ARGS__);            \
-        return 1;                          \
+#define CJSON_SETTER(name, set, ...)                  \
+    static int name(lua_State *L)                     \
+    {                                                 \
+        CjsonOptions *options = cjson_get_options(L); \
+        cjson_limit_arguments(L, 1);                  \
+        set(L, 1, __VA_ARGS__);                       \
+        return 1;                                     \
     }
 
-SETTER(cjson_encode_max_depth, set_integer, &options->encode_depth, 1, INT_MAX)
-SETTER(cjson_decode_max_depth, set_integer, &options->decode_depth, 1, INT_MAX)
-SETTER(cjson_encode_number_precision, set_integer, &options->precision, 1, 14)
-SETTER(cjson_encode_keep_buffer, set_choice, &options->keep_buffer, off_on)
-SETTER(cjson_encode_invalid_numbers, set_choice, &options->encode_invalid, off_on_null)
-SETTER(cjson_decode_invalid_numbers, set_choice, &options->decode_invalid, off_on)
+CJSON_SETTER(cjson_encode_max_depth, cjson_set_integer, &options->encode_depth, 1, INT_MAX)
+CJSON_SETTER(cjson_decode_max_depth, cjson_set_integer, &options->decode_depth, 1, INT_MAX)
+CJSON_SETTER(cjson_encode_number_precision, cjson_set_integer, &options->precision, 1, 14)
+CJSON_SETTER(cjson_encode_keep_buffer, cjson_set_choice, &options->keep_buffer, cjson_off_on)
+CJSON_SETTER(cjson_encode_invalid_numbers, cjson_set_choice, &options->encode_invalid,
+             cjson_off_on_null)
+CJSON_SETTER(cjson_decode_invalid_numbers, cjson_set_choice, &options->decode_invalid, cjson_off_on)
 
 static int
 cjson_new(lua_State *L)
 {
-    open_cjson(L);
+    cjson_open(L);
     return 1;
 }
 
-static const Entry functions[] = {
+static const LuaFunction cjson_functions[] = {
     {"decode", cjson_decode},
     {"decode_invalid_numbers", cjson_decode_invalid_numbers},
     {"decode_max_depth", cjson_decode_max_depth},
@@ -664,13 +670,13 @@ static const Entry functions[] = {
 };
 
 void
-open_cjson(lua_State *L)
+cjson_open(lua_State *L)
 {
-    Options *options = lua_newuserdata(L, sizeof *options);
-    *options = standard;
+    CjsonOptions *options = lua_newuserdata(L, sizeof *options);
+    *options = cjson_defaults;
     int shared = lua_gettop(L);
     lua_createtable(L, 0, 13);
-    add_functions(L, functions, shared);
+    lua_api_add_functions(L, cjson_functions, shared);
     lua_pushlightuserdata(L, NULL);
     lua_setfield(L, -2, "null");
     lua_pushstring(L, "cjson");

@@ -1,95 +1,94 @@
-/* The library `cmsgpack`: MessagePack, with the results and errors of lua-cmsgpack 0.4 in Redis. */
+#include "lua/cmsgpack.h"
 
-#include "buffer.h"
+#include "base/number.h"
+#include "lua/machine.h"
+#include "lua/strbuf.h"
 
-#include <limits.h>
-#include <math.h>
+/* Tables that are nested more deeply are packed as nil. */
+#define CMSGPACK_MAX_DEPTH 16
 
-/* Tables in more tables than this are packed as nil. */
-#define MOST_NESTED 16
-
-/* Add a first byte and an integer of `size` bytes. */
+/* Add a type byte and a big-endian integer of `size` bytes. */
 static void
-add_integer(Buffer *buffer, int first, uint64_t value, int size)
+cmsgpack_add_integer(Strbuf *buffer, int first, uint64_t value, int size)
 {
-    buffer_reserve(buffer, 9);
-    char *at = buffer->data + buffer->length;
-    *at++ = (char)first;
-    for (int shift = (size - 1) * 8; shift >= 0; shift -= 8)
-        *at++ = (char)(value >> shift & 0xff);
-    buffer->length += (size_t)size + 1;
+    assert(size >= 0 && size <= 8);
+    unsigned char *to = strbuf_extend(buffer, 1 + size);
+    *to = first;
+    number_write_uint(to + 1, value, size, 1);
 }
 
 static void
-pack_number(Buffer *buffer, double number)
+cmsgpack_pack_number(Strbuf *buffer, double number)
 {
     if (number >= -9223372036854775808.0 && number < 9223372036854775808.0
         && number == (double)(int64_t)number) {
         int64_t value = (int64_t)number;
         uint64_t bits = (uint64_t)value;
         if (value >= -32 && value <= 127)
-            add_integer(buffer, (int)(bits & 0xff), 0, 0);
+            cmsgpack_add_integer(buffer, (int)(bits & 0xff), 0, 0);
         else if (value > 0 && value <= 0xff)
-            add_integer(buffer, 0xcc, bits, 1);
+            cmsgpack_add_integer(buffer, 0xcc, bits, 1);
         else if (value > 0 && value <= 0xffff)
-            add_integer(buffer, 0xcd, bits, 2);
+            cmsgpack_add_integer(buffer, 0xcd, bits, 2);
         else if (value > 0 && value <= 0xffffffff)
-            add_integer(buffer, 0xce, bits, 4);
+            cmsgpack_add_integer(buffer, 0xce, bits, 4);
         else if (value > 0)
-            add_integer(buffer, 0xcf, bits, 8);
+            cmsgpack_add_integer(buffer, 0xcf, bits, 8);
         else if (value >= INT8_MIN)
-            add_integer(buffer, 0xd0, bits, 1);
+            cmsgpack_add_integer(buffer, 0xd0, bits, 1);
         else if (value >= INT16_MIN)
-            add_integer(buffer, 0xd1, bits, 2);
+            cmsgpack_add_integer(buffer, 0xd1, bits, 2);
         else if (value >= INT32_MIN)
-            add_integer(buffer, 0xd2, bits, 4);
+            cmsgpack_add_integer(buffer, 0xd2, bits, 4);
         else
-            add_integer(buffer, 0xd3, bits, 8);
+            cmsgpack_add_integer(buffer, 0xd3, bits, 8);
         return;
     }
     float single = fabs(number) <= 3.4028234663852886e38 || isinf(number) ? (float)number : 0;
     if ((double)single == number) {
         uint32_t image;
         memcpy(&image, &single, sizeof image);
-        add_integer(buffer, 0xca, image, 4);
+        cmsgpack_add_integer(buffer, 0xca, image, 4);
     } else {
         uint64_t image;
         memcpy(&image, &number, sizeof image);
-        add_integer(buffer, 0xcb, image, 8);
+        cmsgpack_add_integer(buffer, 0xcb, image, 8);
     }
 }
 
 static void
-pack_string(Buffer *buffer, const char *text, size_t length)
+cmsgpack_pack_string(Strbuf *buffer, const char *text, size_t length)
 {
     if (length < 32)
-        add_integer(buffer, 0xa0 | (int)length, 0, 0);
+        cmsgpack_add_integer(buffer, 0xa0 | (int)length, 0, 0);
     else if (length <= 0xff)
-        add_integer(buffer, 0xd9, length, 1);
+        cmsgpack_add_integer(buffer, 0xd9, length, 1);
     else if (length <= 0xffff)
-        add_integer(buffer, 0xda, length, 2);
+        cmsgpack_add_integer(buffer, 0xda, length, 2);
     else
-        add_integer(buffer, 0xdb, length, 4);
-    buffer_add(buffer, text, length);
+        cmsgpack_add_integer(buffer, 0xdb, length, 4);
+    strbuf_add(buffer, text, length);
 }
 
-/* Add the length of an array or a map: after `first` with 16 bits, after the next byte with 32. */
+/* Add the header of an array or a map. Its type byte is `fixed` for a length below 16, `first` for
+   one of 16 bits, and `first` + 1 for one of 32 bits. */
 static void
-pack_length(Buffer *buffer, int few, int first, size_t length)
+cmsgpack_pack_length(Strbuf *buffer, int fixed, int first, size_t length)
 {
     if (length < 16)
-        add_integer(buffer, few | (int)length, 0, 0);
+        cmsgpack_add_integer(buffer, fixed | (int)length, 0, 0);
     else if (length <= 0xffff)
-        add_integer(buffer, first, length, 2);
+        cmsgpack_add_integer(buffer, first, length, 2);
     else
-        add_integer(buffer, first + 1, length, 4);
+        cmsgpack_add_integer(buffer, first + 1, length, 4);
 }
 
 /* Count the elements of the table on top of the stack, and return whether they are an array:
    whether their keys are 1, 2, 3 ... */
 static int
-count_elements(lua_State *L, size_t *count)
+cmsgpack_count_elements(lua_State *L, size_t *count)
 {
+    assert(lua_type(L, -1) == LUA_TTABLE);
     double last = 0;
     int array = 1;
     *count = 0;
@@ -108,7 +107,7 @@ count_elements(lua_State *L, size_t *count)
 
 /* Pack the value on top of the stack, and remove it. */
 static void
-pack_value(Buffer *buffer, int nested)
+cmsgpack_pack_value(Strbuf *buffer, int depth)
 {
     lua_State *L = buffer->L;
     size_t length;
@@ -116,38 +115,38 @@ pack_value(Buffer *buffer, int nested)
     switch (lua_type(L, -1)) {
     case LUA_TSTRING:
         text = lua_tolstring(L, -1, &length);
-        pack_string(buffer, text, length);
+        cmsgpack_pack_string(buffer, text, length);
         break;
     case LUA_TNUMBER:
-        pack_number(buffer, lua_tonumber(L, -1));
+        cmsgpack_pack_number(buffer, lua_tonumber(L, -1));
         break;
     case LUA_TBOOLEAN:
-        buffer_add_byte(buffer, lua_toboolean(L, -1) ? (char)0xc3 : (char)0xc2);
+        strbuf_add_byte(buffer, lua_toboolean(L, -1) ? (char)0xc3 : (char)0xc2);
         break;
     case LUA_TTABLE:
-        if (nested == MOST_NESTED) {
-            buffer_add_byte(buffer, (char)0xc0);
+        if (depth == CMSGPACK_MAX_DEPTH) {
+            strbuf_add_byte(buffer, (char)0xc0);
             break;
         }
         luaL_checkstack(L, 4, "in function pack");
-        if (count_elements(L, &length)) {
-            pack_length(buffer, 0x90, 0xdc, length);
+        if (cmsgpack_count_elements(L, &length)) {
+            cmsgpack_pack_length(buffer, 0x90, 0xdc, length);
             for (size_t i = 1; i <= length; i++) {
                 lua_rawgeti(L, -1, (int)i);
-                pack_value(buffer, nested + 1);
+                cmsgpack_pack_value(buffer, depth + 1);
             }
         } else {
-            pack_length(buffer, 0x80, 0xde, length);
+            cmsgpack_pack_length(buffer, 0x80, 0xde, length);
             lua_pushnil(L);
             while (lua_next(L, -2)) {
                 lua_pushvalue(L, -2);
-                pack_value(buffer, nested + 1);
-                pack_value(buffer, nested + 1);
+                cmsgpack_pack_value(buffer, depth + 1);
+                cmsgpack_pack_value(buffer, depth + 1);
             }
         }
         break;
     default:
-        buffer_add_byte(buffer, (char)0xc0);
+        strbuf_add_byte(buffer, (char)0xc0);
     }
     lua_pop(L, 1);
 }
@@ -159,13 +158,13 @@ cmsgpack_pack(lua_State *L)
     if (count == 0)
         return luaL_argerror(L, 0, "MessagePack pack needs input.");
     luaL_checkstack(L, 2, "Too many arguments for MessagePack pack.");
-    Buffer buffer;
-    buffer_open(&buffer, L);
+    Strbuf buffer;
+    strbuf_open(&buffer, L);
     for (int i = 1; i <= count; i++) {
         lua_pushvalue(L, i);
-        pack_value(&buffer, 0);
+        cmsgpack_pack_value(&buffer, 0);
     }
-    buffer_push(&buffer);
+    strbuf_push(&buffer);
     return 1;
 }
 
@@ -173,11 +172,11 @@ typedef struct {
     lua_State *L;
     const unsigned char *next;
     size_t left;
-} Reader;
+} CmsgpackReader;
 
 /* Return the next `size` bytes. */
 static const unsigned char *
-take(Reader *reader, size_t size)
+cmsgpack_read(CmsgpackReader *reader, size_t size)
 {
     if (size > reader->left)
         luaL_error(reader->L, "Missing bytes in input.");
@@ -188,20 +187,17 @@ take(Reader *reader, size_t size)
 }
 
 static uint64_t
-take_integer(Reader *reader, size_t size)
+cmsgpack_read_integer(CmsgpackReader *reader, size_t size)
 {
-    const unsigned char *bytes = take(reader, size);
-    uint64_t value = 0;
-    for (size_t i = 0; i < size; i++)
-        value = value << 8 | bytes[i];
-    return value;
+    assert(size <= 8);
+    return number_read_uint(cmsgpack_read(reader, size), size, 1);
 }
 
 /* Push an integer of `size` bytes. Those of eight are signed, too, as in Redis. */
 static void
-unpack_integer(Reader *reader, size_t size, int is_signed)
+cmsgpack_unpack_integer(CmsgpackReader *reader, size_t size, int is_signed)
 {
-    uint64_t bits = take_integer(reader, size);
+    uint64_t bits = cmsgpack_read_integer(reader, size);
     uint64_t sign = (uint64_t)1 << (size * 8 - 1);
     if ((is_signed || size == 8) && bits & sign)
         lua_pushnumber(reader->L, -(double)(~(bits | ~(sign - 1)) + 1));
@@ -210,70 +206,70 @@ unpack_integer(Reader *reader, size_t size, int is_signed)
 }
 
 static void
-unpack_string(Reader *reader, size_t length)
+cmsgpack_unpack_string(CmsgpackReader *reader, size_t length)
 {
-    const unsigned char *bytes = take(reader, length);
+    const unsigned char *bytes = cmsgpack_read(reader, length);
     lua_pushlstring(reader->L, (const char *)bytes, length);
 }
 
-static void unpack_value(Reader *reader);
+static void cmsgpack_unpack_value(CmsgpackReader *reader);
 
 /* Push the table for an array or a map, whose elements are one level deeper. */
 static void
-open_table(lua_State *L)
+cmsgpack_open_table(lua_State *L)
 {
-    if (!has_c_stack(0))
+    if (!machine_has_c_stack(0))
         luaL_error(L, "C stack overflow");
     lua_createtable(L, 0, 0);
 }
 
 static void
-unpack_array(Reader *reader, size_t length)
+cmsgpack_unpack_array(CmsgpackReader *reader, size_t length)
 {
     lua_State *L = reader->L;
-    open_table(L);
+    cmsgpack_open_table(L);
     for (size_t i = 1; i <= length; i++) {
         luaL_checkstack(L, 1, "in function mp_decode_to_lua_array");
         lua_pushnumber(L, (double)i);
-        unpack_value(reader);
+        cmsgpack_unpack_value(reader);
         lua_rawset(L, -3);
     }
 }
 
 static void
-unpack_map(Reader *reader, size_t length)
+cmsgpack_unpack_map(CmsgpackReader *reader, size_t length)
 {
     lua_State *L = reader->L;
-    open_table(L);
+    cmsgpack_open_table(L);
     while (length-- > 0) {
-        unpack_value(reader);
-        unpack_value(reader);
+        cmsgpack_unpack_value(reader);
+        cmsgpack_unpack_value(reader);
         lua_settable(L, -3); /* Refuses nil and NaN as a key. */
     }
 }
 
 /* Push the next value. */
 static void
-unpack_value(Reader *reader)
+cmsgpack_unpack_value(CmsgpackReader *reader)
 {
     lua_State *L = reader->L;
     luaL_checkstack(L, 1,
                     "too many return values at once; use unpack_one or unpack_limit instead.");
-    unsigned first = take(reader, 1)[0];
+    unsigned first = cmsgpack_read(reader, 1)[0];
     if (first <= 0x7f) {
         lua_pushnumber(L, first);
         return;
     }
     if (first <= 0x8f) {
-        unpack_map(reader, first & 15);
+        cmsgpack_unpack_map(reader, first & 15);
         return;
     }
     if (first <= 0x9f) {
-        unpack_array(reader, first & 15);
+        cmsgpack_unpack_array(reader, first & 15);
         return;
     }
     if (first <= 0xbf) {
-        unpack_string(reader, first & 31);
+        cmsgpack_unpack_string(reader, first & 31);
         return;
     }
     if (first >= 0xe0) {
@@ -289,14 +285,14 @@ unpack_value(Reader *reader)
         lua_pushboolean(L, first == 0xc3);
         return;
     case 0xca: {
-        uint32_t image = (uint32_t)take_integer(reader, 4);
+        uint32_t image = (uint32_t)cmsgpack_read_integer(reader, 4);
         float number;
         memcpy(&number, &image, sizeof number);
         lua_pushnumber(L, number);
         return;
     }
     case 0xcb: {
-        uint64_t image = take_integer(reader, 8);
+        uint64_t image = cmsgpack_read_integer(reader, 8);
         double number;
         memcpy(&number, &image, sizeof number);
         lua_pushnumber(L, number);
@@ -306,26 +302,26 @@ unpack_value(Reader *reader)
     case 0xcd:
     case 0xce:
     case 0xcf:
-        unpack_integer(reader, (size_t)1 << (first - 0xcc), 0);
+        cmsgpack_unpack_integer(reader, (size_t)1 << (first - 0xcc), 0);
         return;
     case 0xd0:
     case 0xd1:
     case 0xd2:
     case 0xd3:
-        unpack_integer(reader, (size_t)1 << (first - 0xd0), 1);
+        cmsgpack_unpack_integer(reader, (size_t)1 << (first - 0xd0), 1);
         return;
     case 0xd9:
     case 0xda:
     case 0xdb:
-        unpack_string(reader, take_integer(reader, (size_t)1 << (first - 0xd9)));
+        cmsgpack_unpack_string(reader, cmsgpack_read_integer(reader, (size_t)1 << (first - 0xd9)));
         return;
     case 0xdc:
     case 0xdd:
-        unpack_array(reader, take_integer(reader, (size_t)2 << (first - 0xdc)));
+        cmsgpack_unpack_array(reader, cmsgpack_read_integer(reader, (size_t)2 << (first - 0xdc)));
         return;
     case 0xde:
     case 0xdf:
-        unpack_map(reader, take_integer(reader, (size_t)2 << (first - 0xde)));
+        cmsgpack_unpack_map(reader, cmsgpack_read_integer(reader, (size_t)2 << (first - 0xde)));
         return;
     default:
         luaL_error(L, "Bad data format in input.");
@@ -335,7 +331,7 @@ unpack_value(Reader *reader)
 /* Unpack up to `limit` values from the offset on, and return them after the offset of the next one,
    or -1 at the end. If both are 0, return all values, without an offset. */
 static int
-unpack_from(lua_State *L, ptrdiff_t limit, ptrdiff_t offset)
+cmsgpack_unpack_from(lua_State *L, ptrdiff_t limit, ptrdiff_t offset)
 {
     size_t length;
     const char *data = luaL_checklstring(L, 1, &length);
@@ -346,10 +342,10 @@ unpack_from(lua_State *L, ptrdiff_t limit, ptrdiff_t offset)
         return luaL_error(L, "Start offset %d greater than input length %d.", (int)offset,
                           (int)length);
     int all = limit == 0 && offset == 0;
-    Reader reader = {L, (const unsigned char *)data + offset, length - (size_t)offset};
+    CmsgpackReader reader = {L, (const unsigned char *)data + offset, length - (size_t)offset};
     lua_settop(L, 1);
     for (ptrdiff_t i = 0; reader.left > 0 && (all || i < limit); i++)
-        unpack_value(&reader);
+        cmsgpack_unpack_value(&reader);
     if (!all) {
         luaL_checkstack(L, 1, "in function mp_unpack_full");
         lua_pushnumber(L, reader.left == 0 ? -1 : (double)(length - reader.left));
@@ -361,23 +357,23 @@ unpack_from(lua_State *L, ptrdiff_t limit, ptrdiff_t offset)
 static int
 cmsgpack_unpack(lua_State *L)
 {
-    return unpack_from(L, 0, 0);
+    return cmsgpack_unpack_from(L, 0, 0);
 }
 
 static int
 cmsgpack_unpack_one(lua_State *L)
 {
-    return unpack_from(L, 1, luaL_optinteger(L, 2, 0));
+    return cmsgpack_unpack_from(L, 1, luaL_optinteger(L, 2, 0));
 }
 
 static int
 cmsgpack_unpack_limit(lua_State *L)
 {
     ptrdiff_t limit = luaL_checkinteger(L, 2);
-    return unpack_from(L, limit, luaL_optinteger(L, 3, 0));
+    return cmsgpack_unpack_from(L, limit, luaL_optinteger(L, 3, 0));
 }
 
-static const Entry functions[] = {
+static const LuaFunction cmsgpack_functions[] = {
     {"pack", cmsgpack_pack},
     {"unpack", cmsgpack_unpack},
     {"unpack_limit", cmsgpack_unpack_limit},
@@ -386,10 +382,10 @@ static const Entry functions[] = {
 };
 
 void
-open_cmsgpack(lua_State *L)
+cmsgpack_open(lua_State *L)
 {
     lua_createtable(L, 0, 8);
-    add_functions(L, functions, 0);
+    lua_api_add_functions(L, cmsgpack_functions, 0);
     lua_pushstring(L, "cmsgpack");
     lua_setfield(L, -2, "_NAME");
     lua_pushstring(L, "lua-cmsgpack 0.4.0");

@@ -1,48 +1,32 @@
-/* Runs scripts, and lets them call functions of Python.
+#include "lua/machine.h"
 
-   A Machine belongs to one Lua state. While it runs a script, Python's lock is held: Lua's hook and
-   the functions that scripts call may use Python's objects at once. `pause` may switch to another
-   greenlet, and later back, with all frames of the script on the C stack.
+#include "base/clock.h"
+#include "base/number.h"
+#include "base/pyutil.h"
 
-   Errors of Lua jump out of C functions. So everything that a jump would leak is in the Machine, or
-   is used only while `exempt` is set.
-   native.pyi describes the methods. Without a compiler, portable.py takes this file's place. */
-
-#define PY_SSIZE_T_CLEAN
-#include <Python.h>
-#include <structmember.h>
-
-#include "lua51.h"
-
-#include <limits.h>
-#include <stdint.h>
-#include <stdio.h>
-#include <string.h>
-#include <time.h>
-
-/* The instructions of Lua between two looks at the clock. They take about 50 microseconds. */
-#define INSTRUCTIONS 10000
+/* Lua instructions between two checks of the clock: about 50 microseconds. */
+#define MACHINE_HOOK_INSTRUCTIONS 10000
 
 /* Tables that are nested more deeply do not become replies. */
-#define DEEPEST 200
+#define MACHINE_MAX_REPLY_DEPTH 200
 
-/* What a value of a result counts towards the limit, beside its text: no more than Lua itself
-   takes, so that only a result which refers to the same values many times is too large. As in
-   portable.py. */
-#define VALUE_BYTES 16
-#define TABLE_BYTES 56
+/* What each value in a result counts towards the memory limit, besides its string. This is no more
+   than Lua itself takes, so only a result that repeats the same values many times can exceed the
+   limit. portable.py has the same figures. */
+#define MACHINE_VALUE_BYTES 16
+#define MACHINE_TABLE_BYTES 56
 
-#define NO_MEMORY "not enough memory"
+#define MACHINE_NO_MEMORY "not enough memory"
 
 /* Kinds of functions, as in conversion.py. */
-#define TEXTUAL 1
-#define RAISING 2
-#define SILENT 4
-#define REGISTERING 8
+#define MACHINE_TEXTUAL 1
+#define MACHINE_RAISING 2
+#define MACHINE_SILENT 4
+#define MACHINE_REGISTERING 8
 
 /* Names in Lua's registry. */
-#define API "sentrio.api"
-#define RUNNER "sentrio.runner"
+#define MACHINE_API_KEY "sentrio.api"
+#define MACHINE_RUNNER_KEY "sentrio.runner"
 
 typedef struct {
     PyObject_HEAD
@@ -50,10 +34,10 @@ typedef struct {
     PyObject *make;
     PyObject *pause;
     PyObject *runtime;   /* lupa's owner of the state */
-    PyObject *functions; /* those that Lua knows by their addresses */
+    PyObject *functions; /* keeps alive those that Lua holds as light userdata */
     long long pause_at;
     char resp3;
-    /* The account of memory. */
+    /* Memory accounting. */
     lua_Alloc allocate;
     void *allocator;
     Py_ssize_t used;
@@ -62,35 +46,35 @@ typedef struct {
     /* The running script. */
     char running;
     uintptr_t stack_base; /* where the C stack was when it began */
-    int number;
-    int passing;
+    int number;           /* of its function in the registry */
+    int passing;          /* whether keys and arguments are parameters, rather than KEYS and ARGV */
     PyObject *keys;
     PyObject *arguments;
     PyObject *result;
     Py_ssize_t copied; /* bytes of the result that have been copied to Python */
     PyObject *reply;   /* that of the function that was called last */
     PyObject *stop;    /* the error that ends the script, and the line that it was at */
-    char source[sizeof(((Event *)0)->short_source)];
+    char source[sizeof(((lua_Debug *)0)->short_source)];
     int line;
-    char starving; /* the next allocation fails */
-    /* No allocation fails because of the limit: a jump would leak Python's objects, or leave Lua's
-       registry half changed, which then loses functions. */
-    char exempt;
+    char fail_allocations; /* to raise an error that no handler can intercept */
+    /* Allocations ignore the limit, because an error would leak Python objects, or leave Lua's
+       registry half updated, which loses functions. */
+    char limit_suspended;
 } Machine;
 
-#define INTERNAL_ERROR "ERR internal error, see the server's log"
+#define MACHINE_INTERNAL_ERROR "ERR internal error, see the server's log"
 
-static Machine *current; /* the one whose script runs */
+static Machine *machine_current; /* the one whose script runs */
 /* The last state that has loaded the libraries, in this thread. */
-static _Thread_local lua_State *opened;
+static _Thread_local lua_State *machine_last_opened;
 
 static void *
-allocate(void *context, void *block, size_t old, size_t new)
+machine_allocate(void *context, void *block, size_t old, size_t new)
 {
     Machine *self = context;
     Py_ssize_t grown = (Py_ssize_t)new - (Py_ssize_t)old;
-    if (grown > 0 && self->running && !self->exempt
-        && (self->starving || (self->limit && self->used + grown > self->limit)))
+    if (grown > 0 && self->running && !self->limit_suspended
+        && (self->fail_allocations || (self->limit && self->used + grown > self->limit)))
         return NULL;
     void *result = self->allocate(self->allocator, block, old, new);
     if (result != NULL || new == 0)
@@ -99,19 +83,19 @@ allocate(void *context, void *block, size_t old, size_t new)
 }
 
 int
-has_c_stack(size_t more)
+machine_has_c_stack(size_t more)
 {
-    if (current == NULL || !current->running || current->stack_limit == 0)
+    if (machine_current == NULL || !machine_current->running || machine_current->stack_limit == 0)
         return 1;
     /* The stack grows downwards, and a greenlet returns to the same addresses. */
-    size_t used = current->stack_base - (uintptr_t)__builtin_frame_address(0);
-    return used + more <= (size_t)current->stack_limit;
+    size_t used = machine_current->stack_base - (uintptr_t)__builtin_frame_address(0);
+    return used + more <= (size_t)machine_current->stack_limit;
 }
 
 /* From Python to Lua. */
 
 static void
-push(lua_State *L, PyObject *value)
+machine_push(lua_State *L, PyObject *value)
 {
     luaL_checkstack(L, 4, "reached lua stack limit");
     if (PyBytes_CheckExact(value)) {
@@ -127,7 +111,7 @@ push(lua_State *L, PyObject *value)
         int count = (int)PyList_GET_SIZE(value);
         lua_createtable(L, count, 0);
         for (int i = 0; i < count; i++) {
-            push(L, PyList_GET_ITEM(value, i));
+            machine_push(L, PyList_GET_ITEM(value, i));
             lua_rawseti(L, -2, i + 1);
         }
     } else if (PyDict_CheckExact(value)) {
@@ -135,8 +119,8 @@ push(lua_State *L, PyObject *value)
         Py_ssize_t position = 0;
         PyObject *key, *item;
         while (PyDict_Next(value, &position, &key, &item)) {
-            push(L, key);
-            push(L, item);
+            machine_push(L, key);
+            machine_push(L, item);
             lua_rawset(L, -3);
         }
     } else {
@@ -144,18 +128,19 @@ push(lua_State *L, PyObject *value)
     }
 }
 
-static PyObject *take_argument(lua_State *L, int index, int kind, int depth);
+static PyObject *machine_to_argument(lua_State *L, int index, int kind, int depth);
 
 /* Return a table as a dictionary. */
 static PyObject *
-take_dictionary(lua_State *L, int table, int depth)
+machine_to_dict(lua_State *L, int table, int depth)
 {
     PyObject *fields = PyDict_New();
     lua_pushnil(L);
     while (fields != NULL && lua_next(L, table)) {
         int top = lua_gettop(L);
-        PyObject *key = take_argument(L, top - 1, REGISTERING, 0);
-        PyObject *value = key == NULL ? NULL : take_argument(L, top, REGISTERING, depth - 1);
+        PyObject *key = machine_to_argument(L, top - 1, MACHINE_REGISTERING, 0);
+        PyObject *value =
+            key == NULL ? NULL : machine_to_argument(L, top, MACHINE_REGISTERING, depth - 1);
         if (value == NULL || PyDict_SetItem(fields, key, value) < 0)
             Py_CLEAR(fields);
         Py_XDECREF(key);
@@ -167,11 +152,11 @@ take_dictionary(lua_State *L, int table, int depth)
     return fields;
 }
 
-/* Return an argument of a function: text as bytes, a number as a float. Textual functions get
-   numbers as text, and None for all but text. Registering ones get a function as the integer by
-   which `run` knows it, and a table as a dictionary. */
+/* Convert an argument for a Python function: a string to bytes, a number to a float. Textual
+   functions get numbers as bytes, and None for all other types. Registering functions get a Lua
+   function as its number in the registry, and a table as a dict. */
 static PyObject *
-take_argument(lua_State *L, int index, int kind, int depth)
+machine_to_argument(lua_State *L, int index, int kind, int depth)
 {
     size_t length;
     const char *text;
@@ -183,61 +168,60 @@ take_argument(lua_State *L, int index, int kind, int depth)
     }
     if (type == LUA_TNUMBER) {
         number = lua_tonumber(L, index);
-        if (!(kind & TEXTUAL))
+        if (!(kind & MACHINE_TEXTUAL))
             return PyFloat_FromDouble(number);
-        char digits[40];
-        int size;
-        if (number > -1e15 && number < 1e15 && number == (double)(long long)number && number != 0)
-            size = snprintf(digits, sizeof digits, "%lld", (long long)number);
+        unsigned char digits[NUMBER_MAX_DOUBLE_BYTES];
+        size_t size;
+        if (number > -1e15 && number < 1e15 && number == (double)(int64_t)number && number != 0)
+            size = number_write_int(digits, (int64_t)number) - digits;
         else
-            size = snprintf(digits, sizeof digits, "%.17g", number);
-        return PyBytes_FromStringAndSize(digits, size);
+            size = snprintf((char *)digits, sizeof digits, "%.17g", number);
+        return PyBytes_FromStringAndSize((char *)digits, size);
     }
-    if (kind & TEXTUAL)
+    if (kind & MACHINE_TEXTUAL)
         return Py_NewRef(Py_None);
     if (type == LUA_TBOOLEAN)
         return PyBool_FromLong(lua_toboolean(L, index));
-    if (!(kind & REGISTERING))
+    if (!(kind & MACHINE_REGISTERING))
         return Py_NewRef(Py_None);
     if (type == LUA_TFUNCTION) {
         lua_pushvalue(L, index);
         return PyLong_FromLong(luaL_ref(L, LUA_REGISTRYINDEX));
     }
     if (type == LUA_TTABLE && depth > 0 && lua_checkstack(L, 4))
-        return take_dictionary(L, index, depth);
+        return machine_to_dict(L, index, depth);
     return Py_NewRef(Py_None);
 }
 
-static void look_at_clock(lua_State *L, Event *event);
+static void machine_hook(lua_State *L, lua_Debug *event);
 
-/* End the script by an error that its pcall can catch, but not for long: the same happens again at
-   the next line, and when the script calls a function of Python. */
+/* Abort the script. Its pcall can catch the error, but it is raised again at the next line, and
+   whenever the script calls a Python function. */
 static void
-end_script(lua_State *L, Machine *self)
+machine_abort(lua_State *L, Machine *self)
 {
-    lua_sethook(L, look_at_clock, LUA_MASKLINE | LUA_MASKCOUNT, INSTRUCTIONS);
-    /* For any other error, Lua would call the handler of the script's xpcall, without this hook:
-       the script could stay there for ever. */
-    self->starving = 1;
+    lua_sethook(L, machine_hook, LUA_MASKLINE | LUA_MASKCOUNT, MACHINE_HOOK_INSTRUCTIONS);
+    /* Raise a memory error. For any other, Lua would run the handler of the script's xpcall without
+       this hook, and the script could stay there forever. */
+    self->fail_allocations = 1;
     lua_newuserdata(L, 1);
 }
 
 /* Called every few instructions, and at each line once the script has to end. */
 static void
-look_at_clock(lua_State *L, Event *event)
+machine_hook(lua_State *L, lua_Debug *event)
 {
-    Machine *self = current;
-    self->starving = 0;
+    Machine *self = machine_current;
+    assert(self != NULL && self->running);
+    self->fail_allocations = 0;
     if (self->stop == NULL) {
-        struct timespec now;
-        clock_gettime(CLOCK_MONOTONIC, &now);
-        if (now.tv_sec * 1000000000LL + now.tv_nsec < self->pause_at)
+        if (clock_monotonic_ns() < self->pause_at)
             return;
         PyObject *answer = PyObject_CallNoArgs(self->pause);
-        current = self; /* another Machine may have run meanwhile */
+        machine_current = self; /* another Machine may have run meanwhile */
         if (answer == NULL) {
             PyErr_WriteUnraisable(self->pause);
-            answer = PyBytes_FromString(INTERNAL_ERROR);
+            answer = PyBytes_FromString(MACHINE_INTERNAL_ERROR);
         }
         if (answer == NULL || !PyBytes_Check(answer)) {
             Py_XDECREF(answer);
@@ -248,14 +232,14 @@ look_at_clock(lua_State *L, Event *event)
         snprintf(self->source, sizeof self->source, "%s", event->source);
         self->line = event->currentline;
     }
-    end_script(L, self);
+    machine_abort(L, self);
 }
 
-/* End the script within a function that it has called, if `pause` still says so. */
+/* Abort the script from within a function that it has called, if `pause` still says so. */
 static void
-end_caller(lua_State *L)
+machine_abort_caller(lua_State *L)
 {
-    Event event;
+    lua_Debug event;
     int level = 0;
     do { /* functions written in C have no line */
         if (!lua_getstack(L, ++level, &event)) {
@@ -264,25 +248,25 @@ end_caller(lua_State *L)
         }
         lua_getinfo(L, "l", &event);
     } while (event.currentline < 0);
-    look_at_clock(L, &event);
+    machine_hook(L, &event);
 }
 
-/* Raise an error if copies of the arguments would exceed the limit. Lua holds a text only once,
+/* Raise an error if copies of the arguments would exceed the limit. Lua stores a string only once,
    however often it is passed. */
 static void
-check_arguments(lua_State *L, Machine *self, int count)
+machine_check_arguments(lua_State *L, Machine *self, int count)
 {
     size_t size = 0;
     for (int i = 1; i <= count; i++)
         size += lua_type(L, i) == LUA_TSTRING ? lua_objlen(L, i) : 0;
     if (self->limit && size > (size_t)self->limit)
-        luaL_error(L, NO_MEMORY);
+        luaL_error(L, MACHINE_NO_MEMORY);
 }
 
 /* Call a function of Python with the list of arguments. Its upvalues are the Machine, the function
    and its kind. */
 static int
-call_python(lua_State *L)
+machine_call_python(lua_State *L)
 {
     Machine *self = lua_touserdata(L, lua_upvalueindex(1));
     PyObject *function = lua_touserdata(L, lua_upvalueindex(2));
@@ -290,38 +274,33 @@ call_python(lua_State *L)
     int count = lua_gettop(L);
     PyObject *reply = NULL;
     if (self->stop != NULL)
-        end_script(L, self);
-    check_arguments(L, self, count);
-    self->exempt = 1;
+        machine_abort(L, self);
+    machine_check_arguments(L, self, count);
+    self->limit_suspended = 1;
     PyObject *arguments = PyList_New(count);
-    for (int i = 0; arguments != NULL && i < count; i++) {
-        PyObject *argument = take_argument(L, i + 1, kind, 2);
-        if (argument == NULL)
-            Py_CLEAR(arguments);
-        else
-            PyList_SET_ITEM(arguments, i, argument);
-    }
-    self->exempt = 0;
+    for (int i = 0; arguments != NULL && i < count; i++)
+        py_list_fill(&arguments, i, machine_to_argument(L, i + 1, kind, 2));
+    self->limit_suspended = 0;
     lua_settop(L, 0); /* the arguments may have filled the stack, and the reply needs room */
     if (arguments != NULL) {
         reply = PyObject_CallOneArg(function, arguments);
         Py_DECREF(arguments);
-        current = self; /* the function may have paused, and another Machine may have run */
+        machine_current = self; /* the function may have paused, and another Machine may have run */
     }
     if (reply == NULL) {
         PyErr_WriteUnraisable(function);
         lua_createtable(L, 0, 1);
-        lua_pushstring(L, INTERNAL_ERROR);
+        lua_pushstring(L, MACHINE_INTERNAL_ERROR);
         lua_setfield(L, -2, "err");
         return lua_error(L);
     }
     Py_XSETREF(self->reply, reply);
     if (self->pause_at == 0)
-        end_caller(L);
-    if (kind & SILENT && reply == Py_None)
+        machine_abort_caller(L);
+    if (kind & MACHINE_SILENT && reply == Py_None)
         return 0;
-    push(L, reply);
-    if (kind & RAISING && PyDict_CheckExact(reply)) {
+    machine_push(L, reply);
+    if (kind & MACHINE_RAISING && PyDict_CheckExact(reply)) {
         lua_pushstring(L, "err");
         lua_rawget(L, -2);
         int is_error = lua_type(L, -1) != LUA_TNIL;
@@ -336,7 +315,7 @@ call_python(lua_State *L)
 
 /* Push a field of the table on top of the stack. Return whether it has the type. */
 static int
-has_field(lua_State *L, const char *name, int type)
+machine_has_field(lua_State *L, const char *name, int type)
 {
     lua_pushstring(L, name);
     lua_rawget(L, -2);
@@ -348,20 +327,20 @@ has_field(lua_State *L, const char *name, int type)
 
 /* Count the value on top of the stack as copied. Return whether the result is within the limit. */
 static int
-count_copy(Machine *self, lua_State *L)
+machine_count_copy(Machine *self, lua_State *L)
 {
     int type = lua_type(L, -1);
-    self->copied += VALUE_BYTES + (type == LUA_TTABLE ? TABLE_BYTES : 0);
+    self->copied += MACHINE_VALUE_BYTES + (type == LUA_TTABLE ? MACHINE_TABLE_BYTES : 0);
     if (type == LUA_TSTRING)
         self->copied += (Py_ssize_t)lua_objlen(L, -1);
     return self->limit == 0 || self->copied <= self->limit;
 }
 
-static PyObject *take(Machine *self, lua_State *L, int depth);
+static PyObject *machine_pop_reply(Machine *self, lua_State *L, int depth);
 
 /* Pop the table on top of the stack. Return its keys, and the values between them if wanted. */
 static PyObject *
-take_fields(Machine *self, lua_State *L, int depth, int values)
+machine_pop_fields(Machine *self, lua_State *L, int depth, int values)
 {
     PyObject *items = PyList_New(0);
     lua_pushnil(L);
@@ -369,10 +348,8 @@ take_fields(Machine *self, lua_State *L, int depth, int values)
         /* The key must remain as it is, and on top, for the next step. */
         for (int part = 0; part <= values; part++) {
             lua_pushvalue(L, part == 0 ? -2 : -1);
-            PyObject *item = take(self, L, depth - 1);
-            if (item == NULL || PyList_Append(items, item) < 0)
+            if (!py_list_append_new(items, machine_pop_reply(self, L, depth - 1)))
                 Py_CLEAR(items);
-            Py_XDECREF(item);
             if (items == NULL)
                 break;
         }
@@ -385,7 +362,7 @@ take_fields(Machine *self, lua_State *L, int depth, int values)
 }
 
 static PyObject *
-make_reply(Machine *self, const char *kind, PyObject *content)
+machine_make_reply(Machine *self, const char *kind, PyObject *content)
 {
     if (content == NULL)
         return NULL;
@@ -394,14 +371,14 @@ make_reply(Machine *self, const char *kind, PyObject *content)
     return reply;
 }
 
-/* Pop the text on top of the stack, and the table below it. */
+/* Pop the string on top of the stack, and the table below it. */
 static PyObject *
-take_text(Machine *self, lua_State *L)
+machine_pop_string(Machine *self, lua_State *L)
 {
     size_t length;
     const char *text = lua_tolstring(L, -1, &length);
     PyObject *result = NULL;
-    if (count_copy(self, L))
+    if (machine_count_copy(self, L))
         result = PyBytes_FromStringAndSize(text, (Py_ssize_t)length);
     lua_pop(L, 2);
     return result;
@@ -409,36 +386,37 @@ take_text(Machine *self, lua_State *L)
 
 /* Pop the table on top of the stack, and return the reply that it stands for. */
 static PyObject *
-take_table(Machine *self, lua_State *L, int depth)
+machine_pop_table(Machine *self, lua_State *L, int depth)
 {
-    if (has_field(L, "err", LUA_TSTRING)) {
+    assert(lua_type(L, -1) == LUA_TTABLE && depth > 0);
+    if (machine_has_field(L, "err", LUA_TSTRING)) {
         lua_pushstring(L, "ignore_error_stats_update");
         lua_rawget(L, -3);
         const char *kind = lua_toboolean(L, -1) ? "counted_err" : "err";
         lua_pop(L, 1);
-        return make_reply(self, kind, take_text(self, L));
+        return machine_make_reply(self, kind, machine_pop_string(self, L));
     }
-    if (has_field(L, "ok", LUA_TSTRING))
-        return make_reply(self, "ok", take_text(self, L));
-    if (has_field(L, "double", LUA_TNUMBER)) {
+    if (machine_has_field(L, "ok", LUA_TSTRING))
+        return machine_make_reply(self, "ok", machine_pop_string(self, L));
+    if (machine_has_field(L, "double", LUA_TNUMBER)) {
         double number = lua_tonumber(L, -1);
         lua_pop(L, 2);
         return PyFloat_FromDouble(number);
     }
     for (int is_map = 1; is_map >= 0; is_map--) {
         const char *kind = is_map ? "map" : "set";
-        if (has_field(L, kind, LUA_TTABLE)) {
-            PyObject *items = take_fields(self, L, depth, is_map);
+        if (machine_has_field(L, kind, LUA_TTABLE)) {
+            PyObject *items = machine_pop_fields(self, L, depth, is_map);
             lua_pop(L, 1);
-            return make_reply(self, kind, items);
+            return machine_make_reply(self, kind, items);
         }
     }
-    if (has_field(L, "big_number", LUA_TSTRING))
-        return make_reply(self, "big_number", take_text(self, L));
-    if (has_field(L, "verbatim_string", LUA_TTABLE)) {
-        PyObject *parts = take_fields(self, L, depth, 1);
+    if (machine_has_field(L, "big_number", LUA_TSTRING))
+        return machine_make_reply(self, "big_number", machine_pop_string(self, L));
+    if (machine_has_field(L, "verbatim_string", LUA_TTABLE)) {
+        PyObject *parts = machine_pop_fields(self, L, depth, 1);
         lua_pop(L, 1);
-        return make_reply(self, "verbatim_string", parts);
+        return machine_make_reply(self, "verbatim_string", parts);
     }
     PyObject *items = PyList_New(0);
     for (int i = 1; items != NULL; i++) {
@@ -447,10 +425,8 @@ take_table(Machine *self, lua_State *L, int depth)
             lua_pop(L, 1);
             break;
         }
-        PyObject *item = take(self, L, depth - 1);
-        if (item == NULL || PyList_Append(items, item) < 0)
+        if (!py_list_append_new(items, machine_pop_reply(self, L, depth - 1)))
             Py_CLEAR(items);
-        Py_XDECREF(item);
     }
     lua_pop(L, 1);
     return items;
@@ -459,14 +435,14 @@ take_table(Machine *self, lua_State *L, int depth)
 /* Pop the value on top of the stack, and return the reply that it stands for. Return NULL without
    an exception if the result is too large. */
 static PyObject *
-take(Machine *self, lua_State *L, int depth)
+machine_pop_reply(Machine *self, lua_State *L, int depth)
 {
     PyObject *result;
     size_t length;
     const char *text;
     double number;
     int is_true;
-    if (!count_copy(self, L)) {
+    if (!machine_count_copy(self, L)) {
         lua_pop(L, 1);
         return NULL;
     }
@@ -490,8 +466,8 @@ take(Machine *self, lua_State *L, int depth)
         break;
     case LUA_TTABLE:
         if (depth > 0 && lua_checkstack(L, 8))
-            return take_table(self, L, depth);
-        result = make_reply(self, "err", PyBytes_FromString("ERR reached lua stack limit"));
+            return machine_pop_table(self, L, depth);
+        result = machine_make_reply(self, "err", PyBytes_FromString("ERR reached lua stack limit"));
         break;
     default:
         result = Py_NewRef(Py_None);
@@ -500,13 +476,13 @@ take(Machine *self, lua_State *L, int depth)
     return result;
 }
 
-/* Pop an error that interpreter.lua has explained. Return its text, whether it has been counted,
+/* Pop an error that interpreter.lua has annotated. Return its message, whether it has been counted,
    and, if they are known, the source and the line.
 
    The table may be the script's, with metamethods. They are not called: an error in them could end
    the process. */
 static PyObject *
-take_failure(lua_State *L)
+machine_pop_failure(lua_State *L)
 {
     size_t length = 0;
     if (lua_type(L, -1) != LUA_TTABLE) { /* no memory for an explanation */
@@ -537,60 +513,62 @@ take_failure(lua_State *L)
 
 /* Run a script. The upvalues are the error handler and the table of the globals. */
 static int
-run_protected(lua_State *L)
+machine_run_protected(lua_State *L)
 {
     Machine *self = lua_touserdata(L, 1);
+    assert(self == machine_current && self->running && self->result == NULL);
     lua_pushvalue(L, lua_upvalueindex(1));
     int handler = lua_gettop(L);
     lua_rawgeti(L, LUA_REGISTRYINDEX, self->number);
-    push(L, self->keys);
-    push(L, self->arguments);
+    machine_push(L, self->keys);
+    machine_push(L, self->arguments);
     if (!self->passing) {
         lua_setfield(L, lua_upvalueindex(2), "ARGV");
         lua_setfield(L, lua_upvalueindex(2), "KEYS");
     }
     int status = lua_pcall(L, self->passing ? 2 : 0, 1, handler);
-    self->starving = 0;
-    self->exempt = 1;
+    self->fail_allocations = 0;
+    self->limit_suspended = 1;
     self->copied = 0;
     if (self->stop != NULL)
         self->result = Py_BuildValue("(OOyi)", self->stop, Py_False, self->source, self->line);
     else
-        self->result = status == 0 ? take(self, L, DEEPEST) : take_failure(L);
+        self->result = status == 0 ? machine_pop_reply(self, L, MACHINE_MAX_REPLY_DEPTH)
+                                   : machine_pop_failure(L);
     if (self->result == NULL && !PyErr_Occurred())
-        self->result = Py_BuildValue("(yOOi)", "ERR " NO_MEMORY, Py_False, Py_None, 0);
+        self->result = Py_BuildValue("(yOOi)", "ERR " MACHINE_NO_MEMORY, Py_False, Py_None, 0);
     return 0;
 }
 
 static PyObject *
-machine_run(Machine *self, PyObject *const *arguments, Py_ssize_t count)
+machine_run(Machine *self, PyObject *const *args, Py_ssize_t nargs)
 {
-    if (count != 4 || !PyList_CheckExact(arguments[1]) || !PyList_CheckExact(arguments[2]))
+    if (nargs != 4 || !PyList_CheckExact(args[1]) || !PyList_CheckExact(args[2]))
         return PyErr_Format(PyExc_TypeError, "run(number, keys, arguments, passing)");
     if (self->running)
         return PyErr_Format(PyExc_RuntimeError, "a script is running already");
     lua_State *L = self->L;
     int top = lua_gettop(L);
-    self->number = (int)PyLong_AsLong(arguments[0]);
-    self->keys = arguments[1];
-    self->arguments = arguments[2];
-    self->passing = arguments[3] == Py_True;
+    self->number = (int)PyLong_AsLong(args[0]);
+    self->keys = args[1];
+    self->arguments = args[2];
+    self->passing = args[3] == Py_True;
     self->result = NULL;
     self->running = 1;
     self->stack_base = (uintptr_t)__builtin_frame_address(0);
     self->resp3 = 0;
-    current = self;
-    lua_sethook(L, look_at_clock, LUA_MASKCOUNT, INSTRUCTIONS);
-    lua_getfield(L, LUA_REGISTRYINDEX, RUNNER);
+    machine_current = self;
+    lua_sethook(L, machine_hook, LUA_MASKCOUNT, MACHINE_HOOK_INSTRUCTIONS);
+    lua_getfield(L, LUA_REGISTRYINDEX, MACHINE_RUNNER_KEY);
     lua_pushlightuserdata(L, self);
     int status = lua_pcall(L, 1, 0, 0);
     self->running = 0;
-    self->exempt = 0;
+    self->limit_suspended = 0;
     Py_CLEAR(self->stop);
     Py_CLEAR(self->reply);
     if (status != 0) { /* there was no memory for the arguments or the reply */
         Py_XDECREF(self->result);
-        self->result = PyErr_Occurred() ? NULL : take_failure(L);
+        self->result = PyErr_Occurred() ? NULL : machine_pop_failure(L);
     }
     lua_settop(L, top);
     lua_sethook(L, NULL, 0, 0);  /* lupa runs Lua without holding the lock */
@@ -601,21 +579,21 @@ machine_run(Machine *self, PyObject *const *arguments, Py_ssize_t count)
 }
 
 static PyObject *
-machine_define(Machine *self, PyObject *arguments)
+machine_define(Machine *self, PyObject *args)
 {
     const char *name;
     PyObject *function;
     int kind;
-    if (!PyArg_ParseTuple(arguments, "yOi", &name, &function, &kind))
+    if (!PyArg_ParseTuple(args, "yOi", &name, &function, &kind))
         return NULL;
     if (PyList_Append(self->functions, function) < 0)
         return NULL;
     lua_State *L = self->L;
-    lua_getfield(L, LUA_REGISTRYINDEX, API);
+    lua_getfield(L, LUA_REGISTRYINDEX, MACHINE_API_KEY);
     lua_pushlightuserdata(L, self);
     lua_pushlightuserdata(L, function);
     lua_pushnumber(L, kind);
-    lua_pushcclosure(L, call_python, 3);
+    lua_pushcclosure(L, machine_call_python, 3);
     lua_setfield(L, -2, name);
     lua_pop(L, 1);
     Py_RETURN_NONE;
@@ -623,68 +601,68 @@ machine_define(Machine *self, PyObject *arguments)
 
 /* keep(function): return the number by which `run` knows a function. */
 static int
-keep(lua_State *L)
+machine_keep(lua_State *L)
 {
     lua_settop(L, 1);
     lua_pushinteger(L, luaL_ref(L, LUA_REGISTRYINDEX));
     return 1;
 }
 
-/* prepare(handler, globals): keep what run_protected needs. */
+/* prepare(handler, globals): keep what machine_run_protected() needs. */
 static int
-prepare(lua_State *L)
+machine_prepare(lua_State *L)
 {
     lua_settop(L, 2);
-    lua_pushcclosure(L, run_protected, 2);
-    lua_setfield(L, LUA_REGISTRYINDEX, RUNNER);
+    lua_pushcclosure(L, machine_run_protected, 2);
+    lua_setfield(L, LUA_REGISTRYINDEX, MACHINE_RUNNER_KEY);
     return 0;
 }
 
 void
-open_machine(lua_State *L)
+machine_open(lua_State *L)
 {
-    opened = L;
+    machine_last_opened = L;
     lua_createtable(L, 0, 3);
     lua_createtable(L, 0, 24);
     lua_pushvalue(L, -1);
-    lua_setfield(L, LUA_REGISTRYINDEX, API);
+    lua_setfield(L, LUA_REGISTRYINDEX, MACHINE_API_KEY);
     lua_setfield(L, -2, "api");
-    lua_pushcclosure(L, keep, 0);
+    lua_pushcclosure(L, machine_keep, 0);
     lua_setfield(L, -2, "keep");
-    lua_pushcclosure(L, prepare, 0);
+    lua_pushcclosure(L, machine_prepare, 0);
     lua_setfield(L, -2, "prepare");
 }
 
 static int
-machine_init(Machine *self, PyObject *arguments, PyObject *keywords)
+machine_init(Machine *self, PyObject *args, PyObject *Py_UNUSED(kwargs))
 {
     PyObject *runtime, *make, *pause;
-    if (!PyArg_ParseTuple(arguments, "OOO", &runtime, &make, &pause))
+    if (!PyArg_ParseTuple(args, "OOO", &runtime, &make, &pause))
         return -1;
-    if (opened == NULL || self->L != NULL) {
+    if (machine_last_opened == NULL || self->L != NULL) {
         PyErr_SetString(PyExc_RuntimeError, "no new Lua state has loaded the libraries");
         return -1;
     }
     self->functions = PyList_New(0);
     if (self->functions == NULL)
         return -1;
-    self->L = opened;
-    opened = NULL;
+    self->L = machine_last_opened;
+    machine_last_opened = NULL;
     self->runtime = Py_NewRef(runtime);
     self->make = Py_NewRef(make);
     self->pause = Py_NewRef(pause);
     self->pause_at = LLONG_MAX;
     self->used = (Py_ssize_t)lua_gc(self->L, LUA_GCCOUNT, 0) * 1024;
     self->allocate = lua_getallocf(self->L, &self->allocator);
-    lua_setallocf(self->L, allocate, self);
+    lua_setallocf(self->L, machine_allocate, self);
     return 0;
 }
 
 static void
 machine_dealloc(Machine *self)
 {
-    if (current == self)
-        current = NULL;
+    if (machine_current == self)
+        machine_current = NULL;
     if (self->L != NULL)
         lua_setallocf(self->L, self->allocate, self->allocator);
     /* This closes the state. */
@@ -703,10 +681,10 @@ machine_forget(Machine *self, PyObject *number)
 }
 
 static PyMethodDef machine_methods[] = {
-    {"define", (PyCFunction)machine_define, METH_VARARGS, NULL},
-    {"forget", (PyCFunction)machine_forget, METH_O, NULL},
-    {"run", (PyCFunction)(void (*)(void))machine_run, METH_FASTCALL, NULL},
-    {NULL, NULL, 0, NULL},
+    PY_METHOD("define", machine_define, METH_VARARGS),
+    PY_METHOD("forget", machine_forget, METH_O),
+    PY_METHOD("run", machine_run, METH_FASTCALL),
+    {0},
 };
 
 static PyMemberDef machine_members[] = {
@@ -715,7 +693,7 @@ static PyMemberDef machine_members[] = {
     {"resp3", T_BOOL, offsetof(Machine, resp3), 0, NULL},
     {"stack_limit", T_PYSSIZET, offsetof(Machine, stack_limit), 0, NULL},
     {"used", T_PYSSIZET, offsetof(Machine, used), READONLY, NULL},
-    {NULL, 0, 0, 0, NULL},
+    {0},
 };
 
 PyTypeObject machine_type = {

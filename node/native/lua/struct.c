@@ -1,13 +1,12 @@
-/* The library `struct`: numbers and strings in binary formats, with the results and errors of
-   struct 0.2 in Redis, also for formats that make little sense. */
-
-#include "buffer.h"
+#include "lua/struct.h"
 
 #include <ctype.h>
-#include <limits.h>
 
-#define LARGEST_INTEGER 32
-#define STANDARD_ALIGNMENT 8
+#include "base/number.h"
+#include "lua/strbuf.h"
+
+#define STRUCT_MAX_INTEGER_BYTES 32
+#define STRUCT_DEFAULT_ALIGNMENT 8
 
 /* A format that is being read. */
 typedef struct {
@@ -15,14 +14,14 @@ typedef struct {
     const char *next;
     int big_endian;
     size_t alignment;
-} Format;
+} StructFormat;
 
-/* Read digits. Return `standard` if there are none. */
+/* Read digits. Return `fallback` if there are none. */
 static int
-read_count(Format *format, int standard)
+struct_read_count(StructFormat *format, int fallback)
 {
     if (!isdigit((unsigned char)*format->next))
-        return standard;
+        return fallback;
     int count = 0;
     while (isdigit((unsigned char)*format->next)) {
         int digit = *format->next++ - '0';
@@ -35,7 +34,7 @@ read_count(Format *format, int standard)
 
 /* Read the rest of an option, and return its size: 0 for those without a fixed one. */
 static size_t
-read_size(Format *format, char option)
+struct_read_size(StructFormat *format, char option)
 {
     int size;
     switch (option) {
@@ -54,22 +53,22 @@ read_size(Format *format, char option)
     case 'd':
         return 8;
     case 'c':
-        return (size_t)read_count(format, 1);
+        return (size_t)struct_read_count(format, 1);
     case 'i':
     case 'I':
-        size = read_count(format, 4);
-        if (size > LARGEST_INTEGER)
+        size = struct_read_count(format, 4);
+        if (size > STRUCT_MAX_INTEGER_BYTES)
             luaL_error(format->L, "integral size %d is larger than limit of %d", size,
-                       LARGEST_INTEGER);
+                       STRUCT_MAX_INTEGER_BYTES);
         return (size_t)size;
     default:
         return 0;
     }
 }
 
-/* Return how many bytes come between a position and an option. */
+/* Return the padding that aligns an option at a position. */
 static size_t
-get_padding(const Format *format, size_t position, char option, size_t size)
+struct_get_padding(const StructFormat *format, size_t position, char option, size_t size)
 {
     if (size == 0 || option == 'c')
         return 0;
@@ -79,7 +78,7 @@ get_padding(const Format *format, size_t position, char option, size_t size)
 }
 
 static void
-apply_control(Format *format, char option)
+struct_apply_control(StructFormat *format, char option)
 {
     int alignment;
     char message[] = "invalid format option '?'";
@@ -93,7 +92,7 @@ apply_control(Format *format, char option)
         format->big_endian = 0;
         return;
     case '!':
-        alignment = read_count(format, STANDARD_ALIGNMENT);
+        alignment = struct_read_count(format, STRUCT_DEFAULT_ALIGNMENT);
         if (alignment == 0 || alignment & (alignment - 1))
             luaL_error(format->L, "alignment %d is not a power of 2", alignment);
         format->alignment = (size_t)alignment;
@@ -106,7 +105,7 @@ apply_control(Format *format, char option)
 
 /* Return a number as 64 bits: as Redis does it on x86-64, also for numbers that do not fit. */
 static uint64_t
-to_bits(double number)
+struct_to_bits(double number)
 {
     if (number < 0)
         return number >= -9223372036854775808.0 ? (uint64_t)(int64_t)number : (uint64_t)1 << 63;
@@ -115,41 +114,28 @@ to_bits(double number)
     return number < 18446744073709551616.0 ? (uint64_t)number : 0;
 }
 
-/* Add the last `size` bytes of the number, and zeros in place of those that it does not have. */
+/* Add an integer as `size` bytes, truncated or padded with zeros. */
 static void
-pack_bits(Buffer *buffer, uint64_t bits, size_t size, int big_endian)
+struct_pack_bits(Strbuf *buffer, uint64_t bits, size_t size, int big_endian)
 {
-    buffer_reserve(buffer, size);
-    char *at = buffer->data + buffer->length;
-    for (size_t i = 0; i < size; i++) {
-        at[big_endian ? size - 1 - i : i] = (char)(bits & 0xff);
-        bits >>= 8;
-    }
-    buffer->length += size;
-}
-
-static uint64_t
-unpack_bits(const char *data, size_t size, int big_endian)
-{
-    uint64_t bits = 0;
-    for (size_t i = 0; i < size; i++)
-        bits = bits << 8 | (unsigned char)data[big_endian ? i : size - 1 - i];
-    return bits;
+    assert(size <= STRUCT_MAX_INTEGER_BYTES);
+    if (size > 0)
+        number_write_uint(strbuf_extend(buffer, size), bits, size, big_endian);
 }
 
 static int
 struct_pack(lua_State *L)
 {
-    Format format = {L, luaL_checklstring(L, 1, NULL), 0, 1};
+    StructFormat format = {L, luaL_checklstring(L, 1, NULL), 0, 1};
     int argument = 2;
-    Buffer buffer;
-    buffer_open(&buffer, L);
-    lua_pushnil(L); /* What a missing argument is said to be. */
+    Strbuf buffer;
+    strbuf_open(&buffer, L);
+    lua_pushnil(L); /* Errors then report a missing argument as nil. */
     while (*format.next) {
         char option = *format.next++;
-        size_t size = read_size(&format, option);
-        for (size_t i = get_padding(&format, buffer.length, option, size); i > 0; i--)
-            buffer_add_byte(&buffer, 0);
+        size_t size = struct_read_size(&format, option);
+        for (size_t i = struct_get_padding(&format, buffer.length, option, size); i > 0; i--)
+            strbuf_add_byte(&buffer, 0);
         switch (option) {
         case 'b':
         case 'B':
@@ -160,23 +146,24 @@ struct_pack(lua_State *L)
         case 'T':
         case 'i':
         case 'I':
-            pack_bits(&buffer, to_bits(luaL_checknumber(L, argument++)), size, format.big_endian);
+            struct_pack_bits(&buffer, struct_to_bits(luaL_checknumber(L, argument++)), size,
+                             format.big_endian);
             break;
         case 'x':
-            buffer_add_byte(&buffer, 0);
+            strbuf_add_byte(&buffer, 0);
             break;
         case 'f': {
             float number = (float)luaL_checknumber(L, argument++);
             uint32_t image;
             memcpy(&image, &number, sizeof image);
-            pack_bits(&buffer, image, size, format.big_endian);
+            struct_pack_bits(&buffer, image, size, format.big_endian);
             break;
         }
         case 'd': {
             double number = luaL_checknumber(L, argument++);
             uint64_t image;
             memcpy(&image, &number, sizeof image);
-            pack_bits(&buffer, image, size, format.big_endian);
+            struct_pack_bits(&buffer, image, size, format.big_endian);
             break;
         }
         case 'c':
@@ -187,23 +174,23 @@ struct_pack(lua_State *L)
                 size = length;
             if (length < size)
                 return luaL_argerror(L, argument, "string too short");
-            buffer_add(&buffer, text, size);
+            strbuf_add(&buffer, text, size);
             if (option == 's')
-                buffer_add_byte(&buffer, 0);
+                strbuf_add_byte(&buffer, 0);
             break;
         }
         default:
-            apply_control(&format, option);
+            struct_apply_control(&format, option);
         }
     }
-    buffer_push(&buffer);
+    strbuf_push(&buffer);
     return 1;
 }
 
 static int
 struct_unpack(lua_State *L)
 {
-    Format format = {L, luaL_checklstring(L, 1, NULL), 0, 1};
+    StructFormat format = {L, luaL_checklstring(L, 1, NULL), 0, 1};
     size_t length;
     const char *data = luaL_checklstring(L, 2, &length);
     size_t position = (size_t)luaL_optinteger(L, 3, 1);
@@ -213,18 +200,19 @@ struct_unpack(lua_State *L)
     lua_settop(L, 2);
     while (*format.next) {
         char option = *format.next++;
-        size_t size = read_size(&format, option);
-        position += get_padding(&format, position, option, size);
+        size_t size = struct_read_size(&format, option);
+        position += struct_get_padding(&format, position, option, size);
         if (size > length || position > length - size)
             return luaL_argerror(L, 2, "data string too short");
         luaL_checkstack(L, 2, "too many results");
         const char *at = data + position;
+        const unsigned char *bytes = (const unsigned char *)at;
         switch (option) {
         case 'b':
         case 'h':
         case 'l':
         case 'i': {
-            uint64_t bits = unpack_bits(at, size, format.big_endian);
+            uint64_t bits = number_read_uint(bytes, size, format.big_endian);
             /* Redis shifts by more than 63 for larger sizes, and gets this on x86-64. */
             uint64_t signs = ~(uint64_t)0 << ((size * 8 - 1) & 63);
             if (bits & signs)
@@ -237,19 +225,19 @@ struct_unpack(lua_State *L)
         case 'L':
         case 'T':
         case 'I':
-            lua_pushnumber(L, (double)unpack_bits(at, size, format.big_endian));
+            lua_pushnumber(L, (double)number_read_uint(bytes, size, format.big_endian));
             break;
         case 'x':
             break;
         case 'f': {
-            uint32_t image = (uint32_t)unpack_bits(at, size, format.big_endian);
+            uint32_t image = (uint32_t)number_read_uint(bytes, size, format.big_endian);
             float number;
             memcpy(&number, &image, sizeof number);
             lua_pushnumber(L, number);
             break;
         }
         case 'd': {
-            uint64_t image = unpack_bits(at, size, format.big_endian);
+            uint64_t image = number_read_uint(bytes, size, format.big_endian);
             double number;
             memcpy(&number, &image, sizeof number);
             lua_pushnumber(L, number);
@@ -259,7 +247,7 @@ struct_unpack(lua_State *L)
             if (size == 0) {
                 if (lua_gettop(L) == 2 || !lua_isnumber(L, -1))
                     return luaL_error(L, "format 'c0' needs a previous size");
-                size = to_bits(lua_tonumber(L, -1));
+                size = struct_to_bits(lua_tonumber(L, -1));
                 lua_pop(L, 1);
                 if (size > length || position > length - size)
                     return luaL_argerror(L, 2, "data string too short");
@@ -275,7 +263,7 @@ struct_unpack(lua_State *L)
             break;
         }
         default:
-            apply_control(&format, option);
+            struct_apply_control(&format, option);
         }
         position += size;
     }
@@ -286,25 +274,25 @@ struct_unpack(lua_State *L)
 static int
 struct_size(lua_State *L)
 {
-    Format format = {L, luaL_checklstring(L, 1, NULL), 0, 1};
+    StructFormat format = {L, luaL_checklstring(L, 1, NULL), 0, 1};
     size_t position = 0;
     while (*format.next) {
         char option = *format.next++;
-        size_t size = read_size(&format, option);
-        position += get_padding(&format, position, option, size);
+        size_t size = struct_read_size(&format, option);
+        position += struct_get_padding(&format, position, option, size);
         if (option == 's')
             return luaL_argerror(L, 1, "option 's' has no fixed size");
         if (option == 'c' && size == 0)
             return luaL_argerror(L, 1, "option 'c0' has no fixed size");
         if (!isalnum((unsigned char)option))
-            apply_control(&format, option);
+            struct_apply_control(&format, option);
         position += size;
     }
     lua_pushinteger(L, (ptrdiff_t)position);
     return 1;
 }
 
-static const Entry functions[] = {
+static const LuaFunction struct_functions[] = {
     {"pack", struct_pack},
     {"size", struct_size},
     {"unpack", struct_unpack},
@@ -312,8 +300,8 @@ static const Entry functions[] = {
 };
 
 void
-open_struct(lua_State *L)
+struct_open(lua_State *L)
 {
     lua_createtable(L, 0, 3);
-    add_functions(L, functions, 0);
+    lua_api_add_functions(L, struct_functions, 0);
 }

@@ -1,0 +1,33 @@
+/* What every unit starts with: CPython's API, the common standard headers, and compiler support.
+
+   Python.h sets feature macros, so it must precede all system headers. Every header therefore
+   includes this one first. */
+
+#ifndef SENTRIO_BASE_PLATFORM_H
+#define SENTRIO_BASE_PLATFORM_H
+
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+#include <structmember.h>
+
+#include <assert.h>
+#include <limits.h>
+#include <math.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* Marks the definition of a function that must be inlined, usually so that it is specialized for a
+   constant argument. This also works across units, because setup.py compiles all units of an
+   extension as one translation unit. */
+#ifdef __clang__
+#define FORCE_INLINE __attribute__((always_inline))
+#else
+#define FORCE_INLINE inline __attribute__((always_inline))
+#endif
+
+#define UNLIKELY(condition) __builtin_expect(!!(condition), 0)
+
+#endif

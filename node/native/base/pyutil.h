@@ -1,0 +1,119 @@
+/* Helpers for CPython's API: checking arguments, building results, and defining modules. */
+
+#ifndef SENTRIO_BASE_PYUTIL_H
+#define SENTRIO_BASE_PYUTIL_H
+
+#include "base/platform.h"
+
+/* Rows of PyMethodDef and PyGetSetDef tables. The .pyi files have the docstrings. */
+#define PY_METHOD(name, function, flags) {name, (PyCFunction)(void (*)(void))function, flags, NULL}
+#define PY_GETTER(name, function) {name, (getter)function, NULL, NULL, NULL}
+
+/* py_hash_buffer(data, size) returns the hash that a bytes object with these contents has. */
+#if PY_VERSION_HEX >= 0x030E0000
+#define py_hash_buffer Py_HashBuffer
+#else
+extern Py_hash_t _Py_HashBytes(const void *, Py_ssize_t);
+#define py_hash_buffer _Py_HashBytes
+#endif
+
+/* The last int that py_read_cached_int() has converted. Starts out zeroed. */
+typedef struct {
+    PyObject *object; /* a strong reference, so that its address is not reused */
+    int64_t value;
+} PyIntCache;
+
+/* Return the contents of a bytes object. */
+static inline unsigned char *
+py_bytes_data(PyObject *bytes)
+{
+    assert(PyBytes_Check(bytes));
+    return (unsigned char *)PyBytes_AS_STRING(bytes);
+}
+
+/* Read a pointer to an object from an unaligned address. The reference is borrowed. */
+static inline PyObject *
+py_load_pointer(const unsigned char *from)
+{
+    PyObject *object;
+    memcpy(&object, from, sizeof object);
+    return object;
+}
+
+/* Return whether an object is bytes. Otherwise raise TypeError: "`what` must be bytes". */
+static inline int
+py_check_bytes(const char *what, PyObject *object)
+{
+    if (PyBytes_Check(object))
+        return 1;
+    PyErr_Format(PyExc_TypeError, "%s must be bytes", what);
+    return 0;
+}
+
+/* Return whether a call has the expected number of arguments. Otherwise raise TypeError. */
+static inline int
+py_check_nargs(Py_ssize_t nargs, Py_ssize_t expected)
+{
+    if (nargs == expected)
+        return 1;
+    PyErr_Format(PyExc_TypeError, "expected %zd arguments, not %zd", expected, nargs);
+    return 0;
+}
+
+/* Convert an int to `*value`. On failure, return 0 with an exception set. */
+static inline int
+py_read_ssize(PyObject *number, Py_ssize_t *value)
+{
+    *value = PyLong_AsSsize_t(number);
+    return *value != -1 || !PyErr_Occurred();
+}
+
+/* Like py_read_ssize(), for an argument that is the same object in most calls. */
+static inline int
+py_read_cached_int(PyIntCache *cache, PyObject *number, int64_t *value)
+{
+    if (number != cache->object) {
+        int64_t converted = PyLong_AsLongLong(number);
+        if (converted == -1 && PyErr_Occurred())
+            return 0;
+        cache->value = converted;
+        Py_XSETREF(cache->object, Py_NewRef(number));
+    }
+    *value = cache->value;
+    return 1;
+}
+
+/* Set an item of a new list, stealing the reference. If the item is NULL, from a call that has
+   failed, clear `*list` instead and return 0. */
+static inline int
+py_list_fill(PyObject **list, Py_ssize_t index, PyObject *item)
+{
+    assert(PyList_GET_ITEM(*list, index) == NULL);
+    if (item == NULL) {
+        Py_CLEAR(*list);
+        return 0;
+    }
+    PyList_SET_ITEM(*list, index, item);
+    return 1;
+}
+
+/* Like py_read_ssize(), but an int that overflows in either direction becomes `fallback`. */
+int py_read_ssize_or(PyObject *number, Py_ssize_t fallback, Py_ssize_t *value);
+
+/* Return whether a number is in [0, 1). Otherwise raise ValueError, unless an exception is already
+   set. */
+int py_check_fraction(double fraction);
+
+/* Append an item to a list, stealing the reference. The item may be NULL, from a call that has
+   failed. On failure, return 0 with an exception set. */
+int py_list_append_new(PyObject *list, PyObject *item);
+
+/* Return a tuple of two objects, stealing both references. Either may be NULL, from a call that has
+   failed. On failure, return NULL with an exception set. */
+PyObject *py_pair_new(PyObject *first, PyObject *second);
+
+/* Create a module with these types. The array ends with NULL. On failure, return NULL with an
+   exception set. */
+PyObject *py_module_new(PyModuleDef *definition, PyTypeObject *const *types);
+
+#endif

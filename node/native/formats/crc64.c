@@ -1,0 +1,40 @@
+#include "formats/crc64.h"
+
+#define CRC64_POLYNOMIAL 0x95AC9329AC4BC9B5 /* reflected */
+
+/* Slicing-by-8: crc64_tables[n][byte] is the CRC of a byte that is followed by n zeros. */
+static uint64_t crc64_tables[8][256];
+
+void
+crc64_init(void)
+{
+    for (int byte = 0; byte < 256; byte++) {
+        uint64_t crc = byte;
+        for (int bit = 0; bit < 8; bit++)
+            crc = crc >> 1 ^ (crc & 1 ? CRC64_POLYNOMIAL : 0);
+        crc64_tables[0][byte] = crc;
+    }
+    for (int zeros = 1; zeros < 8; zeros++)
+        for (int byte = 0; byte < 256; byte++) {
+            uint64_t crc = crc64_tables[zeros - 1][byte];
+            crc64_tables[zeros][byte] = crc >> 8 ^ crc64_tables[0][crc & 255];
+        }
+}
+
+uint64_t
+crc64_update(uint64_t crc, const unsigned char *data, size_t size)
+{
+    assert(crc64_tables[0][1] != 0);
+    const unsigned char *at = data, *end = data + size;
+    for (; end - at >= 8; at += 8) {
+        uint32_t low = crc ^ (at[0] | at[1] << 8 | at[2] << 16 | (uint32_t)at[3] << 24);
+        uint32_t high = crc >> 32 ^ (at[4] | at[5] << 8 | at[6] << 16 | (uint32_t)at[7] << 24);
+        crc = crc64_tables[7][low & 255] ^ crc64_tables[6][low >> 8 & 255]
+              ^ crc64_tables[5][low >> 16 & 255] ^ crc64_tables[4][low >> 24]
+              ^ crc64_tables[3][high & 255] ^ crc64_tables[2][high >> 8 & 255]
+              ^ crc64_tables[1][high >> 16 & 255] ^ crc64_tables[0][high >> 24];
+    }
+    for (; at < end; at++)
+        crc = crc >> 8 ^ crc64_tables[0][(crc ^ *at) & 255];
+    return crc;
+}

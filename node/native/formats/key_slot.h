@@ -1,0 +1,16 @@
+/* The cluster slot of a key: CRC-16/XMODEM of the key or its hash tag, modulo 16384. */
+
+#ifndef SENTRIO_FORMATS_KEY_SLOT_H
+#define SENTRIO_FORMATS_KEY_SLOT_H
+
+#include "base/platform.h"
+
+#include "base/slice.h"
+
+/* Compute the lookup tables. Call this before key_slot_of(). */
+void key_slot_init(void);
+
+/* Return the slot of a key. If it contains "{tag}" with a non-empty tag, only that is hashed. */
+int key_slot_of(Slice key);
+
+#endif

@@ -1,0 +1,160 @@
+#include "keyspace/dump.h"
+
+#include "base/number.h"
+#include "formats/rdb.h"
+#include "formats/rdb_packed.h"
+#include "formats/resp.h"
+#include "keyspace/scan.h"
+
+#define DUMP_CHUNK_BYTES 65536         /* One call returns this much, plus at most one key. */
+#define DUMP_MAX_KEY_OUTPUT_BYTES 4096 /* in either format */
+#define DUMP_MAX_COMMAND_ELEMENTS 64   /* as in Redis's rewritten append-only files */
+
+/* Writes one key, and returns the end of the output. Idle times are relative to `clock`, and are
+   left out if that is -1. */
+typedef unsigned char *DumpWriter(const KeyTable *self, Entry *entry, int64_t clock,
+                                  int may_compress, unsigned char *to);
+
+static unsigned char *
+dump_write_record(const KeyTable *self, Entry *entry, int64_t clock, int may_compress,
+                  unsigned char *to)
+{
+    if (entry->deadline_index >= 0) {
+        *to++ = RDB_OPCODE_EXPIRETIME_MS;
+        to = number_write_le(to, self->deadlines[entry->deadline_index], 8);
+    }
+    if (clock >= 0) {
+        *to++ = RDB_OPCODE_IDLE;
+        to = rdb_write_length(to, (clock - entry->clock) & ENTRY_CLOCK_MASK);
+    }
+    Slice value = entry_inline_value(entry);
+    *to++ =
+        entry_is_packed(entry) ? rdb_packed_type(entry_packed_kind(entry), value) : RDB_TYPE_STRING;
+    to = rdb_write_string(to, entry->data, entry->key_size, may_compress);
+    if (entry_is_packed(entry))
+        return rdb_packed_write(to, entry_packed_kind(entry), value, may_compress);
+    return rdb_write_string(to, value.data, value.size, may_compress);
+}
+
+/* Write the start of a command: its name and the key, which `nargs` more arguments will follow. */
+static FORCE_INLINE unsigned char *
+dump_begin_command(unsigned char *to, const char *name, const Entry *entry, size_t nargs)
+{
+    to = resp_write_header(to, '*', 2 + nargs);
+    to = resp_write_bulk(to, name, strlen(name));
+    return resp_write_bulk(to, entry->data, entry->key_size);
+}
+
+/* Write the commands that recreate a packed value. */
+static unsigned char *
+dump_write_collection(unsigned char *to, Entry *entry)
+{
+    static const char *const names[] = {[PACKED_HASH] = "HMSET",
+                                        [PACKED_SET] = "SADD",
+                                        [PACKED_ZSET] = "ZADD",
+                                        [PACKED_LIST] = "RPUSH"};
+    int kind = entry_packed_kind(entry);
+    Slice packed = entry_inline_value(entry);
+    size_t remaining = packed_count(kind, packed), i = 0;
+    for (PackedIterator each = packed_iterate(kind, packed); packed_next(&each); i++, remaining--) {
+        if (i % DUMP_MAX_COMMAND_ELEMENTS == 0) {
+            size_t count = Py_MIN(remaining, DUMP_MAX_COMMAND_ELEMENTS);
+            to = dump_begin_command(to, names[kind], entry,
+                                    count * packed_strings_per_element(kind));
+        }
+        if (kind == PACKED_ZSET) {
+            unsigned char score[NUMBER_MAX_DOUBLE_BYTES];
+            to = resp_write_bulk(to, score, number_format_double(score, each.score));
+        }
+        to = resp_write_bulk(to, each.name.data, each.name.size);
+        if (kind == PACKED_HASH)
+            to = resp_write_bulk(to, each.value.data, each.value.size);
+    }
+    return to;
+}
+
+static unsigned char *
+dump_write_commands(const KeyTable *self, Entry *entry, int64_t Py_UNUSED(clock),
+                    int Py_UNUSED(may_compress), unsigned char *to)
+{
+    if (entry_is_packed(entry)) {
+        to = dump_write_collection(to, entry);
+    } else {
+        Slice value = entry_inline_value(entry);
+        to = resp_write_bulk(dump_begin_command(to, "SET", entry, 1), value.data, value.size);
+    }
+    if (entry->deadline_index >= 0) {
+        unsigned char time[NUMBER_MAX_INT_BYTES];
+        to = dump_begin_command(to, "PEXPIREAT", entry, 1);
+        to = resp_write_bulk(to, time,
+                             number_write_int(time, self->deadlines[entry->deadline_index]) - time);
+    }
+    return to;
+}
+
+/* Return whether a key can be written here. */
+static int
+dump_is_simple(const Entry *entry)
+{
+    return !entry_is_external(entry) && entry->key_size <= RDB_MAX_STRING_BYTES;
+}
+
+/* Write keys, starting at a slot, until the chunk is full or `max_count` keys have been left to the
+   caller. Return (next slot, keys written, output, rows of the other keys). */
+static PyObject *
+dump_slots(KeyTable *self, Py_ssize_t index, Py_ssize_t max_count, int64_t clock, int may_compress,
+           DumpWriter *write)
+{
+    Py_ssize_t count = 0;
+    if (index < 0) {
+        PyErr_SetString(PyExc_IndexError, "no such slot");
+        return NULL;
+    }
+    PyObject *others = PyList_New(0);
+    if (others == NULL)
+        return NULL;
+    unsigned char *chunk = PyMem_RawMalloc(DUMP_CHUNK_BYTES + DUMP_MAX_KEY_OUTPUT_BYTES),
+                  *to = chunk;
+    int ok = chunk != NULL || PyErr_NoMemory();
+    for (; ok && index < self->size && to < chunk + DUMP_CHUNK_BYTES
+           && PyList_GET_SIZE(others) < max_count;
+         index++) {
+        if (index + 4 < self->size)
+            __builtin_prefetch(self->slots[index + 4]);
+        for (Entry *entry = self->slots[index]; ok && entry != NULL; entry = entry->next) {
+            if (dump_is_simple(entry) && to < chunk + DUMP_CHUNK_BYTES) {
+                to = write(self, entry, clock, may_compress, to);
+                assert(to <= chunk + DUMP_CHUNK_BYTES + DUMP_MAX_KEY_OUTPUT_BYTES);
+                count++;
+            } else {
+                ok = py_list_append_new(others, scan_describe_row(self, entry));
+            }
+        }
+    }
+    PyObject *found = NULL;
+    if (ok)
+        found = Py_BuildValue("nny#O", index, count, (char *)chunk, to - chunk, others);
+    PyMem_RawFree(chunk);
+    Py_DECREF(others);
+    return found;
+}
+
+PyObject *
+dump_records(KeyTable *self, PyObject *args)
+{
+    Py_ssize_t index, max_count;
+    long long clock;
+    int may_compress;
+    if (!PyArg_ParseTuple(args, "nnLp", &index, &max_count, &clock, &may_compress))
+        return NULL;
+    return dump_slots(self, index, max_count, clock, may_compress, dump_write_record);
+}
+
+PyObject *
+dump_commands(KeyTable *self, PyObject *args)
+{
+    Py_ssize_t index, max_count;
+    if (!PyArg_ParseTuple(args, "nn", &index, &max_count))
+        return NULL;
+    return dump_slots(self, index, max_count, -1, 0, dump_write_commands);
+}

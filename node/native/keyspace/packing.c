@@ -1,0 +1,262 @@
+#include "keyspace/packing.h"
+
+#define PACKING_RING_SIZE 1024 /* small values of each kind that stay objects */
+#define PACKING_MAX_ATTEMPTS 4 /* to find a value that no command holds */
+
+int
+packing_init(KeyTable *self, PyObject *packer)
+{
+    self->codecs = PyCapsule_Import(PACKED_CODECS_CAPSULE, 0);
+    self->unpack = PyObject_GetAttrString(packer, "unpack");
+    self->limits = PyObject_GetAttrString(packer, "limits");
+    PyObject *types = PyObject_GetAttrString(packer, "types");
+    int ok = self->codecs != NULL && self->unpack != NULL && self->limits != NULL && types != NULL;
+    if (ok && (!PyTuple_Check(types) || PyTuple_GET_SIZE(types) != PACKED_KINDS)) {
+        PyErr_Format(PyExc_TypeError, "a packer needs a tuple of %d types", PACKED_KINDS);
+        ok = 0;
+    }
+    for (int kind = 0; kind < PACKED_KINDS && ok; kind++)
+        self->recent[kind].type = (PyTypeObject *)Py_NewRef(PyTuple_GET_ITEM(types, kind));
+    Py_XDECREF(types);
+    return ok;
+}
+
+void
+packing_free(KeyTable *self)
+{
+    for (int kind = 0; kind < PACKED_KINDS; kind++) {
+        PyMem_RawFree(self->recent[kind].ring);
+        Py_XDECREF(self->recent[kind].type);
+    }
+    Py_XDECREF(self->unpack);
+    Py_XDECREF(self->limits);
+}
+
+int
+packing_kind_of(const KeyTable *self, const PyTypeObject *type)
+{
+    int kind = PACKED_KINDS - 1;
+    while (kind >= 0 && type != self->recent[kind].type)
+        kind--;
+    return kind;
+}
+
+/* Return the memory that the table's owner has accounted for a value, or -1 with an exception
+   set. */
+static Py_ssize_t
+packing_accounted(PyObject *value)
+{
+    static PyObject *name;
+    if (name == NULL && (name = PyUnicode_InternFromString("accounted")) == NULL)
+        return -1;
+    PyObject *number = PyObject_GetAttr(value, name);
+    Py_ssize_t memory = number == NULL ? -1 : PyLong_AsSsize_t(number);
+    Py_XDECREF(number);
+    return memory;
+}
+
+/* Return a new reference to a value's container if that is its whole state, or else to None. On
+   failure, return NULL with an exception set. */
+static PyObject *
+packing_container_of(PyObject *value)
+{
+    static PyObject *name;
+    if (name == NULL && (name = PyUnicode_InternFromString("plain")) == NULL)
+        return NULL;
+    return PyObject_GetAttr(value, name);
+}
+
+/* Put a key's hash into the ring, and return the oldest one, which it replaces. */
+static uint32_t
+packing_rotate(RecentValues *recent, uint32_t hash_bits)
+{
+    assert(recent->ring != NULL && recent->oldest < PACKING_RING_SIZE);
+    uint32_t oldest = recent->ring[recent->oldest];
+    recent->ring[recent->oldest] = hash_bits;
+    recent->oldest = (recent->oldest + 1) % PACKING_RING_SIZE;
+    return oldest;
+}
+
+/* Return the link to an entry with these hash bits whose value is an object of this kind, or
+   NULL. */
+static Entry **
+packing_find_object(KeyTable *self, int kind, uint32_t hash_bits)
+{
+    Entry **link = &self->slots[table_slot_index(self, hash_bits)];
+    for (; *link != NULL; link = &(*link)->next)
+        if ((*link)->hash_bits == hash_bits && (*link)->value_size == ENTRY_OBJECT
+            && Py_TYPE(entry_object(*link)) == self->recent[kind].type)
+            return link;
+    return NULL;
+}
+
+/* Pack the value with these hash bits, if it still exists and is small. Return 0 if a command holds
+   it. */
+static int
+packing_pack(KeyTable *self, int kind, uint32_t hash_bits)
+{
+    Entry **link = packing_find_object(self, kind, hash_bits);
+    if (link == NULL)
+        return 1;
+    PyObject *value = entry_object(*link), *container = NULL, *packed = NULL;
+    if (Py_REFCNT(value) > 1)
+        return 0;
+    unsigned char bytes[ALLOC_MAX_SMALL_BYTES];
+    Py_ssize_t size = 0, memory = packing_accounted(value);
+    if (memory >= 0 && (container = packing_container_of(value)) != NULL) {
+        if (container != Py_None)
+            size =
+                self->codecs[kind].save(container, bytes, entry_max_packed_size((*link)->key_size));
+        /* Even if the value cannot be packed, storing it again may shrink its entry. */
+        packed = size ? PyBytes_FromStringAndSize((char *)bytes, size) : Py_NewRef(value);
+    }
+    PyObject *old = packed == NULL ? NULL : table_replace_value(self, link, packed);
+    if (old != NULL && size) {
+        entry_mark_packed(*link, kind);
+        self->memory -= memory;
+    }
+    if (PyErr_Occurred())
+        PyErr_WriteUnraisable(self->unpack); /* It remains an object. */
+    Py_XDECREF(packed);
+    Py_XDECREF(container);
+    Py_XDECREF(old);
+    return 1;
+}
+
+void
+packing_record_use(KeyTable *self, uint32_t hash_bits, PyObject *value)
+{
+    int kind = packing_kind_of(self, Py_TYPE(value));
+    if (kind < 0)
+        return;
+    RecentValues *recent = &self->recent[kind];
+    if (recent->ring == NULL) {
+        recent->ring = PyMem_RawCalloc(PACKING_RING_SIZE, sizeof *recent->ring);
+        if (recent->ring == NULL)
+            return;
+    }
+    for (int attempts = 0; attempts < PACKING_MAX_ATTEMPTS; attempts++) {
+        uint32_t oldest = packing_rotate(recent, hash_bits);
+        if (packing_pack(self, kind, oldest))
+            return;
+        hash_bits = oldest; /* A running command holds it, so it stays in the ring. */
+    }
+}
+
+PyObject *
+packing_view(KeyTable *self, Entry *entry)
+{
+    PyObject *value = entry_load_value(entry);
+    if (value == NULL || !entry_is_packed(entry))
+        return value;
+    PyObject *kind = PyLong_FromLong(entry_packed_kind(entry)), *args[] = {kind, value};
+    PyObject *found = kind == NULL ? NULL : PyObject_Vectorcall(self->unpack, args, 2, NULL);
+    Py_XDECREF(kind);
+    Py_DECREF(value);
+    return found;
+}
+
+PyObject *
+packing_unpack(KeyTable *self, Entry *entry)
+{
+    assert(entry_is_packed(entry));
+    Py_INCREF(entry);
+    PyObject *value = packing_view(self, entry);
+    Py_ssize_t memory = value == NULL ? -1 : packing_accounted(value);
+    if (memory < 0)
+        Py_CLEAR(value);
+    else if (entry_is_packed(entry)) {
+        Py_DECREF(entry_remove_value(entry, &self->memory));
+        entry_store_value(entry, value, &self->memory);
+        self->memory += memory;
+    }
+    Py_DECREF(entry);
+    return value;
+}
+
+/* Replace an object with its packed form, reallocating the entry if necessary. The caller inherits
+   the reference to the object. On failure, return 0 with an exception set. */
+static int
+packing_store(KeyTable *self, Entry **link, int kind, const unsigned char *packed, size_t size)
+{
+    assert((*link)->value_size == ENTRY_OBJECT);
+    Entry *entry = *link;
+    if (size <= entry->capacity) {
+        memcpy(entry_value_address(entry), packed, size);
+        entry->value_size = size;
+    } else {
+        PyObject *bytes = PyBytes_FromStringAndSize((const char *)packed, size);
+        PyObject *object = bytes == NULL ? NULL : table_replace_value(self, link, bytes);
+        Py_XDECREF(bytes);
+        if (object == NULL)
+            return 0;
+    }
+    entry_mark_packed(*link, kind);
+    return 1;
+}
+
+/* Unpack an entry's value into the container of another object, and make that object the value. On
+   success, this steals the reference to it. On failure, return 0 with an exception set. */
+static int
+packing_load_into(KeyTable *self, Entry *entry, PyObject *value, PyObject *container)
+{
+    Slice packed =
+        entry_is_external(entry) ? slice_of(entry_object(entry)) : entry_inline_value(entry);
+    if (!self->codecs[entry_packed_kind(entry)].load(container, packed.data, packed.size))
+        return 0;
+    Py_DECREF(entry_remove_value(entry, &self->memory));
+    memcpy(entry_value_address(entry), &value, sizeof value);
+    entry->value_size = ENTRY_OBJECT;
+    return 1;
+}
+
+/* Pack the oldest value, and reuse its object for the packed value of `entry`. This is much faster
+   than freeing one object and creating another. Return a new reference to the object, or NULL,
+   usually without an exception, if that is not possible. */
+static PyObject *
+packing_recycle(KeyTable *self, Entry *entry)
+{
+    int kind = entry_packed_kind(entry);
+    RecentValues *recent = &self->recent[kind];
+    Entry **link = NULL;
+    if (recent->ring != NULL)
+        link = packing_find_object(self, kind, recent->ring[recent->oldest]);
+    if (link == NULL || Py_REFCNT(entry_object(*link)) > 1)
+        return NULL;
+    PyObject *value = entry_object(*link), *container = packing_container_of(value);
+    if (container == NULL)
+        return NULL;
+    unsigned char packed[ALLOC_MAX_SMALL_BYTES];
+    size_t size = 0;
+    if (container != Py_None && Py_REFCNT(container) == 2) /* No iterator holds it. */
+        size = self->codecs[kind].save(container, packed, entry_max_packed_size((*link)->key_size));
+    if (!size || !packing_store(self, link, kind, packed, size))
+        value = NULL;
+    else if (packing_load_into(self, entry, value, container)) {
+        packing_rotate(recent, entry->hash_bits);
+        Py_INCREF(value);
+    } else {
+        PyObject *type, *error, *traceback;
+        PyErr_Fetch(&type, &error, &traceback);
+        self->memory -= packing_accounted(value);
+        PyErr_Restore(type, error, traceback);
+        Py_CLEAR(value);
+    }
+    Py_DECREF(container);
+    return value;
+}
+
+FORCE_INLINE PyObject *
+packing_use(KeyTable *self, Entry *entry)
+{
+    if (!entry_is_packed(entry))
+        return entry_load_value(entry);
+    uint32_t hash_bits = entry->hash_bits;
+    PyObject *value = packing_recycle(self, entry);
+    if (value != NULL || PyErr_Occurred())
+        return value;
+    value = packing_unpack(self, entry);
+    if (value != NULL)
+        packing_record_use(self, hash_bits, value);
+    return value;
+}

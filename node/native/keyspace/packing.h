@@ -1,0 +1,48 @@
+/* Keeps small collections packed (packed.h) in their entries while no command needs them.
+
+   The objects of a small hash take more memory than its fields do. So only the most recently used
+   values of each kind are objects. A ring remembers their keys, and the value whose key drops out
+   of the ring is packed:
+
+       ring   | hash | hash | hash | hash | ...
+                       ^ oldest: packed next, and replaced by the newest
+
+   Memory: the table's owner accounts for values that are objects, but does not see them being
+   packed and unpacked. `KeyTable.memory` compensates: packing a value subtracts its attribute
+   `accounted`, and unpacking adds it back.
+
+   Most functions here can run Python code, which invalidates links. */
+
+#ifndef SENTRIO_KEYSPACE_PACKING_H
+#define SENTRIO_KEYSPACE_PACKING_H
+
+#include "base/platform.h"
+
+#include "keyspace/table.h"
+
+/* Enable packing, with the types and limits of a Packer (packer.py). On failure, return 0 with an
+   exception set. */
+int packing_init(KeyTable *self, PyObject *packer);
+
+/* Release what packing holds. This also works if packing_init() has failed or has not run. */
+void packing_free(KeyTable *self);
+
+/* Return the kind for a type, or -1 if its values are never packed. */
+int packing_kind_of(const KeyTable *self, const PyTypeObject *type);
+
+/* Return a new reference to the value, for reading only: a packed value stays packed, and the
+   result is a temporary copy. On failure, return NULL with an exception set. */
+PyObject *packing_view(KeyTable *self, Entry *entry);
+
+/* Return a new reference to the value, for a command that may change it. On failure, return NULL
+   with an exception set. */
+PyObject *packing_use(KeyTable *self, Entry *entry);
+
+/* Turn a packed value back into an object, without recording a use, and return a new reference to
+   it. On failure, return NULL with an exception set. */
+PyObject *packing_unpack(KeyTable *self, Entry *entry);
+
+/* Record that a value has been stored or unpacked, and pack the oldest one of its kind. */
+void packing_record_use(KeyTable *self, uint32_t hash_bits, PyObject *value);
+
+#endif

@@ -1,0 +1,243 @@
+#include "keyspace/scan.h"
+
+#include "base/number.h"
+#include "keyspace/packing.h"
+
+#define SCAN_MAX_SAMPLED_CHAIN 16 /* Keys further down a chain are never picked at random. */
+#define SCAN_MAX_SLOTS_PER_KEY 10 /* that one call visits for each key that it should return */
+#define SCAN_END ((int64_t)1 << 32)
+
+/* Return the tuple (key, deadline or None, clock). On failure, return NULL with an exception
+   set. */
+static PyObject *
+scan_describe(const KeyTable *self, Entry *entry)
+{
+    return Py_BuildValue("NNk", entry_load_key(entry), table_load_deadline(self, entry),
+                         (unsigned long)entry->clock);
+}
+
+PyObject *
+scan_describe_row(KeyTable *self, Entry *entry)
+{
+    return Py_BuildValue("NNNk", entry_load_key(entry), packing_view(self, entry),
+                         table_load_deadline(self, entry), (unsigned long)entry->clock);
+}
+
+/* Sampling. */
+
+PyObject *
+scan_expiring(KeyTable *self, PyObject *number)
+{
+    Py_ssize_t index;
+    if (!py_read_ssize(number, &index))
+        return NULL;
+    if (index < 0 || index >= self->expiring_count) {
+        PyErr_SetString(PyExc_IndexError, "not so many keys have a deadline");
+        return NULL;
+    }
+    return scan_describe(self, self->expiring[index]);
+}
+
+PyObject *
+scan_sample(KeyTable *self, PyObject *args)
+{
+    double fraction;
+    Py_ssize_t max_count;
+    if (!PyArg_ParseTuple(args, "dn", &fraction, &max_count) || !py_check_fraction(fraction))
+        return NULL;
+    PyObject *found = PyList_New(0);
+    Py_ssize_t index = fraction * self->size;
+    Py_ssize_t visits = max_count < self->size / SCAN_MAX_SLOTS_PER_KEY
+                            ? max_count * SCAN_MAX_SLOTS_PER_KEY
+                            : self->size;
+    for (; found != NULL && visits > 0; visits--) {
+        for (Entry *entry = self->slots[index]; entry != NULL; entry = entry->next) {
+            if (PyList_GET_SIZE(found) >= max_count)
+                return found;
+            if (!py_list_append_new(found, scan_describe(self, entry))) {
+                Py_DECREF(found);
+                return NULL;
+            }
+        }
+        if (++index == self->size)
+            index = 0;
+    }
+    return found;
+}
+
+/* Call random.random(). On failure, return 0 with an exception set. */
+static int
+scan_random(PyObject *random, double *fraction)
+{
+    PyObject *number = PyObject_CallMethod(random, "random", NULL);
+    *fraction = number == NULL ? -1 : PyFloat_AsDouble(number);
+    Py_XDECREF(number);
+    return py_check_fraction(*fraction);
+}
+
+PyObject *
+scan_random_key(KeyTable *self, PyObject *random)
+{
+    if (!self->count) {
+        PyErr_SetString(PyExc_IndexError, "a random key of an empty table");
+        return NULL;
+    }
+    /* Slots may have been reserved, but not filled. */
+    if (self->count * TABLE_MAX_SLOTS_PER_KEY < self->size)
+        table_shrink(self, self->size);
+    for (;;) {
+        /* Treat all chains as equally long, so that all keys are equally likely. */
+        double fraction, depth;
+        if (!scan_random(random, &fraction) || !scan_random(random, &depth))
+            return NULL;
+        Entry *entry = self->slots[(Py_ssize_t)(fraction * self->size)];
+        for (int steps = depth * SCAN_MAX_SAMPLED_CHAIN; entry != NULL && steps; steps--)
+            entry = entry->next;
+        if (entry != NULL)
+            return entry_load_key(entry);
+    }
+}
+
+/* Iteration by slot. */
+
+/* Return the next slot, and a list of rows or keys, for the arguments (slot, max_count). */
+static PyObject *
+scan_slots(KeyTable *self, PyObject *args, int as_rows)
+{
+    Py_ssize_t index, max_count;
+    if (!PyArg_ParseTuple(args, "nn", &index, &max_count))
+        return NULL;
+    if (index < 0) {
+        PyErr_SetString(PyExc_IndexError, "no such slot");
+        return NULL;
+    }
+    PyObject *found = PyList_New(0);
+    if (found == NULL)
+        return NULL;
+    for (; index < self->size && PyList_GET_SIZE(found) < max_count; index++) {
+        if (index + 4 < self->size)
+            __builtin_prefetch(self->slots[index + 4]);
+        for (Entry *entry = self->slots[index]; entry != NULL; entry = entry->next) {
+            PyObject *item = as_rows ? scan_describe_row(self, entry) : entry_load_key(entry);
+            if (!py_list_append_new(found, item)) {
+                Py_DECREF(found);
+                return NULL;
+            }
+        }
+    }
+    return Py_BuildValue("nN", index, found);
+}
+
+PyObject *
+scan_rows(KeyTable *self, PyObject *args)
+{
+    return scan_slots(self, args, 1);
+}
+
+PyObject *
+scan_keys(KeyTable *self, PyObject *args)
+{
+    return scan_slots(self, args, 0);
+}
+
+/* SCAN. */
+
+/* Reverse the low 32 bits, like find_position() in structures/table.py. */
+static int64_t
+scan_reverse_bits(int64_t position)
+{
+    uint32_t x = position;
+    x = (x >> 1 & 0x55555555) | (x & 0x55555555) << 1;
+    x = (x >> 2 & 0x33333333) | (x & 0x33333333) << 2;
+    x = (x >> 4 & 0x0F0F0F0F) | (x & 0x0F0F0F0F) << 4;
+    return __builtin_bswap32(x);
+}
+
+/* Append about `max_count` keys of a chain to a list in scan order, beginning at the position
+   `from`. The slot's interval begins at `start`. Return the position of the next key, -1 if there
+   is none, or -2 with an exception set. */
+static int64_t
+scan_chain(Entry *chain, int64_t start, int64_t from, Py_ssize_t max_count, PyObject *keys)
+{
+    Py_ssize_t count = 0, index = 0;
+    for (Entry *entry = chain; entry != NULL; entry = entry->next)
+        count++;
+    if (from == start && count <= max_count) {
+        for (Entry *entry = chain; entry != NULL; entry = entry->next)
+            if (!py_list_append_new(keys, entry_load_key(entry)))
+                return -2;
+        return -1;
+    }
+    NumberedItem *sorted = PyMem_Malloc(count * sizeof *sorted);
+    if (sorted == NULL) {
+        PyErr_NoMemory();
+        return -2;
+    }
+    for (Entry *entry = chain; entry != NULL; entry = entry->next, index++) {
+        sorted[index].number =
+            scan_reverse_bits(py_hash_buffer(entry->data, entry->key_size) & (SCAN_END - 1));
+        sorted[index].item = entry;
+    }
+    number_sort(sorted, count);
+    int64_t next = -1;
+    for (index = 0; index < count && sorted[index].number < from; index++)
+        ;
+    for (; index < count; index++, max_count--) {
+        /* Keys of equal position stay together. */
+        if (max_count <= 0 && sorted[index].number != sorted[index - 1].number) {
+            next = sorted[index].number;
+            break;
+        }
+        if (!py_list_append_new(keys, entry_load_key((Entry *)sorted[index].item))) {
+            next = -2;
+            break;
+        }
+    }
+    PyMem_Free(sorted);
+    return next;
+}
+
+PyObject *
+scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    if (!py_check_nargs(nargs, 2))
+        return NULL;
+    int64_t position = PyLong_AsUnsignedLongLongMask(args[0]) & (SCAN_END - 1);
+    if (PyErr_Occurred())
+        return NULL;
+    Py_ssize_t max_count;
+    if (!py_read_ssize_or(args[1], PY_SSIZE_T_MAX, &max_count))
+        return NULL;
+    max_count = max_count < 1 ? 1 : max_count > SCAN_END ? SCAN_END : max_count;
+    PyObject *keys = PyList_New(0);
+    if (keys == NULL)
+        return NULL;
+    int bits = 64 - __builtin_clzll(self->mask);
+    for (int64_t visits = max_count * SCAN_MAX_SLOTS_PER_KEY;;) {
+        Py_ssize_t index = scan_reverse_bits(position), low = self->mask >> 1;
+        int64_t width = SCAN_END >> (bits - 1);
+        if ((index & low) + low + 1 < self->size) {
+            /* This slot has been split already, so its number has one more bit. */
+            low = self->mask;
+            width >>= 1;
+        }
+        int64_t start = position & -width;
+        Entry *chain = self->slots[index & low];
+        if (chain != NULL) {
+            /* The scan may begin or end within this slot. */
+            int64_t next =
+                scan_chain(chain, start, position, max_count - PyList_GET_SIZE(keys), keys);
+            if (next == -2) {
+                Py_DECREF(keys);
+                return NULL;
+            }
+            if (next >= 0)
+                return Py_BuildValue("LN", (long long)next, keys);
+        }
+        position = start + width;
+        if (position >= SCAN_END)
+            return Py_BuildValue("LN", 0LL, keys);
+        if (PyList_GET_SIZE(keys) >= max_count || !--visits)
+            return Py_BuildValue("LN", (long long)position, keys);
+    }
+}

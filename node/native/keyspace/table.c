@@ -1,0 +1,316 @@
+#include "keyspace/table.h"
+
+#include "base/large_array.h"
+
+#define TABLE_MAX_LOAD 1          /* keys per slot, above which a slot is split */
+#define TABLE_MAX_SHARED_LOAD 2   /* the same while a child shares the memory */
+#define TABLE_MAX_SPLITS 2        /* per insertion */
+#define TABLE_MAX_MERGES 8        /* per deletion */
+#define TABLE_SPARE_CAPACITY 64   /* unused array elements that are not worth freeing */
+#define TABLE_PREFETCH_DISTANCE 8 /* in slots, ahead of the one that is being split */
+#define TABLE_MAX_RESERVED_SLOTS (1 << 20)
+
+/* What a slot and a deadline count as in `memory`, with an eighth of spare capacity. */
+#define TABLE_SLOT_BYTES 9
+#define TABLE_DEADLINE_BYTES 18
+
+/* Limits that follow from the widths of `deadline_index` and `hash_bits`. */
+#define TABLE_MAX_EXPIRING INT32_MAX
+#define TABLE_MAX_SLOTS ((int64_t)1 << 32)
+
+#if UINTPTR_MAX > UINT32_MAX
+_Static_assert(TABLE_MAX_SLOTS *TABLE_SLOT_BYTES < LARGE_ARRAY_MAX_BYTES, "the slots must fit");
+#endif
+
+enum { TABLE_SLOTS_ARRAY, TABLE_EXPIRING_ARRAY, TABLE_DEADLINES_ARRAY }; /* in `is_mapped` */
+
+int table_is_shared;
+
+int
+table_init(KeyTable *self)
+{
+    self->slots = PyMem_RawCalloc(1, sizeof *self->slots);
+    if (self->slots == NULL)
+        return PyErr_NoMemory() != NULL;
+    self->size = self->capacity = self->mask = 1;
+    return 1;
+}
+
+void
+table_free(KeyTable *self)
+{
+    for (Py_ssize_t index = 0; index < self->size; index++) {
+        for (Entry *entry = self->slots[index], *next; entry != NULL; entry = next) {
+            next = entry->next;
+            Py_DECREF(entry);
+        }
+    }
+    large_array_free(self->slots, self->is_mapped[TABLE_SLOTS_ARRAY]);
+    large_array_free(self->expiring, self->is_mapped[TABLE_EXPIRING_ARRAY]);
+    large_array_free(self->deadlines, self->is_mapped[TABLE_DEADLINES_ARRAY]);
+}
+
+FORCE_INLINE Entry **
+table_find_hashed(KeyTable *self, Py_hash_t hash, const void *key, size_t size)
+{
+    Entry **link = &self->slots[table_slot_index(self, hash)];
+    while (*link != NULL && !table_entry_matches(*link, hash, key, size))
+        link = &(*link)->next;
+    return link;
+}
+
+Entry **
+table_find(KeyTable *self, PyObject *key)
+{
+    assert(PyBytes_CheckExact(key));
+    return table_find_hashed(self, PyObject_Hash(key), PyBytes_AS_STRING(key),
+                             PyBytes_GET_SIZE(key));
+}
+
+/* Deadlines. */
+
+/* Set the capacity of both arrays to an eighth more than they hold. Return 0 if out of memory. */
+static int
+table_resize_expiring(KeyTable *self)
+{
+    Py_ssize_t before = self->expiring_capacity,
+               capacity = self->expiring_count + self->expiring_count / 8 + 8;
+    if (capacity < before)
+        self->expiring_capacity = capacity; /* even if only one of them can be resized */
+    Entry **expiring =
+        large_array_resize(self->expiring, before * sizeof *expiring, capacity * sizeof *expiring,
+                           &self->is_mapped[TABLE_EXPIRING_ARRAY]);
+    if (expiring == NULL)
+        return 0;
+    self->expiring = expiring;
+    int64_t *deadlines =
+        large_array_resize(self->deadlines, before * sizeof *deadlines,
+                           capacity * sizeof *deadlines, &self->is_mapped[TABLE_DEADLINES_ARRAY]);
+    if (deadlines == NULL)
+        return 0;
+    self->deadlines = deadlines;
+    self->expiring_capacity = capacity;
+    return 1;
+}
+
+PyObject *
+table_load_deadline(const KeyTable *self, const Entry *entry)
+{
+    if (entry->deadline_index < 0)
+        Py_RETURN_NONE;
+    return PyLong_FromLongLong(self->deadlines[entry->deadline_index]);
+}
+
+int
+table_set_deadline(KeyTable *self, Entry *entry, int64_t deadline)
+{
+    if (entry->deadline_index < 0) {
+        if (self->expiring_count == TABLE_MAX_EXPIRING
+            || (self->expiring_count == self->expiring_capacity && !table_resize_expiring(self)))
+            return 0;
+        entry->deadline_index = self->expiring_count;
+        self->expiring[self->expiring_count++] = entry;
+        self->memory += TABLE_DEADLINE_BYTES;
+    }
+    assert(self->expiring[entry->deadline_index] == entry);
+    self->deadlines[entry->deadline_index] = deadline < 0 ? 0 : deadline;
+    return 1;
+}
+
+void
+table_clear_deadline(KeyTable *self, Entry *entry)
+{
+    if (entry->deadline_index < 0)
+        return;
+    assert(entry->deadline_index < self->expiring_count
+           && self->expiring[entry->deadline_index] == entry);
+    Py_ssize_t last = --self->expiring_count;
+    self->expiring[entry->deadline_index] = self->expiring[last];
+    self->expiring[entry->deadline_index]->deadline_index = entry->deadline_index;
+    self->deadlines[entry->deadline_index] = self->deadlines[last];
+    entry->deadline_index = -1;
+    self->memory -= TABLE_DEADLINE_BYTES;
+    if (last + TABLE_SPARE_CAPACITY < self->expiring_capacity / 4 * 3)
+        table_resize_expiring(self);
+}
+
+/* Growing and shrinking. */
+
+/* Set the capacity of the array of slots. Return 0 if out of memory. */
+static int
+table_resize_slots(KeyTable *self, Py_ssize_t capacity)
+{
+    assert(capacity >= self->size);
+    Entry **slots =
+        large_array_resize(self->slots, self->capacity * sizeof *slots, capacity * sizeof *slots,
+                           &self->is_mapped[TABLE_SLOTS_ARRAY]);
+    if (slots == NULL)
+        return 0;
+    self->slots = slots;
+    self->capacity = capacity;
+    return 1;
+}
+
+/* Split the next slot in two, if memory allows. */
+static void
+table_split(KeyTable *self)
+{
+    if (self->size == TABLE_MAX_SLOTS
+        || (self->size == self->capacity
+            && !table_resize_slots(self, self->size + self->size / 8 + 4)))
+        return; /* The chains become longer. */
+    Py_ssize_t upper = self->size, lower = upper - ((self->mask + 1) >> 1);
+    Entry *entry = self->slots[lower], *stays = NULL, *moves = NULL, *next;
+    if (lower + TABLE_PREFETCH_DISTANCE < self->size) /* Entries are scattered in memory. */
+        __builtin_prefetch(self->slots[lower + TABLE_PREFETCH_DISTANCE], 1);
+    for (; entry != NULL; entry = next) {
+        next = entry->next;
+        Entry **to = (entry->hash_bits & self->mask) == upper ? &moves : &stays;
+        entry->next = *to;
+        *to = entry;
+    }
+    self->slots[lower] = stays;
+    self->slots[upper] = moves;
+    self->size++;
+    self->memory += TABLE_SLOT_BYTES;
+    if (self->size > self->mask)
+        self->mask = self->mask * 2 + 1;
+}
+
+/* Remove the last slot from the table, and return its chain. */
+static Entry *
+table_pop_slot(KeyTable *self)
+{
+    assert(self->size > 1);
+    if (self->size == (self->mask + 1) >> 1)
+        self->mask >>= 1;
+    self->memory -= TABLE_SLOT_BYTES;
+    return self->slots[--self->size];
+}
+
+/* Merge the last slot into the one that it was split from. */
+static void
+table_merge(KeyTable *self)
+{
+    Entry *upper = table_pop_slot(self);
+    Entry **end = &self->slots[self->size - ((self->mask + 1) >> 1)];
+    while (*end != NULL)
+        end = &(*end)->next;
+    *end = upper;
+}
+
+void
+table_shrink(KeyTable *self, Py_ssize_t max_count)
+{
+    while (max_count-- && self->size > 1 && self->count * TABLE_MAX_SLOTS_PER_KEY < self->size)
+        table_merge(self);
+    if (self->size < self->capacity / 2)
+        table_resize_slots(self, self->size + self->size / 8 + 4);
+}
+
+int
+table_reserve(KeyTable *self, Py_ssize_t count)
+{
+    Py_ssize_t size = Py_MIN(count, TABLE_MAX_RESERVED_SLOTS);
+    if (self->count || size <= self->size)
+        return 1;
+    if (!table_resize_slots(self, size))
+        return PyErr_NoMemory() != NULL;
+    memset(self->slots, 0, size * sizeof *self->slots);
+    self->memory += (size - self->size) * TABLE_SLOT_BYTES;
+    self->size = size;
+    while (self->mask < size)
+        self->mask = self->mask * 2 + 1;
+    return 1;
+}
+
+/* Changes. */
+
+void
+table_add(KeyTable *self, Entry *entry, Py_hash_t hash)
+{
+    assert(*table_find_hashed(self, hash, entry->data, entry->key_size) == NULL);
+    entry->hash_bits = hash;
+    Entry **slot = &self->slots[table_slot_index(self, hash)];
+    entry->next = *slot;
+    *slot = entry;
+    self->count++;
+    /* A split writes to old entries, whose pages a child may share. */
+    Py_ssize_t max_load = table_is_shared ? TABLE_MAX_SHARED_LOAD : TABLE_MAX_LOAD;
+    for (int splits = TABLE_MAX_SPLITS; splits && self->count > self->size * max_load; splits--)
+        table_split(self);
+}
+
+PyObject *
+table_replace_value(KeyTable *self, Entry **link, PyObject *value)
+{
+    assert(*link != NULL);
+    Entry *entry = *link;
+    size_t size = PyBytes_CheckExact(value) ? (size_t)PyBytes_GET_SIZE(value) : sizeof value;
+    int needs_resize =
+        entry_should_inline(entry->key_size, value)
+            ? size > entry->capacity || size + ENTRY_ALWAYS_INLINE_BYTES < entry->capacity / 2
+            : entry->capacity > ENTRY_ALWAYS_INLINE_BYTES;
+    if (needs_resize && Py_REFCNT(entry) == 1) { /* It cannot move if the key index has it. */
+        Entry *other = entry_new((Slice){entry->data, entry->key_size}, value, &self->memory);
+        if (other == NULL)
+            return NULL;
+        other->next = entry->next;
+        other->hash_bits = entry->hash_bits;
+        other->clock = entry->clock;
+        other->deadline_index = entry->deadline_index;
+        if (other->deadline_index >= 0)
+            self->expiring[other->deadline_index] = other;
+        entry->deadline_index = -1;
+        *link = other;
+        return entry_discard(entry, &self->memory);
+    }
+    PyObject *old = entry_remove_value(entry, &self->memory);
+    entry_store_value(entry, value, &self->memory);
+    return old;
+}
+
+/* Remove an entry and release its value, but leave the slots as they are. */
+static void
+table_unlink(KeyTable *self, Entry **link)
+{
+    Entry *entry = *link;
+    assert(entry != NULL && self->count > 0);
+    *link = entry->next;
+    entry->next = NULL;
+    table_clear_deadline(self, entry);
+    Py_DECREF(entry_discard(entry, &self->memory));
+    self->count--;
+}
+
+void
+table_remove(KeyTable *self, Entry **link)
+{
+    table_unlink(self, link);
+    if (self->count == 0) {
+        /* Drop all slots at once, including those that were not merged during a save. */
+        assert(self->expiring_count == 0);
+        self->memory -= (self->size - 1) * TABLE_SLOT_BYTES;
+        self->size = self->mask = 1;
+        if (self->capacity > TABLE_SPARE_CAPACITY)
+            table_resize_slots(self, 1);
+    } else if (self->count * TABLE_MAX_SLOTS_PER_KEY < self->size && !table_is_shared) {
+        table_shrink(self, TABLE_MAX_MERGES);
+    }
+}
+
+int
+table_drain(KeyTable *self, Py_ssize_t budget, PyObject *objects)
+{
+    for (; self->count && budget > 0; budget--) {
+        Entry **link = &self->slots[self->size - 1];
+        if (*link == NULL) {
+            table_pop_slot(self);
+            continue;
+        }
+        if ((*link)->value_size == ENTRY_OBJECT && PyList_Append(objects, entry_object(*link)) < 0)
+            return 0;
+        table_unlink(self, link);
+    }
+    return 1;
+}

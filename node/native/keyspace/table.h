@@ -1,0 +1,152 @@
+/* The hash table of a database: chains of entries (entry.h), and the deadlines of expiring keys.
+
+       slots      [0] --> entry --> entry        expiring    | entry    | entry    | ...
+                  [1] NULL                       deadlines   | deadline | deadline | ...
+                  [2] --> entry
+
+   The table uses Python's keyed hash, and grows and shrinks by linear hashing (structures/table.py
+   explains it). One slot is split or merged at a time, so no insertion waits for a rehash.
+
+   An entry with a deadline is also in `expiring`, at its `deadline_index`. That array is dense and
+   unordered, so active expiry and eviction can scan or sample it without visiting other keys.
+
+   A *link* is the address of the pointer to an entry: a slot, or the `next` of another entry. Links
+   and entries may be invalid after any change to the table, and after any call to Python code. */
+
+#ifndef SENTRIO_KEYSPACE_TABLE_H
+#define SENTRIO_KEYSPACE_TABLE_H
+
+#include "base/platform.h"
+
+#include "formats/packed.h"
+#include "keyspace/entry.h"
+
+#define TABLE_MAX_SLOTS_PER_KEY 4 /* With more, slots are merged. */
+#define TABLE_BATCH_KEYS 32       /* how many keys are prefetched together */
+
+/* The recently used values of one kind, which are kept as objects (packing.h). */
+typedef struct {
+    PyTypeObject *type; /* NULL if the table packs nothing */
+    uint32_t *ring;     /* the `hash_bits` of their keys, or NULL before the first use */
+    int oldest;         /* an index in `ring` */
+} RecentValues;
+
+typedef struct {
+    PyObject_HEAD
+    Entry **slots;
+    Py_ssize_t size;     /* slots */
+    Py_ssize_t capacity; /* of the array `slots` */
+    Py_ssize_t mask;     /* the smallest 2**k - 1 that is not below `size` */
+    Py_ssize_t count;    /* entries */
+    Entry **expiring;
+    int64_t *deadlines; /* in Unix milliseconds, parallel to `expiring` */
+    Py_ssize_t expiring_count;
+    Py_ssize_t expiring_capacity;
+    char is_mapped[3]; /* for each of the three arrays (large_array.h) */
+    Py_ssize_t memory; /* in bytes, without values that are objects */
+    /* Packing (packing.h). The pointers are NULL in a table that packs nothing. */
+    RecentValues recent[PACKED_KINDS];
+    const PackedCodec *codecs; /* by kind */
+    PyObject *unpack;          /* Packer.unpack */
+    PyObject *limits;          /* Packer.limits */
+} KeyTable;
+
+/* Whether a forked child shares the memory. Tables then avoid writes that would copy pages: they
+   update no clocks, merge no slots, and split slots later. */
+extern int table_is_shared;
+
+/* Initialize a zeroed table. On failure, return 0 with an exception set. */
+int table_init(KeyTable *self);
+
+/* Release the entries and the arrays. This also works if table_init() has failed or has not run. */
+void table_free(KeyTable *self);
+
+/* Lookup. */
+
+/* Return whether a key is exactly bytes. Otherwise raise TypeError: hashing a subclass could run
+   code that changes the table. */
+static inline int
+table_check_key(PyObject *key)
+{
+    if (PyBytes_CheckExact(key))
+        return 1;
+    PyErr_SetString(PyExc_TypeError, "a key must be bytes");
+    return 0;
+}
+
+/* Return the index of the slot for a hash. */
+static inline Py_ssize_t
+table_slot_index(const KeyTable *self, Py_hash_t hash)
+{
+    assert(self->size <= self->mask && self->size > self->mask >> 1);
+    Py_ssize_t index = hash & self->mask;
+    return index < self->size ? index : index & (self->mask >> 1);
+}
+
+/* Return whether an entry has this key and hash. */
+static inline int
+table_entry_matches(const Entry *entry, Py_hash_t hash, const void *key, size_t size)
+{
+    return entry->hash_bits == (uint32_t)hash && entry->key_size == size
+           && !memcmp(entry->data, key, size);
+}
+
+/* Return the link to the entry of a key. It points to NULL if the key does not exist. */
+Entry **table_find_hashed(KeyTable *self, Py_hash_t hash, const void *key, size_t size);
+
+/* Like table_find_hashed(), for a key that is a bytes object. */
+Entry **table_find(KeyTable *self, PyObject *key);
+
+/* Record an access at a time in Unix milliseconds. */
+static inline void
+table_touch(Entry *entry, int64_t now)
+{
+    if (!table_is_shared)
+        entry->clock = entry_clock_at(now);
+}
+
+/* Deadlines. */
+
+/* Return whether an entry's deadline has passed. */
+static inline int
+table_has_expired(const KeyTable *self, const Entry *entry, int64_t now)
+{
+    assert(entry->deadline_index < 0 || self->expiring[entry->deadline_index] == entry);
+    return entry->deadline_index >= 0 && self->deadlines[entry->deadline_index] <= now;
+}
+
+/* Return the deadline as a new int, or None. On failure, return NULL with an exception set. */
+PyObject *table_load_deadline(const KeyTable *self, const Entry *entry);
+
+/* Set or change a deadline. Return 0, without an exception, if out of memory. */
+int table_set_deadline(KeyTable *self, Entry *entry, int64_t deadline);
+
+/* Remove an entry's deadline, if it has one. */
+void table_clear_deadline(KeyTable *self, Entry *entry);
+
+/* Changes. */
+
+/* Add an entry whose key is not in the table, stealing the reference. */
+void table_add(KeyTable *self, Entry *entry, Py_hash_t hash);
+
+/* Replace the value of an entry. This may reallocate the entry and update the link. Return a new
+   reference to the old value if it was ENTRY_OBJECT, or else to None. On failure, return NULL with
+   an exception set. */
+PyObject *table_replace_value(KeyTable *self, Entry **link, PyObject *value);
+
+/* Remove an entry and release its value. The table may shrink. */
+void table_remove(KeyTable *self, Entry **link);
+
+/* Free about `budget` entries, starting at the last slot, and append the values that are objects to
+   a list. Lookups are unreliable until all entries are freed. On failure, return 0 with an
+   exception set. */
+int table_drain(KeyTable *self, Py_ssize_t budget, PyObject *objects);
+
+/* If the table is empty, give it slots for about `count` keys, up to a million. On failure, return
+   0 with an exception set. */
+int table_reserve(KeyTable *self, Py_ssize_t count);
+
+/* Merge up to `max_count` slots, as long as the table is too sparse. */
+void table_shrink(KeyTable *self, Py_ssize_t max_count);
+
+#endif

@@ -1,0 +1,14 @@
+/* The library `bit`: operations on 32 bits, with the results of BitOp.
+   lua/bit.lua is the fallback. */
+
+#ifndef SENTRIO_LUA_BIT_H
+#define SENTRIO_LUA_BIT_H
+
+#include "base/platform.h"
+
+#include "lua/api.h"
+
+/* Push the library's table. */
+void bit_open(lua_State *L);
+
+#endif

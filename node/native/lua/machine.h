@@ -1,0 +1,27 @@
+/* Machine: runs scripts, and lets them call Python functions. lua_libraries.pyi documents the
+   methods, and lua/portable.py has the fallback.
+
+   A Machine belongs to one Lua state. It holds the GIL while a script runs, so Lua's hook and the
+   functions that scripts call can use Python objects directly. The callback `pause` may switch to
+   another greenlet and back, with all frames of the script on the C stack.
+
+   A Lua error unwinds C functions with longjmp(). So whatever that would leak is either stored in
+   the Machine, or used only while the memory limit is suspended. */
+
+#ifndef SENTRIO_LUA_MACHINE_H
+#define SENTRIO_LUA_MACHINE_H
+
+#include "base/platform.h"
+
+#include "lua/api.h"
+
+extern PyTypeObject machine_type;
+
+/* Push the table that interpreter.lua needs. The next Machine of this thread will belong to `L`. */
+void machine_open(lua_State *L);
+
+/* Return whether the running script may use `more` bytes of the C stack beyond the caller's frame.
+   Every function that recurses on a script's input must check this. */
+int machine_has_c_stack(size_t more);
+
+#endif

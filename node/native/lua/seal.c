@@ -1,0 +1,188 @@
+#include "lua/seal.h"
+
+#include "lua/machine.h"
+
+/* If the first argument is a view, push its real table. */
+static int
+seal_push_real(lua_State *L)
+{
+    lua_pushvalue(L, 1);
+    lua_rawget(L, lua_upvalueindex(2));
+    if (lua_type(L, -1) != LUA_TNIL)
+        return 1;
+    lua_pop(L, 1);
+    return 0;
+}
+
+/* Call a function that reads a table. */
+static int
+seal_read(lua_State *L)
+{
+    if (seal_push_real(L))
+        lua_replace(L, 1);
+    return lua_tocfunction(L, lua_upvalueindex(1))(L);
+}
+
+/* Call a function that changes a table. */
+static int
+seal_write(lua_State *L)
+{
+    if (seal_push_real(L)) {
+        lua_pushstring(L, "Attempt to modify a readonly table");
+        return lua_error(L);
+    }
+    return lua_tocfunction(L, lua_upvalueindex(1))(L);
+}
+
+/* unpack(). The overflow of an int defeats Lua's own check of the range, and it would write beyond
+   its stack (CVE-2025-46817). */
+static int
+seal_unpack(lua_State *L)
+{
+    if (lua_type(L, 1) == LUA_TTABLE) {
+        int64_t first = lua_isnumber(L, 2) ? (int)luaL_checkinteger(L, 2) : 1;
+        int64_t last =
+            lua_isnumber(L, 3) ? (int)luaL_checkinteger(L, 3) : (int64_t)lua_objlen(L, 1);
+        if (last - first >= INT_MAX)
+            return luaL_error(L, "too many results to unpack");
+    }
+    return lua_tocfunction(L, lua_upvalueindex(1))(L);
+}
+
+/* A generous estimate of the C stack for one level of pattern matching, as in portable.lua. */
+#define SEAL_MATCH_FRAME_BYTES 256
+
+/* string.find(), match(), gmatch() and gsub(). Lua 5.1 recurses without a limit for each quantifier
+   and parenthesis of a pattern. Those that are escaped count, too: the estimate must never be too
+   low. The second upvalue says whether a fourth argument turns patterns off. */
+static int
+seal_match(lua_State *L)
+{
+    size_t levels = 0;
+    int is_plain = lua_toboolean(L, lua_upvalueindex(2)) && lua_toboolean(L, 4);
+    if (!is_plain && lua_type(L, 2) == LUA_TSTRING) {
+        for (const char *at = lua_tolstring(L, 2, NULL); *at != '\0'; at++)
+            levels += (*at >= '(' && *at <= '+') || *at == '-' || *at == '?';
+    }
+    if (!machine_has_c_stack(0)) /* gsub has a large frame, and calls the script */
+        return luaL_error(L, "C stack overflow");
+    if (!machine_has_c_stack(levels * SEAL_MATCH_FRAME_BYTES))
+        return luaL_error(L, "pattern too complex");
+    return lua_tocfunction(L, lua_upvalueindex(1))(L);
+}
+
+/* pairs(), which returns Lua's own `next` for all tables but views. */
+static int
+seal_pairs(lua_State *L)
+{
+    luaL_checktype(L, 1, LUA_TTABLE);
+    int is_view = seal_push_real(L);
+    lua_pushvalue(L, is_view ? lua_upvalueindex(3) : lua_upvalueindex(1));
+    lua_pushvalue(L, 1);
+    lua_pushnil(L);
+    return 3;
+}
+
+/* pcall(). Errors of redis.call are tables with a field `err`, and pcall returns that string. */
+static int
+seal_pcall(lua_State *L)
+{
+    int count = lua_gettop(L);
+    lua_pushboolean(L, 1); /* The first result. Without arguments, Redis calls it. */
+    if (count > 0)
+        lua_insert(L, 1);
+    if (lua_pcall(L, count > 0 ? count - 1 : 0, LUA_MULTRET, 0) == 0)
+        return lua_gettop(L);
+    int error = lua_gettop(L);
+    if (lua_type(L, error) == LUA_TTABLE) {
+        lua_getfield(L, error, "err"); /* If it is no string, Redis returns it after the table. */
+        if (lua_type(L, -1) == LUA_TSTRING || lua_type(L, -1) == LUA_TNUMBER)
+            lua_replace(L, error);
+    }
+    lua_pushboolean(L, 0);
+    lua_insert(L, error);
+    return lua_gettop(L) - error + 1;
+}
+
+/* Call a function that compiles code, with arguments that the converter has rewritten. The compiled
+   function gets the environment of scripts. */
+static int
+seal_compile(lua_State *L)
+{
+    lua_pushvalue(L, lua_upvalueindex(2));
+    lua_insert(L, 1);
+    lua_call(L, lua_gettop(L) - 1, LUA_MULTRET);
+    int results = lua_tocfunction(L, lua_upvalueindex(1))(L);
+    if (lua_type(L, -results) == LUA_TFUNCTION) {
+        lua_pushvalue(L, lua_upvalueindex(3));
+        lua_setfenv(L, -results - 1);
+    }
+    return results;
+}
+
+/* Each of these returns a wrapper that has its arguments as upvalues:
+
+       reading(function, views)      compiling(function, converter, environment)
+       writing(function, views)      matching(function, has plain mode)
+       unpacking(function)           pairing(next, views, guarded next) */
+
+static int
+seal_make_reading(lua_State *L)
+{
+    lua_settop(L, 2);
+    lua_pushcclosure(L, seal_read, 2);
+    return 1;
+}
+
+static int
+seal_make_writing(lua_State *L)
+{
+    lua_settop(L, 2);
+    lua_pushcclosure(L, seal_write, 2);
+    return 1;
+}
+
+static int
+seal_make_compiling(lua_State *L)
+{
+    lua_settop(L, 3);
+    lua_pushcclosure(L, seal_compile, 3);
+    return 1;
+}
+
+static int
+seal_make_unpacking(lua_State *L)
+{
+    lua_settop(L, 1);
+    lua_pushcclosure(L, seal_unpack, 1);
+    return 1;
+}
+
+static int
+seal_make_matching(lua_State *L)
+{
+    lua_settop(L, 2);
+    lua_pushcclosure(L, seal_match, 2);
+    return 1;
+}
+
+static int
+seal_make_pairing(lua_State *L)
+{
+    lua_settop(L, 3);
+    lua_pushcclosure(L, seal_pairs, 3);
+    return 1;
+}
+
+static const LuaFunction seal_functions[] = {
+    {"compiling", seal_make_compiling}, {"matching", seal_make_matching},
+    {"pairing", seal_make_pairing},     {"pcall", seal_pcall},
+    {"reading", seal_make_reading},     {"unpacking", seal_make_unpacking},
+    {"writing", seal_make_writing},     {NULL, NULL},
+};
+
+void
+seal_add_functions(lua_State *L)
+{
+    lua_api_add_functions(L, seal_functions, 0);
+}

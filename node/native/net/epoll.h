@@ -1,0 +1,20 @@
+/* Epoll: epoll_wait() with adaptive busy polling. It exists only on Linux. system/poller.py has the
+   fallback.
+
+   Spinning for a few microseconds is cheaper than sleeping and waking if the next request comes
+   that soon. This is the only call of the hub that releases the GIL. It happens between any two
+   batches, so other threads get their turn. */
+
+#ifndef SENTRIO_NET_EPOLL_H
+#define SENTRIO_NET_EPOLL_H
+
+#include "base/platform.h"
+
+#ifdef __linux__
+#include <sys/epoll.h>
+#include <sys/resource.h>
+
+extern PyTypeObject epoll_type;
+#endif
+
+#endif

@@ -1,0 +1,189 @@
+/* A compact hash table of variable-size entries: the basis of Fields, Members and ScoreMap.
+
+   A bucket is one block of memory with its entries back to back. What an entry looks like is up to
+   the container, which describes it with a BucketLayout.
+
+       small:   Buckets.single --> | count | size | entry | entry | ... |
+
+       large:   Buckets.table --> BucketTable.buckets --> [0] --> | count | size | entry | ... |
+                                                          [1] NULL
+                                                          [2] --> | count | size | entry | ... |
+
+   Up to BUCKETS_MAX_SINGLE_ENTRIES stay in a single bucket, in insertion order. Beyond that, the
+   table grows and shrinks by linear hashing (structures/table.py explains it), one bucket at a
+   time, so no operation moves more than a few dozen entries.
+
+   Invariants: `single` and `table` are never both set, and an empty bucket is NULL. Any change
+   invalidates all pointers to entries. */
+
+#ifndef SENTRIO_TYPES_BUCKETS_H
+#define SENTRIO_TYPES_BUCKETS_H
+
+#include "base/platform.h"
+
+#include "formats/packed.h"
+
+#define BUCKETS_MAX_SINGLE_ENTRIES PACKED_MAX_ELEMENTS
+
+typedef struct {
+    uint32_t count; /* entries */
+    uint32_t size;  /* bytes of `data` */
+    unsigned char data[];
+} Bucket;
+
+typedef struct {
+    Bucket **buckets;
+    Py_ssize_t size;     /* buckets */
+    Py_ssize_t mask;     /* the smallest 2**k - 1 that is not below `size` */
+    Py_ssize_t capacity; /* of the array `buckets` */
+    Py_ssize_t count;    /* entries */
+    uint32_t peak;       /* an upper bound on the entries in any one bucket */
+    Py_ssize_t bytes;    /* allocated for all buckets */
+} BucketTable;
+
+/* The Python object. Most collections are small, so what only large ones need is in the table. */
+typedef struct {
+    PyObject_HEAD
+    Bucket *single;
+    BucketTable *table;
+    Py_ssize_t allocated; /* bytes beyond this struct, including external objects */
+    int encoding;         /* used only by sets (set.h) */
+} Buckets;
+
+/* The format of the entries. Functions that take one are inlined, so its calls are direct. */
+typedef struct {
+    size_t (*size)(const unsigned char *entry);
+    Py_hash_t (*hash)(const unsigned char *entry);
+    /* Return a new reference to the entry's key, or NULL with an exception set. */
+    PyObject *(*key)(const unsigned char *entry);
+    /* Store the objects that the entry refers to, at most two, and return their number. */
+    int (*objects)(const unsigned char *entry, PyObject **objects);
+} BucketLayout;
+
+/* Visits the entries in order. Set `buckets`, and optionally `index`, and zero the rest. */
+typedef struct {
+    Buckets *buckets;
+    Py_ssize_t index; /* of the next bucket */
+    const unsigned char *entry, *end;
+} BucketIterator;
+
+/* Lookup. */
+
+/* Return the number of buckets. */
+static inline Py_ssize_t
+buckets_size(const Buckets *self)
+{
+    return self->table == NULL ? 1 : self->table->size;
+}
+
+/* Return the number of entries. */
+static inline Py_ssize_t
+buckets_count(const Buckets *self)
+{
+    if (self->table != NULL)
+        return self->table->count;
+    return self->single == NULL ? 0 : self->single->count;
+}
+
+/* Return the address of the pointer to a bucket. */
+static inline Bucket **
+buckets_slot(Buckets *self, Py_ssize_t index)
+{
+    assert(index >= 0 && (self->table == NULL ? index == 0 : index < self->table->capacity));
+    return self->table == NULL ? &self->single : &self->table->buckets[index];
+}
+
+/* Return the index of the bucket for a hash. */
+static inline Py_ssize_t
+buckets_index(const Buckets *self, Py_hash_t hash)
+{
+    if (self->table == NULL)
+        return 0;
+    Py_ssize_t index = hash & self->table->mask;
+    return index < self->table->size ? index : index & (self->table->mask >> 1);
+}
+
+/* Return the next entry, or NULL at the end. */
+const unsigned char *buckets_next(BucketIterator *iterator, const BucketLayout *layout);
+
+/* Changes. */
+
+/* Set the size of a bucket in bytes, creating it if necessary. Its count is up to the caller. If
+   out of memory, return 0, without an exception, and change nothing. Shrinking never fails. */
+int buckets_resize(Buckets *self, Py_ssize_t index, size_t size);
+
+/* Replace `old_size` bytes at an offset in a bucket with `new_size` uninitialized ones, and return
+   their address. On failure, return NULL with an exception set. */
+unsigned char *buckets_splice(Buckets *self, Py_ssize_t index, size_t offset, size_t old_size,
+                              size_t new_size);
+
+/* Add `size` uninitialized bytes to the end of a bucket, and return their address. Write the entry,
+   and then call buckets_commit(). On failure, return NULL with an exception set. */
+unsigned char *buckets_append(Buckets *self, Py_ssize_t index, size_t size);
+
+/* Count the entry that was appended to a bucket, and split buckets if the load requires it. */
+void buckets_commit(Buckets *self, const BucketLayout *layout, Py_ssize_t index);
+
+/* Remove an entry from a bucket, and release the objects that it refers to. */
+void buckets_remove(Buckets *self, const BucketLayout *layout, Py_ssize_t index,
+                    const unsigned char *entry);
+
+/* Take a reference to a bytes object that an entry refers to, and account for its memory. */
+void buckets_retain(Buckets *self, PyObject *object);
+
+/* Undo buckets_retain(). The object may be NULL. */
+void buckets_release(Buckets *self, PyObject *object);
+
+/* Prepare an empty table for `count` entries, if memory allows. Call buckets_shrink() after adding
+   them, since some may have been duplicates. */
+void buckets_reserve(Buckets *self, Py_ssize_t count);
+
+/* Merge buckets until the load is no longer too low. */
+void buckets_shrink(Buckets *self);
+
+/* Replace the contents of a single bucket with `count` entries. Neither the old nor the new entries
+   may refer to objects. On failure, return 0 with an exception set. */
+int buckets_load(Buckets *self, const unsigned char *from, size_t size, size_t count);
+
+/* The methods that the Python types share. Unless noted, they follow CPython's conventions. */
+
+/* tp_dealloc. */
+void buckets_dealloc(Buckets *self, const BucketLayout *layout);
+
+/* __len__(). */
+Py_ssize_t buckets_length(Buckets *self);
+
+/* __sizeof__(). */
+PyObject *buckets_sizeof(Buckets *self, PyObject *ignored);
+
+/* copy(). */
+PyObject *buckets_copy(Buckets *self, const BucketLayout *layout);
+
+/* drain(budget): free whole buckets, about `budget` entries, and return how many there were.
+   Lookups are unreliable until all entries are freed. */
+PyObject *buckets_drain(Buckets *self, const BucketLayout *layout, PyObject *number);
+
+/* names(bucket): return a list of the keys in one bucket, or in all of them for -1. */
+PyObject *buckets_keys(Buckets *self, const BucketLayout *layout, PyObject *number);
+
+/* draw(fraction): return the key that buckets_sample() selects, or None. */
+PyObject *buckets_sample_key(Buckets *self, const BucketLayout *layout, PyObject *number);
+
+/* unpack(packed): fill an empty container through the `load` of its PackedCodec. */
+PyObject *buckets_unpack(Buckets *self, PyObject *packed,
+                         int (*load)(PyObject *, const unsigned char *, size_t));
+
+/* Position an iterator at the bucket with this number, or at the start for -1. Return the number of
+   entries in that bucket or in all of them, or -1 with an exception set. */
+Py_ssize_t buckets_select(Buckets *self, PyObject *number, BucketIterator *iterator);
+
+/* Map a float in [0, 1) to an entry and the index of its bucket. All entries are equally likely.
+   `*entry` may be NULL, and then the caller tries another number. On failure, return 0 with an
+   exception set. */
+int buckets_sample(Buckets *self, const BucketLayout *layout, PyObject *number, Py_ssize_t *index,
+                   unsigned char **entry);
+
+extern PyGetSetDef buckets_getters[]; /* size, mask */
+extern PyMemberDef buckets_members[]; /* room */
+
+#endif

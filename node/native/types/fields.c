@@ -1,0 +1,435 @@
+#include "types/fields.h"
+
+#include "base/cow.h"
+#include "types/buckets.h"
+
+#define FIELDS_MAX_INLINE_BYTES 255
+
+/* The flags of an entry. */
+enum { FIELDS_NAME_EXTERNAL = 1, FIELDS_VALUE_EXTERNAL = 2, FIELDS_HAS_DEADLINE = 4 };
+
+/* Where a field is, or would be added. */
+typedef struct {
+    Py_hash_t hash;
+    Py_ssize_t bucket;
+    unsigned char *entry; /* NULL if the field does not exist */
+} FieldsPosition;
+
+/* Entries. */
+
+static size_t
+fields_entry_size(const unsigned char *entry)
+{
+    return PACKED_FIELD_HEADER + entry[PACKED_FIELD_NAME_SIZE] + entry[PACKED_FIELD_VALUE_SIZE]
+           + (entry[PACKED_FIELD_FLAGS] & FIELDS_HAS_DEADLINE ? 8 : 0);
+}
+
+static const unsigned char *
+fields_value_address(const unsigned char *entry)
+{
+    return entry + PACKED_FIELD_HEADER + entry[PACKED_FIELD_NAME_SIZE];
+}
+
+/* Return the deadline in Unix milliseconds, or 0 if there is none. */
+static int64_t
+fields_entry_deadline(const unsigned char *entry)
+{
+    int64_t deadline = 0;
+    if (entry[PACKED_FIELD_FLAGS] & FIELDS_HAS_DEADLINE)
+        memcpy(&deadline, fields_value_address(entry) + entry[PACKED_FIELD_VALUE_SIZE], 8);
+    return deadline;
+}
+
+/* Return a new reference to the name. */
+static PyObject *
+fields_entry_name(const unsigned char *entry)
+{
+    if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
+        return cow_bytes_ref(py_load_pointer(entry + PACKED_FIELD_HEADER));
+    return PyBytes_FromStringAndSize((const char *)entry + PACKED_FIELD_HEADER,
+                                     entry[PACKED_FIELD_NAME_SIZE]);
+}
+
+/* Return a new reference to the value. */
+static PyObject *
+fields_entry_value(const unsigned char *entry)
+{
+    const unsigned char *value = fields_value_address(entry);
+    if (entry[PACKED_FIELD_FLAGS] & FIELDS_VALUE_EXTERNAL)
+        return cow_bytes_ref(py_load_pointer(value));
+    return PyBytes_FromStringAndSize((const char *)value, entry[PACKED_FIELD_VALUE_SIZE]);
+}
+
+static Py_hash_t
+fields_entry_hash(const unsigned char *entry)
+{
+    if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
+        return PyObject_Hash(py_load_pointer(entry + PACKED_FIELD_HEADER));
+    return py_hash_buffer(entry + PACKED_FIELD_HEADER, entry[PACKED_FIELD_NAME_SIZE]);
+}
+
+static int
+fields_entry_objects(const unsigned char *entry, PyObject **objects)
+{
+    int count = 0;
+    if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
+        objects[count++] = py_load_pointer(entry + PACKED_FIELD_HEADER);
+    if (entry[PACKED_FIELD_FLAGS] & FIELDS_VALUE_EXTERNAL)
+        objects[count++] = py_load_pointer(fields_value_address(entry));
+    return count;
+}
+
+static const BucketLayout fields_layout = {fields_entry_size, fields_entry_hash, fields_entry_name,
+                                           fields_entry_objects};
+
+static int
+fields_has_name(const unsigned char *entry, Slice name)
+{
+    if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
+        return slice_equal(slice_of(py_load_pointer(entry + PACKED_FIELD_HEADER)), name);
+    return slice_equal((Slice){entry + PACKED_FIELD_HEADER, entry[PACKED_FIELD_NAME_SIZE]}, name);
+}
+
+/* Return how many bytes a name or a value takes in an entry. */
+static unsigned char
+fields_stored_size(PyObject *string)
+{
+    return PyBytes_GET_SIZE(string) > FIELDS_MAX_INLINE_BYTES ? (Py_ssize_t)sizeof string
+                                                              : PyBytes_GET_SIZE(string);
+}
+
+/* Write a name or a value into an entry. Return whether it is stored externally. */
+static int
+fields_store(Buckets *self, unsigned char *to, PyObject *string)
+{
+    if (PyBytes_GET_SIZE(string) > FIELDS_MAX_INLINE_BYTES) {
+        buckets_retain(self, string);
+        memcpy(to, &string, sizeof string);
+        return 1;
+    }
+    memcpy(to, PyBytes_AS_STRING(string), PyBytes_GET_SIZE(string));
+    return 0;
+}
+
+/* Lookup and insertion. */
+
+/* Look up a field. Return 0 with an exception set if `name` is not bytes. */
+static int
+fields_find(Buckets *self, PyObject *name, FieldsPosition *position)
+{
+    if (!py_check_bytes("a field", name))
+        return 0;
+    position->hash = PyObject_Hash(name);
+    position->entry = NULL;
+    position->bucket = buckets_index(self, position->hash);
+    Bucket *bucket = *buckets_slot(self, position->bucket);
+    if (bucket == NULL)
+        return 1;
+    unsigned char tag = packed_tag(position->hash);
+    unsigned char *entry = bucket->data, *end = entry + bucket->size;
+    while (entry < end) {
+        if (entry[PACKED_FIELD_TAG] == tag && fields_has_name(entry, slice_of(name))) {
+            position->entry = entry;
+            return 1;
+        }
+        entry += fields_entry_size(entry);
+    }
+    return 1;
+}
+
+/* Set a field. `*deadline` becomes -1 if the field is new, or else the deadline that was removed
+   from it, or 0. On failure, return 0 with an exception set. */
+static int
+fields_set(Buckets *self, PyObject *name, PyObject *value, int keep_deadline, int64_t *deadline)
+{
+    FieldsPosition position;
+    if (!py_check_bytes("a value", value) || !fields_find(self, name, &position))
+        return 0;
+    unsigned char *entry = position.entry;
+    Bucket *bucket = *buckets_slot(self, position.bucket);
+    size_t value_size = fields_stored_size(value);
+    if (entry == NULL) {
+        size_t name_size = fields_stored_size(name);
+        entry = buckets_append(self, position.bucket, PACKED_FIELD_HEADER + name_size + value_size);
+        if (entry == NULL)
+            return 0;
+        entry[PACKED_FIELD_TAG] = packed_tag(position.hash);
+        entry[PACKED_FIELD_NAME_SIZE] = name_size;
+        entry[PACKED_FIELD_VALUE_SIZE] = value_size;
+        entry[PACKED_FIELD_FLAGS] =
+            fields_store(self, entry + PACKED_FIELD_HEADER, name) ? FIELDS_NAME_EXTERNAL : 0;
+        if (fields_store(self, entry + PACKED_FIELD_HEADER + name_size, value))
+            entry[PACKED_FIELD_FLAGS] |= FIELDS_VALUE_EXTERNAL;
+        buckets_commit(self, &fields_layout, position.bucket);
+        *deadline = -1;
+        return 1;
+    }
+    int64_t old_deadline = fields_entry_deadline(entry);
+    int keeps_deadline = old_deadline && keep_deadline;
+    PyObject *old = entry[PACKED_FIELD_FLAGS] & FIELDS_VALUE_EXTERNAL
+                        ? py_load_pointer(fields_value_address(entry))
+                        : NULL;
+    size_t offset = fields_value_address(entry) - bucket->data;
+    size_t before = entry[PACKED_FIELD_VALUE_SIZE] + (old_deadline ? 8 : 0),
+           after = value_size + (keeps_deadline ? 8 : 0);
+    if (before != after) {
+        size_t start = entry - bucket->data;
+        if (buckets_splice(self, position.bucket, offset, before, after) == NULL)
+            return 0;
+        bucket = *buckets_slot(self, position.bucket);
+        entry = bucket->data + start;
+    }
+    entry[PACKED_FIELD_VALUE_SIZE] = value_size;
+    entry[PACKED_FIELD_FLAGS] &= FIELDS_NAME_EXTERNAL;
+    if (fields_store(self, bucket->data + offset, value))
+        entry[PACKED_FIELD_FLAGS] |= FIELDS_VALUE_EXTERNAL;
+    if (keeps_deadline) {
+        entry[PACKED_FIELD_FLAGS] |= FIELDS_HAS_DEADLINE;
+        memcpy(bucket->data + offset + value_size, &old_deadline, 8);
+    }
+    buckets_release(self, old);
+    *deadline = keeps_deadline ? 0 : old_deadline;
+    return 1;
+}
+
+/* Packing: a small hash is its single bucket, provided that no entry has flags. */
+
+static size_t
+fields_save(PyObject *fields, unsigned char *to, size_t capacity)
+{
+    const Bucket *bucket = ((Buckets *)fields)->single;
+    if (bucket == NULL || bucket->size > capacity)
+        return 0;
+    for (size_t at = 0; at < bucket->size; at += fields_entry_size(bucket->data + at))
+        if (bucket->data[at + PACKED_FIELD_FLAGS])
+            return 0;
+    memcpy(to, bucket->data, bucket->size);
+    return bucket->size;
+}
+
+static int
+fields_load(PyObject *fields, const unsigned char *from, size_t size)
+{
+    size_t at = 0, count = 0;
+    for (; at + PACKED_FIELD_HEADER <= size && !from[at + PACKED_FIELD_FLAGS];
+         at += fields_entry_size(from + at))
+        count++;
+    if (at == size && count && count <= PACKED_MAX_ELEMENTS)
+        return buckets_load((Buckets *)fields, from, size, count);
+    PyErr_SetString(PyExc_ValueError, "damaged fields");
+    return 0;
+}
+
+const PackedCodec fields_codec = {fields_save, fields_load};
+
+/* Methods. */
+
+static int
+fields_contains(Buckets *self, PyObject *name)
+{
+    FieldsPosition position;
+    return fields_find(self, name, &position) ? position.entry != NULL : -1;
+}
+
+static PyObject *
+fields_get(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    FieldsPosition position;
+    if (nargs < 1 || nargs > 2) {
+        PyErr_SetString(PyExc_TypeError, "get takes a field and a default");
+        return NULL;
+    }
+    if (!fields_find(self, args[0], &position))
+        return NULL;
+    if (position.entry == NULL)
+        return Py_NewRef(nargs == 2 ? args[1] : Py_None);
+    return fields_entry_value(position.entry);
+}
+
+static PyObject *
+fields_put(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    int64_t deadline;
+    if (nargs != 3) {
+        PyErr_SetString(PyExc_TypeError, "put takes a field, a value, and a bool");
+        return NULL;
+    }
+    if (!fields_set(self, args[0], args[1], args[2] == Py_True, &deadline))
+        return NULL;
+    return PyLong_FromLongLong(deadline);
+}
+
+static PyObject *
+fields_fill(Buckets *self, PyObject *pairs)
+{
+    Py_ssize_t max_size = 0;
+    int64_t deadline;
+    if (!PyList_Check(pairs)) {
+        PyErr_SetString(PyExc_TypeError, "fill takes a list");
+        return NULL;
+    }
+    buckets_reserve(self, PyList_GET_SIZE(pairs) / 2);
+    for (Py_ssize_t at = 0; at + 1 < PyList_GET_SIZE(pairs); at += 2) {
+        PyObject *name = PyList_GET_ITEM(pairs, at), *value = PyList_GET_ITEM(pairs, at + 1);
+        if (!fields_set(self, name, value, 0, &deadline))
+            return NULL;
+        max_size = Py_MAX(max_size, Py_MAX(PyBytes_GET_SIZE(name), PyBytes_GET_SIZE(value)));
+    }
+    buckets_shrink(self);
+    return PyLong_FromSsize_t(max_size);
+}
+
+static PyObject *
+fields_delete(Buckets *self, PyObject *name)
+{
+    FieldsPosition position;
+    if (!fields_find(self, name, &position))
+        return NULL;
+    if (position.entry == NULL)
+        return PyLong_FromLong(-1);
+    int64_t deadline = fields_entry_deadline(position.entry);
+    buckets_remove(self, &fields_layout, position.bucket, position.entry);
+    return PyLong_FromLongLong(deadline);
+}
+
+static PyObject *
+fields_time(Buckets *self, PyObject *name)
+{
+    FieldsPosition position;
+    if (!fields_find(self, name, &position))
+        return NULL;
+    return PyLong_FromLongLong(position.entry == NULL ? 0 : fields_entry_deadline(position.entry));
+}
+
+static PyObject *
+fields_set_time(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    FieldsPosition position;
+    if (nargs != 2) {
+        PyErr_SetString(PyExc_TypeError, "set_time takes a field and a time");
+        return NULL;
+    }
+    int64_t deadline = PyLong_AsLongLong(args[1]);
+    if ((deadline == -1 && PyErr_Occurred()) || !fields_find(self, args[0], &position))
+        return NULL;
+    if (position.entry == NULL) {
+        PyErr_SetObject(PyExc_KeyError, args[0]);
+        return NULL;
+    }
+    int64_t old = fields_entry_deadline(position.entry);
+    Bucket *bucket = *buckets_slot(self, position.bucket);
+    size_t start = position.entry - bucket->data;
+    size_t offset = fields_value_address(position.entry) + position.entry[PACKED_FIELD_VALUE_SIZE]
+                    - bucket->data;
+    if (!deadline != !old
+        && buckets_splice(self, position.bucket, offset, old ? 8 : 0, deadline ? 8 : 0) == NULL)
+        return NULL;
+    bucket = *buckets_slot(self, position.bucket);
+    if (deadline) {
+        bucket->data[start + PACKED_FIELD_FLAGS] |= FIELDS_HAS_DEADLINE;
+        memcpy(bucket->data + offset, &deadline, 8);
+    } else {
+        bucket->data[start + PACKED_FIELD_FLAGS] &= ~FIELDS_HAS_DEADLINE;
+    }
+    return PyLong_FromLongLong(old);
+}
+
+static PyObject *
+fields_names(Buckets *self, PyObject *number)
+{
+    return buckets_keys(self, &fields_layout, number);
+}
+
+/* Return a list of the values in a bucket, or in all for -1, each after its name if
+   `with_names`. */
+static FORCE_INLINE PyObject *
+fields_list_values(Buckets *self, PyObject *number, int with_names)
+{
+    BucketIterator iterator;
+    Py_ssize_t count = buckets_select(self, number, &iterator), i = 0;
+    PyObject *list = count < 0 ? NULL : PyList_New(with_names ? 2 * count : count);
+    while (list != NULL && count--) {
+        const unsigned char *entry = buckets_next(&iterator, &fields_layout);
+        if (!with_names || py_list_fill(&list, i++, fields_entry_name(entry)))
+            py_list_fill(&list, i++, fields_entry_value(entry));
+    }
+    return list;
+}
+
+static PyObject *
+fields_texts(Buckets *self, PyObject *number)
+{
+    return fields_list_values(self, number, 0);
+}
+
+static PyObject *
+fields_entries(Buckets *self, PyObject *number)
+{
+    return fields_list_values(self, number, 1);
+}
+
+static PyObject *
+fields_draw(Buckets *self, PyObject *number)
+{
+    return buckets_sample_key(self, &fields_layout, number);
+}
+
+static PyObject *
+fields_copy(Buckets *self, PyObject *Py_UNUSED(ignored))
+{
+    return buckets_copy(self, &fields_layout);
+}
+
+static PyObject *
+fields_unpack(Buckets *self, PyObject *packed)
+{
+    return buckets_unpack(self, packed, fields_load);
+}
+
+static PyObject *
+fields_drain(Buckets *self, PyObject *number)
+{
+    return buckets_drain(self, &fields_layout, number);
+}
+
+static void
+fields_dealloc(Buckets *self)
+{
+    buckets_dealloc(self, &fields_layout);
+}
+
+static PyMethodDef fields_methods[] = {
+    PY_METHOD("get", fields_get, METH_FASTCALL),
+    PY_METHOD("put", fields_put, METH_FASTCALL),
+    PY_METHOD("fill", fields_fill, METH_O),
+    PY_METHOD("delete", fields_delete, METH_O),
+    PY_METHOD("time", fields_time, METH_O),
+    PY_METHOD("set_time", fields_set_time, METH_FASTCALL),
+    PY_METHOD("names", fields_names, METH_O),
+    PY_METHOD("texts", fields_texts, METH_O),
+    PY_METHOD("entries", fields_entries, METH_O),
+    PY_METHOD("draw", fields_draw, METH_O),
+    PY_METHOD("copy", fields_copy, METH_NOARGS),
+    PY_METHOD("unpack", fields_unpack, METH_O),
+    PY_METHOD("drain", fields_drain, METH_O),
+    PY_METHOD("__sizeof__", buckets_sizeof, METH_NOARGS),
+    {0},
+};
+
+static PySequenceMethods fields_sequence = {
+    .sq_length = (lenfunc)buckets_length,
+    .sq_contains = (objobjproc)fields_contains,
+};
+
+PyTypeObject fields_type = {
+    PyVarObject_HEAD_INIT(NULL, 0)
+    .tp_name = "sentrio.node.native.containers.Fields",
+    .tp_basicsize = sizeof(Buckets),
+    .tp_flags = Py_TPFLAGS_DEFAULT,
+    .tp_new = PyType_GenericNew,
+    .tp_dealloc = (destructor)fields_dealloc,
+    .tp_as_sequence = &fields_sequence,
+    .tp_methods = fields_methods,
+    .tp_members = buckets_members,
+    .tp_getset = buckets_getters,
+};

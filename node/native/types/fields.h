@@ -1,0 +1,23 @@
+/* Fields: the fields of a hash with their values and deadlines. types/hash/fields.py documents the
+   methods and has the fallback.
+
+   Each field is an entry in a table of buckets (buckets.h):
+
+       | tag | flags | name size | value size | name | value | deadline: 8 bytes, optional |
+
+   The first four are one byte each. The tag is part of the name's hash, so a lookup rarely compares
+   any name but the right one. A name or a value of more than 255 bytes stays a bytes object, and
+   the entry holds a pointer to it instead. Without flags, an entry is that of a packed hash
+   (packed.h). */
+
+#ifndef SENTRIO_TYPES_FIELDS_H
+#define SENTRIO_TYPES_FIELDS_H
+
+#include "base/platform.h"
+
+#include "formats/packed.h"
+
+extern PyTypeObject fields_type;
+extern const PackedCodec fields_codec;
+
+#endif

@@ -1,0 +1,294 @@
+#include "types/ranking.h"
+
+#include "base/cow.h"
+#include "types/score_map.h"
+#include "types/sorted_list.h"
+#include "types/zset_args.h"
+
+/* Changing. */
+
+static PyObject *
+ranking_fill(SortedList *self, PyObject *source)
+{
+    if (!PyDict_Check(source) || self->count) {
+        PyErr_SetString(PyExc_TypeError, "fill takes a dict, and no members must be there");
+        return NULL;
+    }
+    Py_ssize_t count = 0;
+    SortedListEntry *entries = PyMem_Malloc(PyDict_GET_SIZE(source) * sizeof *entries);
+    if (entries == NULL)
+        return PyErr_NoMemory();
+    PyObject *member, *score;
+    int ok = 1;
+    for (Py_ssize_t at = 0; ok && PyDict_Next(source, &at, &member, &score); count++) {
+        ok = zset_args_check_item(member, score);
+        if (ok)
+            entries[count] = (SortedListEntry){PyFloat_AS_DOUBLE(score), member};
+    }
+    ok = ok && sorted_list_fill(self, entries, count);
+    PyMem_Free(entries);
+    return ok ? Py_NewRef(Py_None) : NULL;
+}
+
+static PyObject *
+ranking_insert(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    double score;
+    if (!zset_args_read_scores(args, nargs, 1, 1, &score)
+        || !sorted_list_insert(self, score, args[1]))
+        return NULL;
+    Py_RETURN_TRUE;
+}
+
+static PyObject *
+ranking_take(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    double score;
+    if (!zset_args_read_scores(args, nargs, 1, 1, &score)
+        || !sorted_list_remove(self, score, args[1]))
+        return NULL;
+    Py_RETURN_NONE;
+}
+
+static PyObject *
+ranking_move(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    double scores[2];
+    if (!zset_args_read_scores(args, nargs, 2, 1, scores)
+        || !sorted_list_update(self, scores[0], scores[1], args[2]))
+        return NULL;
+    Py_RETURN_NONE;
+}
+
+/* Set the score of a member in both the ranking and its ScoreMap, with one lookup. */
+static PyObject *
+ranking_put(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    double score;
+    Py_ssize_t at;
+    unsigned char *entry;
+    if (nargs != 3 || !Py_IS_TYPE(args[0], &score_map_type)) {
+        PyErr_SetString(PyExc_TypeError, "put takes a map, a score and a member");
+        return NULL;
+    }
+    Buckets *map = (Buckets *)args[0];
+    PyObject *member = args[2];
+    if (!zset_args_read_scores(args + 1, 2, 1, 1, &score)
+        || !score_map_find(map, member, &at, &entry))
+        return NULL;
+    if (entry == NULL) {
+        if (!score_map_append(map, at, score, member))
+            return NULL;
+        if (!sorted_list_insert(self, score, member)) {
+            score_map_remove(map, member);
+            return NULL;
+        }
+        return PyLong_FromSsize_t(map->allocated + self->overhead);
+    }
+    if (score_map_entry_score(entry) == score)
+        return PyLong_FromLong(ZSET_PUT_UNCHANGED);
+    if (!sorted_list_update(self, score_map_entry_score(entry), score,
+                            score_map_entry_member(entry)))
+        return NULL;
+    score_map_set_entry_score(entry, score);
+    return PyLong_FromLong(ZSET_PUT_UPDATED);
+}
+
+static PyObject *
+ranking_drop_last(SortedList *self, PyObject *number)
+{
+    Py_ssize_t count;
+    if (!py_read_ssize(number, &count))
+        return NULL;
+    if (count > 0 && self->count)
+        sorted_list_remove_range(self, Py_MAX(self->count - count, 0), self->count);
+    Py_RETURN_NONE;
+}
+
+/* Ranks. */
+
+static Py_ssize_t
+ranking_length(SortedList *self)
+{
+    return self->count;
+}
+
+static PyObject *
+ranking_rank(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    double score;
+    if (!zset_args_read_scores(args, nargs, 1, 1, &score))
+        return NULL;
+    return PyLong_FromSsize_t(sorted_list_rank(self, sorted_list_search(self, score, args[1])));
+}
+
+static PyObject *
+ranking_count_below(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    double score;
+    if (!zset_args_read_scores(args, nargs, 1, 0, &score))
+        return NULL;
+    return PyLong_FromSsize_t(sorted_list_rank(self, sorted_list_lower_bound(self, score, "", 0)));
+}
+
+static PyObject *
+ranking_count_through(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    double score;
+    if (!zset_args_read_scores(args, nargs, 1, 0, &score))
+        return NULL;
+    return PyLong_FromSsize_t(
+        sorted_list_rank(self, sorted_list_lower_bound(self, score, NULL, 0)));
+}
+
+static PyObject *
+ranking_first_score(SortedList *self, PyObject *Py_UNUSED(ignored))
+{
+    if (self->count)
+        return PyFloat_FromDouble(self->nodes[0].entries[0].score);
+    PyErr_SetString(PyExc_IndexError, "there are no members");
+    return NULL;
+}
+
+static PyObject *
+ranking_last_score(SortedList *self, PyObject *unused)
+{
+    return self->count ? PyFloat_FromDouble(self->last[self->size - 1].score)
+                       : ranking_first_score(self, unused);
+}
+
+/* Ranges. */
+
+static PyObject *
+ranking_member_of(const SortedListEntry *entry)
+{
+    return cow_bytes_ref(entry->member);
+}
+
+/* Return (score, member). */
+static PyObject *
+ranking_pair_of(const SortedListEntry *entry)
+{
+    return py_pair_new(PyFloat_FromDouble(entry->score), cow_bytes_ref(entry->member));
+}
+
+/* Return a list of the results of `load` for a range of ranks. On failure, return NULL with an
+   exception set. */
+static FORCE_INLINE PyObject *
+ranking_to_list(SortedList *self, size_t start, size_t stop,
+                PyObject *(*load)(const SortedListEntry *))
+{
+    PyObject *list = PyList_New(stop - start);
+    if (start == stop)
+        return list;
+    SortedListIterator iterator = sorted_list_iterate(self, start);
+    for (size_t i = 0; list != NULL && i < stop - start; i++)
+        py_list_fill(&list, i, load(sorted_list_next(&iterator)));
+    return list;
+}
+
+static PyObject *
+ranking_members(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    size_t start, stop;
+    if (!zset_args_read_range(self->count, args, nargs, &start, &stop))
+        return NULL;
+    return ranking_to_list(self, start, stop, ranking_member_of);
+}
+
+static PyObject *
+ranking_entries(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    size_t start, stop;
+    if (!zset_args_read_range(self->count, args, nargs, &start, &stop))
+        return NULL;
+    return ranking_to_list(self, start, stop, ranking_pair_of);
+}
+
+static PyObject *
+ranking_keys(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    size_t start, stop;
+    if (!zset_args_read_range(self->count, args, nargs, &start, &stop))
+        return NULL;
+    PyObject *keys = PyBytes_FromStringAndSize(NULL, (stop - start) * sizeof(double));
+    if (keys == NULL || start == stop)
+        return keys;
+    SortedListIterator iterator = sorted_list_iterate(self, start);
+    char *to = PyBytes_AS_STRING(keys);
+    for (size_t rank = start; rank < stop; rank++, to += sizeof(double))
+        memcpy(to, &sorted_list_next(&iterator)->score, sizeof(double));
+    return keys;
+}
+
+static PyObject *
+ranking_cut(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    size_t start, stop;
+    if (!zset_args_read_range(self->count, args, nargs, &start, &stop))
+        return NULL;
+    PyObject *entries = ranking_to_list(self, start, stop, ranking_pair_of);
+    if (entries != NULL && start < stop)
+        sorted_list_remove_range(self, start, stop);
+    return entries;
+}
+
+static PyObject *
+ranking_get_allocated(SortedList *self, void *Py_UNUSED(closure))
+{
+    return PyLong_FromSsize_t(self->overhead + self->member_bytes);
+}
+
+static PyObject *
+ranking_sizeof(SortedList *self, PyObject *Py_UNUSED(ignored))
+{
+    return PyLong_FromSize_t(Py_TYPE(self)->tp_basicsize + self->overhead);
+}
+
+static PyMethodDef ranking_methods[] = {
+    PY_METHOD("fill", ranking_fill, METH_O),
+    PY_METHOD("copy", sorted_list_copy, METH_NOARGS),
+    PY_METHOD("insert", ranking_insert, METH_FASTCALL),
+    PY_METHOD("take", ranking_take, METH_FASTCALL),
+    PY_METHOD("move", ranking_move, METH_FASTCALL),
+    PY_METHOD("put", ranking_put, METH_FASTCALL),
+    PY_METHOD("cut", ranking_cut, METH_FASTCALL),
+    PY_METHOD("drop_last", ranking_drop_last, METH_O),
+    PY_METHOD("rank", ranking_rank, METH_FASTCALL),
+    PY_METHOD("count_below", ranking_count_below, METH_FASTCALL),
+    PY_METHOD("count_through", ranking_count_through, METH_FASTCALL),
+    PY_METHOD("first_score", ranking_first_score, METH_NOARGS),
+    PY_METHOD("last_score", ranking_last_score, METH_NOARGS),
+    PY_METHOD("members", ranking_members, METH_FASTCALL),
+    PY_METHOD("entries", ranking_entries, METH_FASTCALL),
+    PY_METHOD("keys", ranking_keys, METH_FASTCALL),
+    PY_METHOD("__sizeof__", ranking_sizeof, METH_NOARGS),
+    {0},
+};
+
+static PyMemberDef ranking_attributes[] = {
+    {"overhead", T_PYSSIZET, offsetof(SortedList, overhead), READONLY, NULL},
+    {0},
+};
+
+static PyGetSetDef ranking_getters[] = {
+    PY_GETTER("room", ranking_get_allocated),
+    {0},
+};
+
+static PySequenceMethods ranking_sequence = {
+    .sq_length = (lenfunc)ranking_length,
+};
+
+PyTypeObject ranking_type = {
+    PyVarObject_HEAD_INIT(NULL, 0)
+    .tp_name = "sentrio.node.native.containers.Ranking",
+    .tp_basicsize = sizeof(SortedList),
+    .tp_flags = Py_TPFLAGS_DEFAULT,
+    .tp_new = sorted_list_new,
+    .tp_dealloc = (destructor)sorted_list_dealloc,
+    .tp_as_sequence = &ranking_sequence,
+    .tp_methods = ranking_methods,
+    .tp_members = ranking_attributes,
+    .tp_getset = ranking_getters,
+};

@@ -1,0 +1,199 @@
+#include "types/set.h"
+
+static Py_hash_t
+set_entry_hash(const unsigned char *entry)
+{
+    Item item = item_from_entry(entry);
+    return item_hash(&item);
+}
+
+static int
+set_entry_objects(const unsigned char *entry, PyObject **objects)
+{
+    *objects = *entry == ITEM_EXTERNAL ? py_load_pointer(entry + 1) : NULL;
+    return *entry == ITEM_EXTERNAL;
+}
+
+const BucketLayout set_layout = {item_entry_size, set_entry_hash, item_entry_to_bytes,
+                                 set_entry_objects};
+
+/* Lookup. */
+
+/* Return the entry of an item among those from `entry` to `end`, or NULL. */
+static unsigned char *
+set_search(unsigned char *entry, const unsigned char *end, const Item *item)
+{
+    size_t size = item->size;
+    if (!size || size >= ITEM_EXTERNAL) {
+        while (entry < end && !item_matches(entry, item))
+            entry += item_entry_size(entry);
+        return entry < end ? entry : NULL;
+    }
+    /* The last two bytes of an entry, one of which may be the size, tell most of them apart. */
+    const unsigned char last[2] = {size > 1 ? item->data[size - 2] : 1, item->data[size - 1]};
+    uint16_t wanted, found;
+    memcpy(&wanted, last, 2);
+    /* Most entries are as long as the previous one. With `step` updated in a branch, the processor
+       predicts that and scans several entries at once. The asm keeps the compiler from turning the
+       branch into a data dependency. */
+    for (size_t step = 0; entry < end; entry += step) {
+        if (*entry != size) {
+            size_t needed = item_entry_size(entry);
+            if (needed != step) {
+                step = needed;
+                __asm__("" : "+r"(step));
+            }
+            continue;
+        }
+        memcpy(&found, entry + size - 1, 2);
+        if (found == wanted && !memcmp(entry + 1, item->data, size))
+            return entry;
+        step = 1 + size;
+    }
+    return NULL;
+}
+
+FORCE_INLINE unsigned char *
+set_find(Buckets *self, Item *item, Py_ssize_t *index)
+{
+    *index = self->table == NULL ? 0 : buckets_index(self, item_hash(item));
+    Bucket *bucket = *buckets_slot(self, *index);
+    return bucket == NULL ? NULL : set_search(bucket->data, bucket->data + bucket->size, item);
+}
+
+int
+set_index_init(SetIndex *index, size_t count)
+{
+    index->mask = 2 * SET_MAX_UNINDEXED - 1;
+    while (index->mask < count + count / 2)
+        index->mask = index->mask * 2 + 1;
+    index->slots = PyMem_Calloc(index->mask + 1, sizeof *index->slots);
+    return index->slots != NULL || PyErr_NoMemory();
+}
+
+FORCE_INLINE const unsigned char **
+set_index_find(const SetIndex *index, Item *item)
+{
+    assert(index->slots != NULL);
+    for (size_t at = item_hash(item);; at++) {
+        const unsigned char **slot = &index->slots[at & index->mask];
+        if (*slot == NULL || item_matches(*slot, item))
+            return slot;
+    }
+}
+
+/* Insertion. */
+
+int
+set_append(Buckets *self, const Item *item, Py_ssize_t index)
+{
+    assert(item->hash == -1 || index == buckets_index(self, item->hash));
+    unsigned char *entry = buckets_append(self, index, item_encoded_size(item));
+    if (entry == NULL)
+        return 0;
+    item_write(entry, item, &self->allocated);
+    buckets_commit(self, &set_layout, index);
+    return 1;
+}
+
+int
+set_fill_small(Buckets *self, const Item *items, Py_ssize_t count)
+{
+    assert(self->single == NULL && self->table == NULL && count <= BUCKETS_MAX_SINGLE_ENTRIES);
+    SetIndex index = {0};
+    size_t size = 0;
+    for (Py_ssize_t at = 0; at < count; at++)
+        size += item_encoded_size(&items[at]);
+    if ((count > SET_MAX_UNINDEXED && !set_index_init(&index, count))
+        || (count && !buckets_resize(self, 0, size))) {
+        PyMem_Free(index.slots);
+        return PyErr_NoMemory() != NULL;
+    }
+    unsigned char *begin = count ? self->single->data : NULL, *end = begin;
+    for (Py_ssize_t at = 0; at < count; at++) {
+        Item item = items[at];
+        if (index.slots != NULL) {
+            const unsigned char **slot = set_index_find(&index, &item);
+            if (*slot != NULL)
+                continue;
+            *slot = end;
+        } else if (set_search(begin, end, &item) != NULL) {
+            continue;
+        }
+        end = item_write(end, &item, &self->allocated);
+        self->single->count++;
+    }
+    PyMem_Free(index.slots);
+    if (count)
+        buckets_resize(self, 0, end - begin);
+    return 1;
+}
+
+int
+set_fill_from_entries(Buckets *self, const unsigned char *const *entries, Py_ssize_t count)
+{
+    assert(self->single == NULL && self->table == NULL);
+    if (count == 0)
+        return 1;
+    if (count > BUCKETS_MAX_SINGLE_ENTRIES) {
+        buckets_reserve(self, count);
+        for (Py_ssize_t i = 0; i < count; i++) {
+            Item item = item_from_entry(entries[i]);
+            if (!set_append(self, &item, buckets_index(self, item_hash(&item))))
+                return 0;
+        }
+        return 1;
+    }
+    size_t size = 0;
+    for (Py_ssize_t i = 0; i < count; i++)
+        size += item_entry_size(entries[i]);
+    if (!buckets_resize(self, 0, size))
+        return PyErr_NoMemory() != NULL;
+    unsigned char *to = self->single->data;
+    for (Py_ssize_t i = 0; i < count; i++) {
+        Item item = item_from_entry(entries[i]);
+        to = item_write(to, &item, &self->allocated);
+    }
+    self->single->count = count;
+    return 1;
+}
+
+/* Packing: a small set is its single bucket, provided that no member is external. */
+
+static size_t
+set_save(PyObject *members, unsigned char *to, size_t capacity)
+{
+    const Buckets *self = (Buckets *)members;
+    const Bucket *bucket = self->single;
+    if (bucket == NULL || bucket->size > capacity || bucket->data[0] & PACKED_INTSET)
+        return 0;
+    for (size_t at = 0; at < bucket->size; at += item_entry_size(bucket->data + at))
+        if (bucket->data[at] == ITEM_EXTERNAL)
+            return 0;
+    memcpy(to, bucket->data, bucket->size);
+    if (self->encoding == SET_INTSET)
+        to[0] |= PACKED_INTSET;
+    return bucket->size;
+}
+
+static int
+set_load(PyObject *members, const unsigned char *from, size_t size)
+{
+    Buckets *self = (Buckets *)members;
+    unsigned char first = size ? from[0] & ~PACKED_INTSET : 0;
+    size_t at = size ? 1 + first : 0, count = 1;
+    for (; at < size && from[at] != ITEM_EXTERNAL; at += item_entry_size(from + at))
+        count++;
+    if (!size || at != size || count > BUCKETS_MAX_SINGLE_ENTRIES) {
+        PyErr_SetString(PyExc_ValueError, "damaged members");
+        return 0;
+    }
+    int encoding = from[0] & PACKED_INTSET ? SET_INTSET : SET_LISTPACK;
+    if (!buckets_load(self, from, size, count))
+        return 0;
+    self->single->data[0] = first;
+    self->encoding = encoding;
+    return 1;
+}
+
+const PackedCodec set_codec = {set_save, set_load};
