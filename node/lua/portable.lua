@@ -1,4 +1,4 @@
--- What native.c has, for installations without a C compiler.
+-- The fallbacks of seal.c and random.c, for installations without a C compiler.
 --
 -- The results are the same, but slower. An error lacks its position, and in "bad argument" the
 -- function's name, if the script returns the failed call directly: Lua forgets the caller of a
@@ -118,7 +118,7 @@ local MATCH_ERRORS = {
     ["invalid replacement"] = true, ["malformed pattern"] = true, ["too many"] = true,
     ["unbalanced pattern"] = true, ["unfinished capture"] = true,
 }
-local MATCH_FRAME = 256 -- As in native.c.
+local MATCH_FRAME = 256 -- As in seal.c.
 
 local function finish_match(name, succeeded, ...)
     if succeeded then

@@ -2,7 +2,7 @@
 --
 -- Redis marks tables as read-only inside Lua. Lua from lupa has no such mark. So scripts see a
 -- view: an empty table whose metatable leads to the real one. Lua's functions that ignore
--- metatables are replaced by guarded ones (native.c, or portable.lua), which know the views.
+-- metatables are replaced by guarded ones (seal.c, or portable.lua), which know the views.
 --
 -- The argument has the libraries and the functions that guard. Returns protect_strictly and seal.
 

@@ -104,7 +104,7 @@ class KeyTable:
         """Prepare for storing many keys: every second word, from the second one on."""
 
     def expect(self, requests: list[list[bytes]], at: int, /) -> None:
-        """Prepare for up to AT_ONCE requests, from ``at`` on. Their second words may be keys."""
+        """Prepare for up to 32 requests, from ``at`` on. Their second words may be keys."""
 
     def take(self, key: bytes, keep: bool, /) -> Value | None:
         """Remove a key, and return its value, or, unless ``keep``, bytes for a packed one."""

@@ -1,6 +1,6 @@
 """The checksum of RDB files and DUMP payloads: CRC-64 by Jones, reflected, with initial value 0.
 
-With a compiler it is computed in C (``values/checksum.h``), four times as fast as by crcmod, which
+With a compiler it is computed in C (``formats/crc64.h``), four times as fast as by crcmod, which
 computes it otherwise.
 """
 

@@ -7,9 +7,9 @@ To pack the values of another type:
 
 1. Derive it from :class:`Packable`, number its kind here, and give that number to its
    `DataType` as `packed_kind`.
-2. Add its kind to those in ``blocks.h``, and the functions that save and load its elements to
-   ``containers.c`` (``packing``).
-3. Let ``../keyspace/records.h`` write the packed bytes in the format of RDB files.
+2. Add its kind and its format to ``native/formats/packed.h``, and its ``PackedCodec`` to
+   ``native/containers.c``.
+3. Let ``formats/rdb_packed.c`` and ``keyspace/dump.c`` there write it to RDB and append-only files.
 """
 
 from __future__ import annotations

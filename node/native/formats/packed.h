@@ -20,7 +20,7 @@
 
 #include "base/slice.h"
 
-/* The kinds of values, in the order of `TYPES` in packer.py. */
+/* The kinds of values, numbered as in structures/packer.py. */
 enum { PACKED_HASH, PACKED_SET, PACKED_ZSET, PACKED_LIST, PACKED_KINDS };
 
 /* Offsets in the header of a hash field, and its size. */

@@ -1,4 +1,4 @@
-/* Fields: the fields of a hash with their values and deadlines. types/hash/fields.py documents the
+/* Fields: the fields of a hash with their values and deadlines. structures/fields.py documents the
    methods and has the fallback.
 
    Each field is an entry in a table of buckets (buckets.h):

@@ -179,11 +179,15 @@ ranking_to_list(SortedList *self, size_t start, size_t stop,
                 PyObject *(*load)(const SortedListEntry *))
 {
     PyObject *list = PyList_New(stop - start);
-    if (start == stop)
+    if (list == NULL || start == stop)
         return list;
     SortedListIterator iterator = sorted_list_iterate(self, start);
-    for (size_t i = 0; list != NULL && i < stop - start; i++)
-        py_list_fill(&list, i, load(sorted_list_next(&iterator)));
+    for (size_t done = 0, count; done < stop - start; done += count) {
+        const SortedListEntry *entries = sorted_list_next(&iterator, stop - start - done, &count);
+        for (size_t i = 0; i < count; i++)
+            if (!py_list_fill(&list, done + i, load(&entries[i])))
+                return NULL;
+    }
     return list;
 }
 
@@ -216,8 +220,11 @@ ranking_keys(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
         return keys;
     SortedListIterator iterator = sorted_list_iterate(self, start);
     char *to = PyBytes_AS_STRING(keys);
-    for (size_t rank = start; rank < stop; rank++, to += sizeof(double))
-        memcpy(to, &sorted_list_next(&iterator)->score, sizeof(double));
+    for (size_t rank = start, count; rank < stop; rank += count) {
+        const SortedListEntry *entries = sorted_list_next(&iterator, stop - rank, &count);
+        for (size_t i = 0; i < count; i++, to += sizeof(double))
+            memcpy(to, &entries[i].score, sizeof(double));
+    }
     return keys;
 }
 

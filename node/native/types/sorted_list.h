@@ -71,17 +71,21 @@ Py_ssize_t sorted_list_rank(SortedList *self, SortedListPosition position);
 /* Return an iterator whose next entry is the one with a rank, from 0 to `count` - 1. */
 SortedListIterator sorted_list_iterate(SortedList *self, Py_ssize_t rank);
 
-/* Return the next entry, which must exist. */
+/* Return the next entries that are contiguous, and store their number: from 1 to `max_count`. At
+   least one must exist. */
 static inline const SortedListEntry *
-sorted_list_next(SortedListIterator *iterator)
+sorted_list_next(SortedListIterator *iterator, size_t max_count, size_t *count)
 {
-    if (UNLIKELY(iterator->entry == iterator->end)) {
+    if (iterator->entry == iterator->end) {
         const SortedListNode *node = ++iterator->node;
         iterator->entry = node->entries;
         iterator->end = node->entries + node->count;
     }
-    assert(iterator->entry < iterator->end);
-    return iterator->entry++;
+    assert(iterator->entry < iterator->end && max_count > 0);
+    const SortedListEntry *entries = iterator->entry;
+    *count = Py_MIN(max_count, (size_t)(iterator->end - entries));
+    iterator->entry += *count;
+    return entries;
 }
 
 /* Changing. */

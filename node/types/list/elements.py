@@ -1,7 +1,7 @@
 """The elements of a list, in order, and the encoding that follows from them.
 
-With a compiler they are packed into blocks of a few kilobytes (``pieces.h``): an element takes two
-bytes more than its characters. Without one, this module has them in a list or a deque.
+With a compiler they are packed into nodes of a few kilobytes (``quicklist.h``): an element takes
+two bytes more than its characters. Without one, this module has them in a list or a deque.
 
 ``fill`` is always the directive list-max-listpack-size, which may change at any time. Indexes and
 ranges must exist, except for :meth:`PlainElements.get` and :meth:`PlainElements.set`.

@@ -1,6 +1,6 @@
 """The members of a set, and unions, intersections and differences of several.
 
-With a compiler they are packed (``members.h``): a member takes a byte more than its characters, and
+With a compiler they are packed (``set.h``): a member takes a byte more than its characters, and
 a few more in a large set. Without one, they are in a dict, or a Table, like the fields of a hash
 (:mod:`sentrio.node.structures.fields`), which describes the buckets.
 """

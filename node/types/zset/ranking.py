@@ -1,6 +1,6 @@
 """The ranking of a large sorted set: its members ordered by score, then by member.
 
-With a compiler it is in C (``ranked_parts.h``), and a change takes a fraction of a microsecond.
+With a compiler it is in C (``sorted_list.h``), and a change takes a fraction of a microsecond.
 Without one, this module wraps a SortedList. Ranks count from 0. A ranking keeps the objects of its
 members, so that a map can share them. Methods that take an existing member with its score raise
 KeyError if there is no such entry.

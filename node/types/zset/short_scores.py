@@ -1,6 +1,6 @@
 """The members of a small sorted set with their scores: a map and a ranking in one.
 
-With a compiler they are in one block of memory (``score_block.h``), and take a fifth of what
+With a compiler they are in one block of memory (``score_array.h``), and take a fifth of what
 Python's objects take. Without one, this module has them in a dict and a list.
 
 Ranks count from 0. Methods that take an existing member with its score raise KeyError if there is

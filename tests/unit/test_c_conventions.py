@@ -1,0 +1,53 @@
+"""The rules for C that CONTRIBUTING.md states, as far as they can be checked."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sysconfig
+
+import pytest
+
+from tests.installation import ROOT
+
+NATIVE = ROOT / "node/native"
+HEADERS = sorted(NATIVE.rglob("*.h"))
+SOURCES = sorted(NATIVE.rglob("*.c"))
+
+
+def strip_comments(text: str) -> str:
+    return re.sub(r"/\*.*?\*/", "", text, flags=re.DOTALL).strip()
+
+
+def test_every_header_has_a_description_and_a_guard() -> None:
+    for path in HEADERS:
+        guard = "SENTRIO_" + re.sub(r"\W", "_", str(path.relative_to(NATIVE))).upper()
+        text = path.read_text()
+        assert text.startswith("/*"), path
+        assert strip_comments(text).startswith(f"#ifndef {guard}\n#define {guard}\n"), path
+        assert text.endswith("#endif\n"), path
+
+
+def test_includes_are_at_the_top() -> None:
+    for path in HEADERS + SOURCES:
+        above = strip_comments(path.read_text()).rpartition("#include")[0]
+        assert all(line.startswith("#") for line in above.splitlines() if line), path
+
+
+def test_a_unit_includes_its_own_header_first() -> None:
+    """So compiling the unit proves that the header needs no other before it."""
+    for path in SOURCES:
+        own = "base/platform.h" if path.parent == NATIVE else f"{path.parent.name}/{path.stem}.h"
+        assert strip_comments(path.read_text()).startswith(f'#include "{own}"\n'), path
+
+
+@pytest.mark.slow
+def test_every_file_compiles_alone_without_warnings() -> None:
+    if not shutil.which("cc"):
+        pytest.skip("needs a C compiler")
+    files = SOURCES + [path for path in HEADERS if not path.with_suffix(".c").exists()]
+    options = ["-fsyntax-only", "-Wall", "-Wextra", "-Werror", f"-I{NATIVE}"]
+    options += ["-isystem", sysconfig.get_path("include")]
+    done = subprocess.run(["cc", *options, *files], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
