@@ -25,7 +25,6 @@ py_check_fraction(double fraction)
 int
 py_list_append_new(PyObject *list, PyObject *item)
 {
-    assert(item != NULL || PyErr_Occurred());
     int failed = item == NULL || PyList_Append(list, item) < 0;
     Py_XDECREF(item);
     return !failed;

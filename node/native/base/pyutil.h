@@ -104,8 +104,8 @@ int py_read_ssize_or(PyObject *number, Py_ssize_t fallback, Py_ssize_t *value);
    set. */
 int py_check_fraction(double fraction);
 
-/* Append an item to a list, stealing the reference. The item may be NULL, from a call that has
-   failed. On failure, return 0 with an exception set. */
+/* Append an item to a list, stealing the reference. On failure, return 0 with an exception set. If
+   the item is NULL, from a call that has failed, return 0 and leave the error state as it is. */
 int py_list_append_new(PyObject *list, PyObject *item);
 
 /* Return a tuple of two objects, stealing both references. Either may be NULL, from a call that has
