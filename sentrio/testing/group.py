@@ -334,6 +334,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         Servers that are killed, paused or cut off do not count. So within the block of such an
         outage, this waits for the failover.
         """
+        problem = ""
         try:
             for _ in poll(timeout, POLL_INTERVAL, MAX_POLL_INTERVAL):
                 if not (problem := self._find_problem()):

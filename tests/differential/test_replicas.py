@@ -155,7 +155,7 @@ def test_what_clients_are_refused(family: Family) -> None:
     family.master("CLIENT", "KILL", "TYPE", "replica")
     for replica in family.replicas:
         wait_until(
-            lambda replica=replica: info(replica, "replication")["master_link_status"] == "down"  # type: ignore[misc]
+            lambda replica=replica: info(replica, "replication")["master_link_status"] == "down"
         )
     for request in (
         *("GET w", "PING", "INFO nosuch", "MULTI", "GET w", "EXEC", "PUBLISH a b", "SELECT 1"),
@@ -178,7 +178,7 @@ def test_writable_replicas(family: Family) -> None:
     assert tracked == ["2", "2"]
     # Only the replicas have these keys, so they must expire them.
     for each in family.replicas:
-        wait_until(lambda each=each: each("DBSIZE") == 2)  # type: ignore[misc]
+        wait_until(lambda each=each: each("DBSIZE") == 2)
         stats = info(each, "stats")
         assert (stats["slave_expires_tracked_keys"], stats["expired_keys"]) == ("0", "2")
     # This key is the master's, so the replicas only hide it.
@@ -186,7 +186,7 @@ def test_writable_replicas(family: Family) -> None:
     family.master("SET", "hidden", 1, "PX", 50)
     family.settle()
     for each in family.replicas:
-        wait_until(lambda each=each: each("EXISTS", "hidden") == 0)  # type: ignore[misc]
+        wait_until(lambda each=each: each("EXISTS", "hidden") == 0)
     for request in ("DBSIZE", "INCR hidden", "TTL hidden", "SET hidden 5 KEEPTTL", "GETDEL hidden"):
         family.ask(request)
     waiting = family.block("BLPOP list 0")

@@ -218,7 +218,7 @@ class Pair:
         They reconnect when a test has changed their credentials.
         """
         for sentinel in self.sentinels.values():
-            wait_until(lambda sentinel=sentinel: self._is_ready(sentinel))  # type: ignore[misc]
+            wait_until(lambda sentinel=sentinel: self._is_ready(sentinel))
 
     @staticmethod
     def _is_ready(sentinel: SentinelProcess) -> bool:

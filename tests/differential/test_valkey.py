@@ -313,7 +313,7 @@ def test_restored_payloads_reach_every_replica(
                 assert master("FUNCTION", "RESTORE", payload) == OK
         goal = offset(master)
         for replica in (redis, other):
-            wait_until(lambda replica=replica: offset(replica) >= goal)  # type: ignore[misc]
+            wait_until(lambda replica=replica: offset(replica) >= goal)
             assert read_all(replica) == read_all(master)
             libraries = replica("FUNCTION", "LIST")
             assert isinstance(libraries, list)

@@ -434,7 +434,7 @@ def test_killed_under_load(
                 env={**os.environ, "XDG_STATE_HOME": str(tmp_path)},
             )
             wait_until(
-                lambda share=share: (  # type: ignore[misc]
+                lambda share=share: (
                     len(target.view().own.slot_set) >= had + share
                     and bool(source.view().own.migrating)
                 ),

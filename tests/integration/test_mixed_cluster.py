@@ -84,7 +84,7 @@ def test_all_tell_the_same(mixed: Cluster) -> None:
         )
     for node in mixed.nodes:
         mixed.wait_until(
-            lambda node=node: len(call(node, "CLUSTER", "LINKS")) == 2 * 4,
+            lambda node=node: len(node.call("CLUSTER", "LINKS")) == 2 * 4,
             "a link in each direction to every other node",
         )
         with Client(node) as client:

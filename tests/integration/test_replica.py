@@ -90,7 +90,7 @@ def test_a_broken_link_is_taken_up_where_it_broke(
             else:
                 assert replica("CLIENT", "KILL", "TYPE", "master") == 1
             traffic.run(300)
-            wait_until(lambda lost=lost: connections_lost(node) > lost)  # type: ignore[misc]
+            wait_until(lambda lost=lost: connections_lost(node) > lost)
             wait_for_link(replica)
         wait_for_equality(client, replica)
         stats = info(client, "stats")
@@ -328,7 +328,7 @@ def test_a_killed_replica_goes_on_where_its_last_snapshot_ends(
                 replica("BGSAVE")
                 traffic.run(500)
                 wait_until(
-                    lambda replica=replica: (  # type: ignore[misc]
+                    lambda replica=replica: (
                         info(replica, "persistence")["rdb_bgsave_in_progress"] == "0"
                     ),
                     "the snapshot",

@@ -10,9 +10,9 @@ from functools import partial
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.node.client.info import parse_info
 from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
 from tests.clusters import OURS, count_blocked, make_cluster
+from tests.replicas import info
 from tests.servers import node_command
 from tests.wire import (
     NULL,
@@ -235,7 +235,7 @@ def test_blocking_commands(router: int, client: Client) -> None:
         assert not worker.has_input(0.1)
 
     def none_waits() -> bool:
-        return parse_info(client("INFO", "clients"))["blocked_clients"] == "0"
+        return info(client, "clients")["blocked_clients"] == "0"
 
     wait_until(none_waits, "the end of BLPOP at the node")
     assert client("RPUSH", "queue", "kept") == 1

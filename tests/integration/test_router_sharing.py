@@ -15,10 +15,10 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.router import FEW_IDENTITIES
-from sentrio.node.client.info import parse_info
 from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
 from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle
+from tests.replicas import info
 from tests.servers import node_command
 from tests.wire import NULL, NULL_ARRAY, OK, QUEUED, Client, Error, Push, Reply, ask, call, encode
 
@@ -410,7 +410,7 @@ def test_a_client_is_held_back_while_a_node_does_not_answer(
             call(cluster[1], "CLIENT", "UNPAUSE")
         client.send_raw(request[sent % len(request) :])
         assert {client.read() for _ in range(sent // len(request) + 1)} == {OK}
-        assert int(parse_info(observer("INFO", "router"))["router_links"]) > 0
+        assert int(info(observer, "router")["router_links"]) > 0
 
 
 def test_requests_behind_a_blocking_command_are_counted_and_limited(cluster: Cluster) -> None:
@@ -424,7 +424,7 @@ def test_requests_behind_a_blocking_command_are_counted_and_limited(cluster: Clu
         client.send_raw(encode(["BLPOP", "nothing", "0"]) + request * 25)
 
         def count_memory() -> int:
-            return int(parse_info(observer("INFO", "router"))["router_mem_clients"])
+            return int(info(observer, "router")["router_mem_clients"])
 
         wait_until(lambda: count_memory() > 2_500_000, "the count")
         with suppress(ConnectionError):
