@@ -25,7 +25,7 @@ from bench.load import (
     start_contenders,
 )
 from bench.machine import describe
-from bench.memory import SHAPES, weigh, weigh_empty
+from bench.memory import SHAPES, measure_empty_memory, measure_memory
 from bench.replication import examine_replicas, examine_replicated_writes
 from bench.report import Report
 from bench.resharding import KEY_BY_KEY, examine_resharding
@@ -385,8 +385,8 @@ def main(
             count = 100_000 if quick else 1_000_000
             for shape in SHAPES:
                 progress.print(f"memory: {count:,} × {shape.name}")
-                report.weights.append(weigh(ours, theirs, shape, count, rounds))
-            report.idle.append(weigh_empty(ours, theirs, rounds))
+                report.weights.append(measure_memory(ours, theirs, shape, count, rounds))
+            report.idle.append(measure_empty_memory(ours, theirs, rounds))
         if has_files:
             progress.print("durability")
             report.durability = examine_files(ours, theirs, moved, rounds)

@@ -1,9 +1,9 @@
 """How old the data on a replica are while its master executes 20,000 writes per second.
 
 The writer puts the time into a key, and the reader compares the replica's value with its own clock.
-The age includes the time since the last portion of writes, so neither may influence when the other
+The age includes the time since the last batch of writes, so neither may influence when the other
 acts: the reader is a process of its own (`python -m bench.age PORT`) and reads at random times, and
-the writer keeps its schedule however long a portion has taken.
+the writer keeps its schedule however long a batch has taken.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.wire import Client, encode
 
 RATE: Final = 20_000  # writes per second
 KEYS: Final = 100_000
-PERIOD_SECONDS: Final = 0.0005  # from one portion of writes to the next
+PERIOD_SECONDS: Final = 0.0005  # from one batch of writes to the next
 READ_SECONDS: Final = 0.002  # between two reads, on average
 WARM_UP_SECONDS: Final = 1.0
 SECONDS: Final = 3.0
@@ -42,7 +42,7 @@ def measure_age(master: ServerProcess, replica: ServerProcess) -> float:
 
 
 def _write(port: int, reader: subprocess.Popen[str]) -> None:
-    """Write at a steady rate until the reader ends. Each portion ends with the current time."""
+    """Write at a steady rate until the reader ends. Each batch ends with the current time."""
     with socket.create_connection(("127.0.0.1", port)) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         began = time.monotonic()

@@ -31,7 +31,7 @@ SETTLING: Final = 20.0
 """Seconds until a new cluster is at rest, and its sentinels know each other."""
 STARTS: Final = 9
 MEGABYTE: Final = 1 << 20
-HIGHEST_MEMORY: Final = 28.0
+MAX_MEMORY_MB: Final = 28.0
 """Megabytes that an idle node may use."""
 
 
@@ -59,7 +59,7 @@ def examine_idle(servers: Commands, sentinel: list[str], seconds: float) -> list
             "MB",
             our_memory,
             their_memory,
-            HIGHEST_MEMORY,
+            MAX_MEMORY_MB,
             absolute=True,
         ),
         Duel("processor time until a node answers", "ms", starts[0][0], starts[1][0]),

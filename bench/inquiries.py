@@ -29,7 +29,7 @@ CROWDS: Final = (10, 10_000)
 RANGES: Final = (2, 4096)
 SHARE: Final = 10  # a figure is measured for a round's length divided by this
 TURNS: Final = 8
-FEWEST_CALLS: Final = 5
+MIN_CALLS: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +130,7 @@ class Asker:
         until = time.monotonic() + seconds
         calls = 0
         before = self._clock()
-        while calls < FEWEST_CALLS or time.monotonic() < until:
+        while calls < MIN_CALLS or time.monotonic() < until:
             self._ask(request)
             calls += 1
         return (self._clock() - before) / calls / 1000

@@ -28,7 +28,7 @@ Commands = tuple[list[str], list[str]]
 
 NAMES: Final = ("bench-ours", "bench")
 KEYSPACE: Final = 100_000
-MOST_PRELOADED: Final = 1_000_000
+MAX_PRELOADED: Final = 1_000_000
 CALIBRATION: Final = 5_000
 LARGE_SIZE: Final = 65_536
 LARGE_KEYS: Final = 1_000
@@ -93,7 +93,7 @@ def _fill(client: Client, command: bytes, key: bytes, count: int) -> int:
 
 
 def _fill_list(client: Client, count: int) -> int:
-    return _fill(client, b"RPUSH", b"mylist", min(count, MOST_PRELOADED))
+    return _fill(client, b"RPUSH", b"mylist", min(count, MAX_PRELOADED))
 
 
 def _fill_short_list(client: Client, count: int) -> int:
@@ -102,7 +102,7 @@ def _fill_short_list(client: Client, count: int) -> int:
 
 
 def _fill_set(client: Client, count: int) -> int:
-    return _fill(client, b"SADD", b"myset", min(count, MOST_PRELOADED))
+    return _fill(client, b"SADD", b"myset", min(count, MAX_PRELOADED))
 
 
 def fill_strings(client: Client, count: int) -> int:

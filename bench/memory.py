@@ -186,7 +186,9 @@ def _grow(command: list[str], batches: list[list[bytes]], count: int) -> Growth:
         )
 
 
-def weigh(ours: list[str], theirs: list[str], shape: Shape, count: int, rounds: int) -> Weight:
+def measure_memory(
+    ours: list[str], theirs: list[str], shape: Shape, count: int, rounds: int
+) -> Weight:
     """Measure both servers one after the other, with new processes. Return the medians."""
     batches = _encode_batches(shape, count)
     pair = []
@@ -196,7 +198,7 @@ def weigh(ours: list[str], theirs: list[str], shape: Shape, count: int, rounds: 
     return Weight(shape.name, shape.target, *pair)
 
 
-def weigh_empty(ours: list[str], theirs: list[str], rounds: int) -> Duel:
+def measure_empty_memory(ours: list[str], theirs: list[str], rounds: int) -> Duel:
     """Return the resident memory of both servers without data: medians of as many processes."""
     with ExitStack() as stack:
         kinds = [

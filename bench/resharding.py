@@ -25,7 +25,7 @@ from sentrio.node.protocol.slots import SLOTS
 from sentrio.testing import Cluster, ClusterNode, ServerProcess, wait_until
 from tests.wire import Client, Error
 
-LONGEST_WAIT: Final = 10.0  # ms
+MAX_WAIT_MS: Final = 10.0
 
 # Ways to move slots, and the nodes between which they move.
 TOOL: Final = "`sentrio cluster reshard`"
@@ -36,8 +36,8 @@ REDIS_TOOL: Final = "`redis-cli --cluster reshard`"
 OLD_WAY: Final = "`sentrio cluster reshard` of Redis's nodes"
 # Two of them side by side, the least part of the other's keys/s, and the longest wait in ms.
 PAIRS: Final = (
-    (TOOL, REDIS, 10.0, LONGEST_WAIT),
-    (NODES, VALKEY_NODES, 0.7, LONGEST_WAIT),
+    (TOOL, REDIS, 10.0, MAX_WAIT_MS),
+    (NODES, VALKEY_NODES, 0.7, MAX_WAIT_MS),
     (REDIS_TOOL, REDIS, 0.5, None),
     (OLD_WAY, REDIS, None, None),
 )

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from bench.load import Comparison, Contender, Figures, Setting, Workload, measure, must
-from bench.memory import Shape, Weight, weigh
+from bench.memory import Shape, Weight, measure_memory
 from sentrio.testing import ServerProcess
 from tests.wire import Client
 
@@ -174,7 +174,7 @@ def examine_types(
                     beside = setting.with_name(f"{setting.name}, beside Redis 7.0", setting.target)
                 found.append(Comparison(workload.name, beside, figures[0], theirs))
                 tell(f"{beside.name}, {workload.name}: {found[-1].ratio:.2f}")
-    weights = [weigh(ours, newest, shape, count, rounds) for shape in SHAPES]
+    weights = [measure_memory(ours, newest, shape, count, rounds) for shape in SHAPES]
     return found, weights
 
 

@@ -29,7 +29,7 @@ from tests.installation import ROOT
 from tests.wire import Client
 
 GROUP: Final = Group("server")
-# The checkout comes last, so that installed packages take precedence.
+# The checkout comes last, so that installed packages take priority.
 START: Final = f"""
 import runpy, sys
 sys.path.append({str(ROOT)!r})

@@ -30,7 +30,7 @@ def save(keyspace: Keyspace, policy: str, *, compress: bool = True) -> bytes:
 
 
 def load(data: bytes, keyspace: Keyspace, policy: str, *, alone: bool, step: int) -> None:
-    """Load a file that arrives in pieces. Raises RdbError and Unloadable.
+    """Load a file that arrives in chunks. Raises RdbError and Unloadable.
 
     ``alone``: the table reads nothing itself.
     """

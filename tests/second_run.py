@@ -2,7 +2,7 @@
 
 With ``--flaky FILE``, each failed test runs once more at the end, alone, in a new process. If it
 passes then, it is *flaky*: it is listed with its first failure in a section of that name and in the
-file, and does not fail the run. More than :data:`MOST_FLAKY` flaky tests do. All failures count the
+file, and does not fail the run. More than :data:`MAX_FLAKY` flaky tests do. All failures count the
 same: assertions, fixtures, time limits, crashed workers.
 
 A failed test may have damaged the servers that its file shares. So the tests after it get new ones.
@@ -26,9 +26,9 @@ import pytest
 
 from sentrio.testing import scale_timeout
 
-MOST_FLAKY = 5
+MAX_FLAKY = 5
 # More failures than this are not due to chance, and not worth the time.
-MOST_REPEATED = 20
+MAX_REPEATED = 20
 # Seconds for all repeated tests together.
 LIMIT = 600.0
 OUTPUT_TAIL = 5000
@@ -87,11 +87,11 @@ class SecondRun:
     def pytest_runtestloop(self, session: pytest.Session) -> Generator[None, object, object]:
         result = yield
         self._path.unlink(missing_ok=True)
-        if 0 < len(self._failures) <= MOST_REPEATED:
+        if 0 < len(self._failures) <= MAX_REPEATED:
             self._repeat()
         if self._flaky:
             self._path.write_text(self.describe())
-        if len(self._flaky) <= MOST_FLAKY:
+        if len(self._flaky) <= MAX_FLAKY:
             self._forgive(session)
         return result
 
@@ -146,8 +146,8 @@ class SecondRun:
         )
         for test in self._flaky:
             terminalreporter.line(f"FLAKY {test}")
-        if len(self._flaky) > MOST_FLAKY:
-            terminalreporter.line(f"More than {MOST_FLAKY} are too many: the run has failed.")
+        if len(self._flaky) > MAX_FLAKY:
+            terminalreporter.line(f"More than {MAX_FLAKY} are too many: the run has failed.")
 
 
 def drop_unnumbered_lines(error: BaseException | None) -> None:

@@ -96,8 +96,8 @@ def test_clients_that_read_nothing_delay_no_replica(
         await_progress(writer.safe, 1)
         first = writer.safe[0]
         greedy = [Client(server) for server in (master, replica)]
-        deaf = [Client(server) for server in (master, replica)]
-        for client in deaf:
+        unresponsive = [Client(server) for server in (master, replica)]
+        for client in unresponsive:
             client("SUBSCRIBE", "news")
         for client in greedy:
             with contextlib.suppress(OSError):  # the server may have disconnected it already
@@ -110,7 +110,7 @@ def test_clients_that_read_nothing_delay_no_replica(
 
         wait_until(publish, "that all of them are cut")
         await_progress(writer.safe, 20)
-        for client in (*greedy, *deaf):
+        for client in (*greedy, *unresponsive):
             client.close()
     assert writer.failures == 0
     assert writer.safe == [entry for entry in writer.acknowledged if entry >= first]

@@ -31,8 +31,8 @@ def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], 
     draw = random.Random(seed)
     servers = [start(kind) for kind in kinds]
     master, *replicas = servers
-    hasty = Writer(master, 0, "c")  # sends no WAIT, and may lose entries
-    writers = [Writer(master, 1, "a"), Writer(master, 1, "b"), hasty]
+    unconfirmed = Writer(master, 0, "c")  # sends no WAIT, and may lose entries
+    writers = [Writer(master, 1, "a"), Writer(master, 1, "b"), unconfirmed]
     with ExitStack() as links, ExitStack() as writing:
         link = links.enter_context(ProxiedPort(master.port))
         for replica in replicas:
@@ -45,7 +45,7 @@ def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], 
             if reign != 1:
                 # Writes from now on reach no replica.
                 link.hold()
-                await_progress(hasty.acknowledged, draw.randrange(20, 100))
+                await_progress(unconfirmed.acknowledged, draw.randrange(20, 100))
             master.kill()
             link.disconnect()
             link.heal()

@@ -95,13 +95,13 @@ def test_numbers_that_are_read(oracle: ServerProcess) -> None:
 
 def test_patterns(oracle: ServerProcess) -> None:
     rng = Random(3)
-    pieces = [b"a", b"b", b"A", b"-", b"[", b"]", b"^", b"\\", b"*", b"?", b"\xe1", b"\x80", b"\0"]
+    tokens = [b"a", b"b", b"A", b"-", b"[", b"]", b"^", b"\\", b"*", b"?", b"\xe1", b"\x80", b"\0"]
     weights = [8, 6, 3, 4, 5, 5, 3, 4, 6, 4, 2, 2, 1]
-    keys = {b"".join(rng.choices(pieces, k=rng.randrange(8))) for _ in range(300)}
+    keys = {b"".join(rng.choices(tokens, k=rng.randrange(8))) for _ in range(300)}
     with Client(oracle) as client:
         client("MSET", *[word for key in sorted(keys) for word in (key, b"")])
         for _ in range(2000):
-            glob = b"".join(rng.choices(pieces, weights, k=rng.randrange(9)))
+            glob = b"".join(rng.choices(tokens, weights, k=rng.randrange(9)))
             if glob == b"*":
                 continue  # KEYS does not match in this case
             reply = client("KEYS", glob)
@@ -114,13 +114,13 @@ def test_patterns(oracle: ServerProcess) -> None:
 
 def test_patterns_without_case(oracle: ServerProcess) -> None:
     rng = Random(4)
-    pieces = [b"a", b"A", b"s", b"E", b"e-", b"*", b"[", b"]", b"A-F", b"f-B", b"\\A", b"\\a", b"^"]
+    tokens = [b"a", b"A", b"s", b"E", b"e-", b"*", b"[", b"]", b"A-F", b"f-B", b"\\A", b"\\a", b"^"]
     with Client(oracle) as client:
         reply = client("CONFIG", "GET", "*")
         assert isinstance(reply, list)
         names = [text_of(name) for name in reply[::2]]
         for _ in range(1000):
-            glob = b"*%s*" % b"".join(rng.choices(pieces, k=rng.randrange(1, 6)))
+            glob = b"*%s*" % b"".join(rng.choices(tokens, k=rng.randrange(1, 6)))
             reply = client("CONFIG", "GET", glob)
             assert isinstance(reply, list)
             found = {text_of(name) for name in reply[::2]}

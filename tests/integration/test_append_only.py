@@ -22,7 +22,7 @@ from tests.conftest import StartServer, require_oracle, require_program
 from tests.integration.test_snapshots import (
     DEBUG,
     LOADING,
-    PATIENCE,
+    TIMEOUT_SECONDS,
     digest,
     fill,
     info,
@@ -225,7 +225,7 @@ def test_clients_wait_while_it_is_loaded() -> None:
         wait_until(lambda: can_connect(server))
         with Client(server) as client:
             client.send("SHUTDOWN")
-            assert server.wait_for_exit(PATIENCE) == 0
+            assert server.wait_for_exit(TIMEOUT_SECONDS) == 0
         assert (server.folder / LOG_FOLDER / "appendonly.aof.1.incr.aof").read_bytes() == before
 
 
@@ -281,8 +281,8 @@ class Load:
         assert isinstance(current, bytes)
         lost = max(0, wanted[-1] - int(current))
         for at in range(0, len(wanted), 1000):
-            portion = wanted[at : at + 1000]
-            found = client("SMISMEMBER", f"{self._key}:all", *portion)
+            batch = wanted[at : at + 1000]
+            found = client("SMISMEMBER", f"{self._key}:all", *batch)
             assert isinstance(found, list)
             lost += found.count(0)
         return lost
@@ -333,7 +333,7 @@ def test_nothing_acknowledged_is_lost_by_kills(policy: str, grace: float) -> Non
             killed = time.monotonic()
             for load in loads:
                 load.wait()
-            server.restart(timeout=PATIENCE)
+            server.restart(timeout=TIMEOUT_SECONDS)
             with Client(server) as client:
                 assert sum(load.lost(client, killed - grace) for load in loads) == 0
                 assert client("DBSIZE") == FILLER + 2 * len(loads)

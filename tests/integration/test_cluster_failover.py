@@ -18,7 +18,7 @@ KEY = "foo"  # slot 12182
 TIMEOUT = round(scale_timeout(1000))
 # A manual failover always times out after five seconds. On a slow machine, two of six may do so.
 TIMED_OUT = "Manual failover timed out"
-MOST_TIMED_OUT = 2
+MAX_TIMED_OUT = 2
 # By port: when a master was last replaced, and when a replica was last elected.
 _voted: dict[int, float] = {}
 _elected: dict[int, float] = {}
@@ -108,7 +108,7 @@ def test_hand_over_back_and_forth(pairs: Cluster, indices: tuple[int, int]) -> N
     assert ask_owner(pairs, KEY, "GET", KEY) == b"%d" % writer.acknowledged
     pairs.wait_for_agreement()
     for node in nodes:
-        assert node.log.count(TIMED_OUT) <= MOST_TIMED_OUT
+        assert node.log.count(TIMED_OUT) <= MAX_TIMED_OUT
     if all(node.is_ours for node in nodes):
         # redis-server 7.0 has no shard IDs yet.
         first, second = nodes

@@ -14,8 +14,8 @@ KEYS = 1_000_000
 PER_BATCH = 5_000
 # Seconds. A pass of the active expiry may take a quarter of a tick, which is 25 ms at hz 10; the
 # rest allows for a busy machine. A pass over all keys at once would take seconds.
-LONGEST_WAIT = 0.5
-PATIENCE = 120.0
+MAX_WAIT_SECONDS = 0.5
+TIMEOUT_SECONDS = 120.0
 
 
 def database_size(client: Client) -> int:
@@ -43,14 +43,14 @@ def test_a_million_keys_expire_with_bounded_waits(start_node: StartServer) -> No
         assert database_size(client) == KEYS
         assert client("DEBUG", "SET-ACTIVE-EXPIRE", 1) == OK
         longest = 0.0
-        deadline = time.monotonic() + scale_timeout(PATIENCE)
+        deadline = time.monotonic() + scale_timeout(TIMEOUT_SECONDS)
         left = KEYS
         while left and time.monotonic() < deadline:
             asked = time.monotonic()
             left = database_size(client)
             longest = max(longest, time.monotonic() - asked)
-        assert left == 0, f"{left} keys are left after {PATIENCE:.0f} s"
-        assert longest < scale_timeout(LONGEST_WAIT), f"a request took {longest * 1e3:.0f} ms"
+        assert left == 0, f"{left} keys are left after {TIMEOUT_SECONDS:.0f} s"
+        assert longest < scale_timeout(MAX_WAIT_SECONDS), f"a request took {longest * 1e3:.0f} ms"
         info = client("INFO", "stats")
         assert isinstance(info, bytes)
         assert b"expired_keys:%d" % KEYS in info

@@ -134,7 +134,7 @@ def damaged(chance: random.Random, request: bytes) -> bytes:
 
 
 def send_in_fragments(chance: random.Random, connection: socket.socket, data: bytes) -> None:
-    """Send data in pieces, and read some of the replies; stop if the server disconnects."""
+    """Send data in chunks, and read some of the replies; stop if the server disconnects."""
     connection.setblocking(False)
     at = 0
     try:
@@ -153,16 +153,16 @@ def send_in_fragments(chance: random.Random, connection: socket.socket, data: by
 def still_serves(client: Client, number: int) -> None:
     """Check that another client receives correct replies."""
     value = f"value {number}"
-    assert client("SET", "bystander", value) == OK
-    assert client("GET", "bystander") == value.encode()
+    assert client("SET", "other_client", value) == OK
+    assert client("GET", "other_client") == value.encode()
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_random_and_mutated_requests(start_node: Callable[..., ServerProcess], seed: int) -> None:
     node = start_node()
     chance = random.Random(seed)
-    bystander = Client(node)
-    still_serves(bystander, -1)
+    other_client = Client(node)
+    still_serves(other_client, -1)
     process = psutil.Process(node.pid)
     before = process.memory_info().rss
     open_ones: list[socket.socket] = []
@@ -180,14 +180,14 @@ def test_random_and_mutated_requests(start_node: Callable[..., ServerProcess], s
                 connection.close()
             case _:
                 connection.close()
-        still_serves(bystander, number)
+        still_serves(other_client, number)
     for connection in open_ones:
         connection.close()
-    still_serves(bystander, CONNECTIONS)
+    still_serves(other_client, CONNECTIONS)
     grown = process.memory_info().rss - before
     assert grown < GROWTH_LIMIT, f"grew by {grown / 2**20:.0f} MiB"
     assert "Traceback" not in node.log, node.log
-    bystander.close()
+    other_client.close()
 
 
 @pytest.mark.parametrize(

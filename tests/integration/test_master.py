@@ -29,7 +29,7 @@ from tests.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode
 DEBUG: Final = ("--enable-debug-command", "yes")
 AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
 LIMIT: Final = ("replica", "2mb", "0", "0")
-PATIENCE: Final = 60.0
+TIMEOUT_SECONDS: Final = 60.0
 DATA: Final = (
     "strings",
     "bitmaps",
@@ -457,11 +457,11 @@ def test_silent_replicas_are_dropped(start_node: StartServer, diskless: str) -> 
 
         for n in range(100):
             master("SET", f"key:{n}", os.urandom(100_000))
-        deaf = Link(node.address)
+        unresponsive = Link(node.address)
         wait_until(lambda: info(master)["connected_slaves"] == "0")
         assert "Disconnecting timedout replica (full sync)" in node.log
         wait_until(lambda: info(master, "persistence")["rdb_bgsave_in_progress"] == "0")
-        deaf.sock.close()
+        unresponsive.sock.close()
 
 
 def test_a_replica_that_is_busy_loading_is_not_silent(start_node: StartServer) -> None:

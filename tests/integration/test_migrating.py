@@ -13,7 +13,7 @@ from tests.conftest import StartServer
 from tests.replicas import Traffic, info, wait_for_equality, wait_for_link
 from tests.wire import Client, Closed, Error
 
-LEAST = 200
+MIN_WRITES = 200
 
 
 class Writer:
@@ -48,9 +48,9 @@ class Writer:
         self._thread.join()
 
     def await_more(self) -> None:
-        """Wait until at least ``LEAST`` more members have been written."""
+        """Wait until at least ``MIN_WRITES`` more members have been written."""
         before = len(self.written)
-        wait_until(lambda: len(self.written) >= before + LEAST, "writes", 60)
+        wait_until(lambda: len(self.written) >= before + MIN_WRITES, "writes", 60)
 
     def _run(self) -> None:
         place = 0

@@ -213,10 +213,10 @@ def test_a_cut_is_silent_and_loses_nothing(proxy: Proxy, listener: socket.socket
         server.sendall(b"3")
         assert is_silent(server)
         assert is_silent(client)
-        with connect(port) as late, connect(port) as hasty:
+        with connect(port) as late, connect(port) as early:
             late.sendall(b"4")
-            hasty.sendall(b"5")
-            hasty.close()
+            early.sendall(b"5")
+            early.close()
             assert is_silent(late)
             proxy.heal(cut)
             assert (server.recv(2), client.recv(2)) == (b"2", b"3")

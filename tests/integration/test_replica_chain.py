@@ -136,10 +136,10 @@ def test_a_master_that_restarts_goes_on_with_its_replicas(
             Traffic(upper, 71).run(300)
             upper("DEBUG", "SET-ACTIVE-EXPIRE", 0)
             upper("SELECT", 5)
-            upper("SET", "doomed", "value", "PX", 100)
+            upper("SET", "expiring", "value", "PX", 100)
             lower("SELECT", 5)
             wait_for_equality(upper, lower)
-            wait_until(lambda: lower("EXISTS", "doomed") == 0)
+            wait_until(lambda: lower("EXISTS", "expiring") == 0)
             wait_for_equality(upper, lower)
         master.restart()
         with Client(master) as upper:

@@ -114,12 +114,12 @@ def test_a_transaction_needs_the_right_to_multi(router: int) -> None:
         assert fails(client("MULTI"), b"NOPERM")
 
 
-def test_strangers_cannot_flush_the_scripts_of_the_router(process: int) -> None:
-    with Client(process) as client, Client(process) as stranger:
+def test_flushing_the_scripts_of_the_router_needs_authentication(process: int) -> None:
+    with Client(process) as client, Client(process) as anonymous:
         log_in(client, "scripter", "+@all", "-script|show")  # so the nodes do not tell the text
         digest = client("SCRIPT", "LOAD", "return 7")
         assert isinstance(digest, bytes)
-        assert fails(stranger("SCRIPT", "FLUSH"), b"NOAUTH")
+        assert fails(anonymous("SCRIPT", "FLUSH"), b"NOAUTH")
         assert client("EVALSHA", digest, 2, "a", "b") == 7
 
 

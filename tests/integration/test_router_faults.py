@@ -190,40 +190,40 @@ def test_a_frozen_master_is_left(cluster: Cluster, router: RouterProcess) -> Non
 
 
 def test_requests_wait_for_a_master_for_a_limited_time() -> None:
-    """Kill a master without a replica. A hasty router gives up, and one of a node does not."""
+    """Kill a master without a replica. Only the router with a short timeout gives up."""
     port = free_port()
     with make_cluster([OURS] * 2, directives=("--cluster-require-full-coverage", "no")) as cluster:
         cluster.add(node_command(), "--router-port", str(port), "--router-timeout", "600000")
         cluster.form(3)
         with (
             RouterProcess(cluster.nodes, "--router-timeout", "1000") as router,
-            Client(router) as hasty,
-            Client(port) as patient,
+            Client(router) as failing,
+            Client(port) as waiting,
         ):
             victim = cluster.owner_of(key_slot(b"b"))
             assert victim is not cluster.owner_of(key_slot(b"a"))
-            for client in (hasty, patient):
+            for client in (failing, waiting):
                 assert client("MSET", "a", "1", "b", "1") == OK
             victim.kill()
             began = time.monotonic()
             for request in (["GET", "b"], ["INCR", "b"], ["MGET", "a", "b"]):
-                reply = hasty(*request)
+                reply = failing(*request)
                 assert isinstance(reply, Error), request
                 assert reply.text.startswith(b"CLUSTERDOWN"), request
             assert time.monotonic() - began > 3
-            assert hasty("GET", "a") == b"1"
+            assert failing("GET", "a") == b"1"
             # Requests without keys go to other nodes, for clients and routers that come now, too.
             with RouterProcess(cluster.nodes) as late:
                 for _ in range(10):
                     with Client(late) as client:
                         assert client("PUBLISH", "channel", "message") == 0
-            patient.send("RPUSH", "b", "x")
-            patient.send("GET", "a")
-            assert not patient.has_input(1)
+            waiting.send("RPUSH", "b", "x")
+            waiting.send("GET", "a")
+            assert not waiting.has_input(1)
             victim.launch()
-            assert patient.read() == 1
-            assert patient.read() == b"1"
-            assert hasty("LLEN", "b") == 1
+            assert waiting.read() == 1
+            assert waiting.read() == b"1"
+            assert failing("LLEN", "b") == 1
 
 
 def test_settings_reach_all_nodes_or_the_log() -> None:

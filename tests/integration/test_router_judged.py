@@ -190,8 +190,8 @@ def test_without_splitting_no_transaction_concerns_all_masters(
     assert reply == Error(b"CROSSSLOT Keys in request don't hash to the same slot")
 
 
-@pytest.mark.parametrize("is_apart", [False, True])
-def test_wait_covers_blocking_commands(command: list[str], is_apart: bool) -> None:
+@pytest.mark.parametrize("is_dedicated", [False, True])
+def test_wait_covers_blocking_commands(command: list[str], is_dedicated: bool) -> None:
     """These servers wait only for writes of the connection that carries WAIT."""
     with (
         make_cluster([REAL] * 2, command) as cluster,
@@ -201,7 +201,7 @@ def test_wait_covers_blocking_commands(command: list[str], is_apart: bool) -> No
         replica = cluster[1]
         assert client("RPUSH", "a", "job") == 1
         replica.wait_until_synchronized()
-        assert not is_apart or client("WAIT", 1, 0) == 1
+        assert not is_dedicated or client("WAIT", 1, 0) == 1
         call(replica, "CLIENT", "PAUSE", 600_000, "WRITE")
         try:
             assert client("BLPOP", "a", 0) == [b"a", b"job"]

@@ -58,7 +58,7 @@ def half_moved(routed: tuple[Cluster, int]) -> Iterator[HalfMoved]:
 
 
 def send(client: Client, requests: str) -> None:
-    """Send requests, separated by semicolons, in one piece."""
+    """Send requests, separated by semicolons, in one write."""
     client.send_raw(b"".join(encode(each.split()) for each in requests.split(";")))
 
 
@@ -118,10 +118,10 @@ def test_requests_that_wait_outlast_their_client(half_moved: HalfMoved) -> None:
     assert [client.read() for _ in range(4)] == [OK, 3, [b"2", b"3"], 4]
 
 
-def test_patience_ends_with_clusterdown(routed: tuple[Cluster, int], half_moved: HalfMoved) -> None:
+def test_timeout_ends_with_clusterdown(routed: tuple[Cluster, int], half_moved: HalfMoved) -> None:
     with (
-        RouterProcess(routed[0].nodes, "--router-timeout", "100") as hasty,
-        Client(hasty) as client,
+        RouterProcess(routed[0].nodes, "--router-timeout", "100") as short_timeout,
+        Client(short_timeout) as client,
     ):
         routed[0].wait_until(lambda: client("GET", "{t}left") == b"1", "the router's topology")
         for request in ("MGET {t}moved {t}left", "WATCH {t}moved"):

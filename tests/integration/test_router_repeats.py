@@ -219,8 +219,8 @@ def test_a_transaction_without_a_master_gets_an_error(cluster: Cluster) -> None:
     """Null would mean that a watched key has changed."""
     master = cluster.owner_of(0)
     with (
-        RouterProcess(cluster.nodes, "--router-timeout", "100") as hasty,
-        Client(hasty) as client,
+        RouterProcess(cluster.nodes, "--router-timeout", "100") as short_timeout,
+        Client(short_timeout) as client,
     ):
         assert client("MULTI") == OK
         assert client("INCR", "a") == QUEUED

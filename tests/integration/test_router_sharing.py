@@ -79,16 +79,16 @@ def test_errors_of_scripts_are_no_redirections(client: Client, error: str) -> No
 def test_scripts_cannot_name_a_node(cluster: Cluster, word: str) -> None:
     """The router would log in there, with the passwords of other clients."""
     with (
-        socket.create_server(("127.0.0.1", 0)) as stranger,
-        RouterProcess(cluster.nodes, "--router-timeout", "100") as hasty,
-        Client(hasty) as client,
+        socket.create_server(("127.0.0.1", 0)) as foreign_server,
+        RouterProcess(cluster.nodes, "--router-timeout", "100") as short_timeout,
+        Client(short_timeout) as client,
     ):
-        error = f"{word} {key_slot(b'a')} 127.0.0.1:{stranger.getsockname()[1]}"
+        error = f"{word} {key_slot(b'a')} 127.0.0.1:{foreign_server.getsockname()[1]}"
         reply = client("EVAL", "return redis.error_reply(ARGV[1])", 1, "a", error)
         assert text_of(reply).startswith(b"CLUSTERDOWN")
-        stranger.setblocking(False)
+        foreign_server.setblocking(False)
         with pytest.raises(BlockingIOError):
-            stranger.accept()
+            foreign_server.accept()
 
 
 @pytest.mark.parametrize(
@@ -206,12 +206,12 @@ def test_waiting_for_replicas_ends_with_the_client(
 
 
 @contextmanager
-def abandoned(cluster: Cluster, router: int, is_apart: bool, *words: str) -> Iterator[None]:
+def abandoned(cluster: Cluster, router: int, is_dedicated: bool, *words: str) -> Iterator[None]:
     """Let a client leave while the second node, which stays paused, holds up its request."""
     call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
     try:
         with Client(router) as leaving:
-            assert not is_apart or leaving("WAIT", 0, 0) == 0
+            assert not is_dedicated or leaving("WAIT", 0, 0) == 0
             leaving.send(*words, 0)
             cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
             leaving.socket.shutdown(socket.SHUT_WR)
@@ -221,28 +221,28 @@ def abandoned(cluster: Cluster, router: int, is_apart: bool, *words: str) -> Ite
         call(cluster[1], "CLIENT", "UNPAUSE")
 
 
-@pytest.mark.parametrize("is_apart", [False, True])
+@pytest.mark.parametrize("is_dedicated", [False, True])
 def test_nothing_is_popped_for_a_client_that_has_left(
-    cluster: Cluster, router: int, client: Client, is_apart: bool
+    cluster: Cluster, router: int, client: Client, is_dedicated: bool
 ) -> None:
     """It leaves while the router tries its first key. Then the second one gets an element."""
 
     def is_observed() -> bool:
         return cluster[0].info("clients")["tracking_clients"] != "0"
 
-    with abandoned(cluster, router, is_apart, "BLPOP", "a", "b"):
+    with abandoned(cluster, router, is_dedicated, "BLPOP", "a", "b"):
         assert client("RPUSH", "b", "job") == 1
     wait_until(lambda: not is_observed(), "the end of the router's attempt")
     assert client("LLEN", "b") == 1
 
 
-@pytest.mark.parametrize("is_apart", [False, True])
+@pytest.mark.parametrize("is_dedicated", [False, True])
 def test_a_move_is_completed_for_a_client_that_has_left(
-    cluster: Cluster, router: int, client: Client, is_apart: bool
+    cluster: Cluster, router: int, client: Client, is_dedicated: bool
 ) -> None:
     """It leaves while the router adds the element to the target."""
     assert client("RPUSH", "b", "job") == 1
-    with abandoned(cluster, router, is_apart, "BRPOPLPUSH", "b", "a"):
+    with abandoned(cluster, router, is_dedicated, "BRPOPLPUSH", "b", "a"):
         assert client("LLEN", "b") == 1
     wait_until(lambda: client("LLEN", "b") == 0, "the end of the move")
     assert client("LRANGE", "a", 0, -1) == [b"job"]

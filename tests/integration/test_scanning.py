@@ -17,7 +17,7 @@ from tests.wire import Client, Reply
 
 # More than a hash keeps in one listpack, which a call returns whole.
 STABLE = 700
-MOST_OTHERS = 20_000
+MAX_OTHERS = 20_000
 LIMIT_OF_CALLS = 100_000
 
 
@@ -86,7 +86,7 @@ def test_what_stays_is_returned(node: ServerProcess, collection: Collection, see
                 break
             # Grow about as fast as the scan proceeds. The iteration ends only if the growth does.
             step = chance.randint(1, 40) * count
-            if growing and others < MOST_OTHERS and call < 500:
+            if growing and others < MAX_OTHERS and call < 500:
                 collection.add(client, [f"other:{n}" for n in range(others, others + step)])
                 others += step
             elif others:

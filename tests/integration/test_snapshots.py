@@ -24,7 +24,7 @@ from tests.servers import node_command
 from tests.wire import OK, Argument, Client, Closed, Error, Simple
 
 DEBUG = ("--enable-debug-command", "yes")
-PATIENCE = 60.0
+TIMEOUT_SECONDS = 60.0
 LOADING = Error(b"LOADING Redis is loading the dataset in memory")
 
 
@@ -296,7 +296,7 @@ def loading_node(start_node: StartServer) -> ServerProcess:
 
 def connect(node: ServerProcess) -> Client:
     """Connect as soon as the node accepts connections."""
-    deadline = time.monotonic() + scale_timeout(PATIENCE)
+    deadline = time.monotonic() + scale_timeout(TIMEOUT_SECONDS)
     while True:
         try:
             return Client(node)
@@ -312,7 +312,7 @@ def test_clients_while_loading(loading_node: ServerProcess) -> None:
         fields = info(client)
         assert fields["loading"] == "1"
         assert int(fields["loading_total_bytes"]) > 10_000
-        assert abs(int(fields["loading_start_time"]) - time.time()) < PATIENCE
+        assert abs(int(fields["loading_start_time"]) - time.time()) < TIMEOUT_SECONDS
         assert client("COMMAND", "COUNT") != LOADING
         assert client("CONFIG", "SET", "key-load-delay", "0") == OK
         assert not isinstance(client("CLIENT", "ID"), Error)
@@ -371,12 +371,12 @@ def test_a_damaged_snapshot_ends_the_start(damage: str) -> None:
 
 KEYS = 300_000
 FORK_LIMIT = 100.0  # milliseconds
-PORTION_LIMIT = 20.0
+MAX_STEP_MS = 20.0
 
 
 def test_neither_forking_nor_loading_holds_the_server_up() -> None:
     with metered.start(*DEBUG) as node:
-        with Client(node, timeout=PATIENCE) as client:
+        with Client(node, timeout=TIMEOUT_SECONDS) as client:
             for first in range(0, KEYS, 10_000):
                 assert client("DEBUG", "POPULATE", 10_000, f"key:{first}", 20) == OK
             metered.longest_run(client)
@@ -391,7 +391,7 @@ def test_neither_forking_nor_loading_holds_the_server_up() -> None:
         with connect(node) as client:
             wait_until(lambda: client("DBSIZE") != LOADING)
             longest, task = metered.longest_run(client)
-            assert longest < scale_timeout(PORTION_LIMIT), task
+            assert longest < scale_timeout(MAX_STEP_MS), task
             assert client("DBSIZE") == KEYS
 
 

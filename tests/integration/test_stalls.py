@@ -17,8 +17,8 @@ PER_COMMAND: Final = 500
 AT_ONCE: Final = 20
 # Milliseconds of processor time that one task may run. It needs about one; the rest allows for
 # other processes that use the same caches.
-LONGEST_RUN: Final = 10.0
-PATIENCE: Final = 120.0
+MAX_RUN_MS: Final = 10.0
+TIMEOUT_SECONDS: Final = 120.0
 
 Maker = Callable[[int], list[bytes]]
 
@@ -68,10 +68,10 @@ def test_a_value_of_a_million_goes(server: ServerProcess, kind: str) -> None:
         metered.longest_run(client)
         for request in how:
             assert not isinstance(client(*request.split()), Error)
-        wait_until(lambda: client("TYPE", "big") != Simple(kind.encode()), timeout=PATIENCE)
-        wait_until(lambda: not pending(client), timeout=PATIENCE)
+        wait_until(lambda: client("TYPE", "big") != Simple(kind.encode()), timeout=TIMEOUT_SECONDS)
+        wait_until(lambda: not pending(client), timeout=TIMEOUT_SECONDS)
         longest, task = metered.longest_run(client)
-        assert longest < scale_timeout(LONGEST_RUN), task
+        assert longest < scale_timeout(MAX_RUN_MS), task
 
 
 @pytest.mark.long
@@ -87,15 +87,15 @@ def test_many_keys_are_flushed_and_expire(server: ServerProcess) -> None:
         metered.longest_run(client)
 
         assert client("FLUSHDB", "ASYNC") == OK
-        wait_until(lambda: not pending(client), timeout=PATIENCE)
+        wait_until(lambda: not pending(client), timeout=TIMEOUT_SECONDS)
         longest, task = metered.longest_run(client)
-        assert longest < scale_timeout(LONGEST_RUN), task
+        assert longest < scale_timeout(MAX_RUN_MS), task
 
         assert client("SELECT", 1) == OK
         assert client("DEBUG", "SET-ACTIVE-EXPIRE", 1) == OK
-        wait_until(lambda: client("DBSIZE") == 0, timeout=PATIENCE)
+        wait_until(lambda: client("DBSIZE") == 0, timeout=TIMEOUT_SECONDS)
         longest, task = metered.longest_run(client)
-        assert longest < scale_timeout(LONGEST_RUN), task
+        assert longest < scale_timeout(MAX_RUN_MS), task
         info = client("INFO", "stats")
         assert isinstance(info, bytes)
         assert b"expired_keys:%d\r\n" % KEYS in info

@@ -206,7 +206,7 @@ def test_certificate_names_the_user(
     server: ServerProcess, certificates: Certificates, port: int
 ) -> None:
     """As with Redis 8.6 and Valkey 9."""
-    for name in ("reader", "stranger", "locked"):
+    for name in ("reader", "unknown", "locked"):
         certificates.issue(name)
     with Client(server) as plain:
         assert plain("CONFIG", "SET", "tls-auth-clients-user", "CN") == OK
@@ -215,7 +215,7 @@ def test_certificate_names_the_user(
     with connect(certificates, port, "reader") as client:
         assert call(client, "ACL WHOAMI") == b"$6\r\nreader\r\n"
         assert call(client, "SET k v").startswith(b"-NOPERM User reader has no permissions")
-    for name in ("stranger", "locked"):
+    for name in ("unknown", "locked"):
         with connect(certificates, port, name) as client:
             assert call(client, "ACL WHOAMI") == b"$7\r\ndefault\r\n"
 
@@ -332,7 +332,7 @@ def _line_of(plain: Client, connection: ssl.SSLSocket) -> str:
     return next((line for line in text.decode().splitlines() if address in line), "")
 
 
-def test_requests_in_small_pieces(
+def test_requests_in_small_chunks(
     server: ServerProcess, certificates: Certificates, port: int
 ) -> None:
     with connect(certificates, port) as client:

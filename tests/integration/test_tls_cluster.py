@@ -54,7 +54,7 @@ def test_mixed_cluster_fails_over(tmp_path: Path, first: str) -> None:
             ask_owner(cluster, f"key:{number}", "SET", f"key:{number}", number)
         # Each client is told the ports that it can use.
         ours = next(node for node in cluster.nodes if node.is_ours)
-        stranger = next(node for node in cluster.nodes[:3] if node is not ours)
+        other_node = next(node for node in cluster.nodes[:3] if node is not ours)
         # Replicas are listed once the others know that they have data.
         cluster.wait_until(
             lambda: all(
@@ -69,10 +69,10 @@ def test_mixed_cluster_fails_over(tmp_path: Path, first: str) -> None:
             assert f":{node.port}\r\n" not in slots
             assert f" {node.port}," in plain
             assert f"{ports[node]}" not in plain
-        key = next(f"k{n}" for n in range(1000) if cluster.owner_of(_slot(ours, n)) is stranger)
+        key = next(f"k{n}" for n in range(1000) if cluster.owner_of(_slot(ours, n)) is other_node)
         moved = ask(certificates, ports[ours], f"GET {key}")
         assert moved.startswith("-MOVED")
-        assert moved.endswith(f":{ports[stranger]}\r\n")
+        assert moved.endswith(f":{ports[other_node]}\r\n")
         cluster.nodes[0].kill()
         cluster.wait_until(lambda: cluster.nodes[3].is_master, "the failover")
         cluster.wait_for_agreement()

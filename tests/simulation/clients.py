@@ -16,7 +16,7 @@ from tests.simulation.network import Network
 from tests.simulation.process import PORT
 from tests.simulation.sockets import HostNetwork
 
-PATIENCE: Final = 5.0
+TIMEOUT_SECONDS: Final = 5.0
 KEYS: Final = 4
 DATABASES: Final = 3
 
@@ -80,7 +80,7 @@ class Writer:
             machine = self._witness.target()
             stream: trio.abc.Stream | None = None
             try:
-                stream = await self._network.connect(machine.name, PORT, "", PATIENCE)
+                stream = await self._network.connect(machine.name, PORT, "", TIMEOUT_SECONDS)
                 self._reader = hiredis.Reader()
                 await self._converse(stream, machine)
             except (OSError, Lost, trio.TooSlowError, trio.BrokenResourceError):
@@ -105,7 +105,7 @@ class Writer:
     async def _ask(self, stream: trio.abc.Stream, requests: list[list[bytes]]) -> list[object]:
         """Send requests, and return the replies. Raises Lost if the connection ends first."""
         replies: list[object] = []
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT_SECONDS):
             await stream.send_all(b"".join(map(encode_request, requests)))
             while len(replies) < len(requests):
                 reply = self._reader.gets()

@@ -245,7 +245,7 @@ class Machine(Process):
         return lost
 
     @property
-    def obeys(self) -> bool:
+    def follows_master(self) -> bool:
         """Whether the node has the role and the master that its operator wants."""
         if self.server is None:
             return True

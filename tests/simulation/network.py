@@ -1,7 +1,7 @@
 """Connections between hosts in virtual time, and their faults.
 
 The two ends of a connection behave like non-blocking sockets. What one end sends arrives at the
-other later, in order, in pieces of any size. Both sides have limited buffers. Connections are
+other later, in order, in chunks of any size. Both sides have limited buffers. Connections are
 independent: data sent on one may arrive before data sent earlier on another.
 
 State machines send whole messages over the same connections (:mod:`.hosts`).
@@ -26,8 +26,8 @@ from typing import Final
 
 from tests.simulation.timeline import Action, Timeline
 
-LONGEST_PIECE: Final = 4096
-PIECES: Final = 3
+MAX_CHUNK_BYTES: Final = 4096
+MAX_CHUNKS: Final = 3
 MIN_LATENCY: Final = 0.0003
 # Seconds until a packet is sent again: the first one of a connection, any other one, and at most.
 FIRST_CONNECT_PAUSE: Final = 1.0
@@ -109,9 +109,9 @@ class End:
         room = self._room
         if room <= 0:
             raise _failure(errno.EAGAIN)
-        piece = bytes(data[:room])
-        self._network.carry(self, piece)
-        return len(piece)
+        chunk = bytes(data[:room])
+        self._network.carry(self, chunk)
+        return len(chunk)
 
     def post(self, message: object) -> None:
         """Send a whole message, which arrives in the peer's ``messages``."""
@@ -172,31 +172,31 @@ class End:
 
     # Called by the network.
 
-    def fly(self, piece: bytes) -> None:
-        """Add a piece to those in flight."""
-        self._flying.append(piece)
-        self._flying_size += len(piece)
+    def fly(self, chunk: bytes) -> None:
+        """Add a chunk to those in flight."""
+        self._flying.append(chunk)
+        self._flying_size += len(chunk)
 
     def land(self) -> None:
-        """Deliver the oldest piece in flight, unless the connection has ended."""
+        """Deliver the oldest chunk in flight, unless the connection has ended."""
         if not self._flying:
             return  # lost in the meantime
-        piece = self._flying.popleft()
-        self._flying_size -= len(piece)
+        chunk = self._flying.popleft()
+        self._flying_size -= len(chunk)
         peer = self.peer
         if peer.closed:
             self._network.break_later(peer)
             return
         if peer.broken:
             return
-        peer._inbox += piece
+        peer._inbox += chunk
         peer.ready()
 
     def cut(self, draw: random.Random) -> None:
         """Lose everything in flight, except perhaps the first few bytes."""
         if self._flying and not self.peer.closed:
-            piece = self._flying[0]
-            self.peer._inbox += piece[: draw.randrange(len(piece) + 1)]
+            chunk = self._flying[0]
+            self.peer._inbox += chunk[: draw.randrange(len(chunk) + 1)]
         self._flying.clear()
         self._flying_size = 0
 
@@ -250,7 +250,7 @@ class Listener:
 
 
 class Network:
-    """The connections of all hosts. ``draw`` decides latencies and how data are split into pieces.
+    """The connections of all hosts. ``draw`` decides latencies and how data are split into chunks.
 
     Connections buffer ``window`` bytes in each direction. Latencies are mean values in seconds.
     """
@@ -356,17 +356,17 @@ class Network:
         self.timeline.after(pause, retry)
 
     def carry(self, end: End, data: bytes) -> None:
-        """Deliver ``data`` at the other end, in a few pieces."""
+        """Deliver ``data`` at the other end, in a few chunks."""
         at = 0
-        pieces = 1
+        chunks = 1
         while at < len(data):
-            size = min(LONGEST_PIECE, len(data) - at)
-            if pieces < PIECES and size > 1 and self._draw.random() < 0.3:
+            size = min(MAX_CHUNK_BYTES, len(data) - at)
+            if chunks < MAX_CHUNKS and size > 1 and self._draw.random() < 0.3:
                 size = self._draw.randrange(1, size)
-                pieces += 1
-            piece = data[at : at + size]
+                chunks += 1
+            chunk = data[at : at + size]
             at += size
-            end.fly(piece)
+            end.fly(chunk)
             self.send(end, end.land)
 
     def end_later(self, end: End) -> None:

@@ -31,7 +31,7 @@ from tests.simulation.trace import Trace
 from tests.simulation.writes import Write
 from tests.workload.platform import Broken
 
-MOST_STEPS: Final = 100_000
+MAX_STEPS: Final = 100_000
 """The number of tasks' steps at the same virtual time that counts as an endless loop."""
 LAG: Final = 0.5
 """Seconds from the loss of a connection to FAILOVER."""
@@ -274,7 +274,7 @@ class ReplicationWorld:
                         machine.note("is told of the master")
                         machine.follow(self.primary)
                 for machine in self.machines:
-                    if not machine.obeys:
+                    if not machine.follows_master:
                         machine.follow(machine.master)
 
     def _notice_takeover(self) -> None:
@@ -570,7 +570,7 @@ class ReplicationWorld:
         self._notice_takeover()
         for machine in self.machines:
             wanted = None if machine is self.primary else self.primary
-            if machine.master is not wanted or not machine.obeys:
+            if machine.master is not wanted or not machine.follows_master:
                 machine.follow(wanted)
         return all(
             machine.has_history
@@ -594,7 +594,7 @@ class _Watch(trio.abc.Instrument):
         self._steps = self._steps + 1 if now == self._since else 0
         self._since = now
         self._world.check()
-        if self._steps == MOST_STEPS:
+        if self._steps == MAX_STEPS:
             self._world.end_with(f"virtual time does not advance while {task.name} runs")
 
 

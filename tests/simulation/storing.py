@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 # RENAME both names, and DEL only the slot, whose keys it deletes.
 Entry = tuple[str, *tuple[object, ...]]
 RETRY: Final = 0.1
-PATIENCE: Final = 5.0
+TIMEOUT_SECONDS: Final = 5.0
 
 
 class Wire:
@@ -289,7 +289,7 @@ class StoringPeer(Peer, MigrationDriver):
         assert isinstance(other, StoringPeer)
         wire = Wire(self.world, (self, other))
         transfer = self.transfers[move] = Transfer(wire, other)
-        deadline = self.world.timeline.now + PATIENCE
+        deadline = self.world.timeline.now + TIMEOUT_SECONDS
         wire.send(self, lambda: other.establish(move, transfer, deadline))
         life = self.life
         self.world.timeline.at(deadline, lambda: self._give_up(life, move))

@@ -155,7 +155,7 @@ def test_limit():
 def test_many_flaky_tests_fail_the_run(
     runs: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
-    monkeypatch.setattr(second_run, "MOST_FLAKY", most)
+    monkeypatch.setattr(second_run, "MAX_FLAKY", most)
     result = run(
         runs,
         """
@@ -173,13 +173,13 @@ def test_what_is_broken_altogether_is_not_repeated(runs: pytest.Pytester) -> Non
     result = run(
         runs,
         f"""
-@pytest.mark.parametrize("number", range({second_run.MOST_REPEATED + 1}))
+@pytest.mark.parametrize("number", range({second_run.MAX_REPEATED + 1}))
 def test_broken(number):
     fail_first(str(number))
 """,
     )
     assert result.ret == pytest.ExitCode.TESTS_FAILED
-    assert closing(result) == f"{second_run.MOST_REPEATED + 1} failed"
+    assert closing(result) == f"{second_run.MAX_REPEATED + 1} failed"
     assert "once more" not in result.stdout.str()
 
 

@@ -58,7 +58,7 @@ REFUSALS: Final = (
 )
 # Errors that leave it open: the router's, and those of a master that learns during a script that it
 # has been deposed, or that a replica has more data.
-DOUBTS: Final = (
+UNKNOWN_OUTCOME_ERRORS: Final = (
     "ERR Connection to the node was lost before its reply",
     "UNBLOCKED ",
     "ERR Can not execute the command on a stale replica",
@@ -403,7 +403,7 @@ class Client:
         self._serial += 1
         message = f"{link.name} {self._serial}"
         (reply,) = await self._exchange(link, tag, [("SPUBLISH", tag + CHANNEL, message)])
-        if isinstance(reply, ErrorReply) and reply.text.startswith(DOUBTS):
+        if isinstance(reply, ErrorReply) and reply.text.startswith(UNKNOWN_OUTCOME_ERRORS):
             await self._close(link)  # a frozen node may publish it later, out of order
 
     async def _scan(self, link: Link, tag: bytes) -> None:
@@ -435,5 +435,5 @@ def _conclude(write: Write, reply: Reply) -> None:
         write.outcome, write.length = Outcome.ACKNOWLEDGED, reply
     elif reply is None or (isinstance(reply, ErrorReply) and reply.text.startswith(REFUSALS)):
         write.outcome = Outcome.REFUSED
-    elif not (isinstance(reply, ErrorReply) and reply.text.startswith(DOUBTS)):
+    elif not (isinstance(reply, ErrorReply) and reply.text.startswith(UNKNOWN_OUTCOME_ERRORS)):
         raise Broken(f"{write} is answered with {reply!r}")
