@@ -14,6 +14,7 @@ from sentrio.node.config import make_config
 from sentrio.node.telemetry.catalogue import METRICS, PREFIX
 from tests.installation import ROOT
 from tests.pages import list_commands
+from tests.vocabulary import list_files
 
 COMMANDS = list_commands()
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")])
@@ -59,6 +60,17 @@ def test_links(path: Path) -> None:
         assert found.exists(), target
         if anchor:
             assert anchor in anchors(found), target
+
+
+@pytest.mark.parametrize("name", ["docs/architecture.md", "docs/internals.md", "CONTRIBUTING.md"])
+def test_source_files_exist(name: str) -> None:
+    """A path in a page about the code is the end of a real one. The example type is in tests/."""
+    tops = ("bench", "cluster", "deploy", "docs", "node", "sentinel", "sentrio", "tests")
+    paths = [*ROOT.glob("*.py"), *(path for top in tops for path in list_files(ROOT / top))]
+    known = "".join(f"{path.relative_to(ROOT.parent)}/\n" for path in paths)
+    text = FENCE.sub("", (ROOT / name).read_text()).replace("node/types/tally", "tests/tally")
+    named = re.findall(r"`([\w/]+(?:\.py|\.c|\.h|/\w+/))`", text)
+    assert [each for each in named if f"/{each.rstrip('/')}/" not in known] == []
 
 
 @pages
