@@ -46,7 +46,7 @@ from sentrio.node.services.keys import commands, expiry_commands, sort
 from sentrio.node.services.keys.expiration import Expiration
 from sentrio.node.services.memory.commands import Memory
 from sentrio.node.services.memory.eviction import Eviction
-from sentrio.node.services.memory.lazy_free import Reclamation
+from sentrio.node.services.memory.lazy_free import LazyFree
 from sentrio.node.services.pubsub import PubSub
 from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.services.transactions import Transactions
@@ -132,7 +132,7 @@ def _make_components(
     role = Role()
     history = History(lambda: b"%040x" % random.getrandbits(160))
 
-    housekeeping = [Expiration(server), Reclamation(server), Eviction(server)]
+    housekeeping = [Expiration(server), LazyFree(server), Eviction(server)]
     connections = Connections(server, mode, lambda: b"replica" if role.is_replica else b"master")
     tracking = Tracking(server)
     pubsub = PubSub(server)

@@ -24,7 +24,7 @@ from sentrio.node.config.rewriting import Line, describe, merge
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote_if_needed
-from sentrio.node.system.log import say_once
+from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.sentinel.machine.hello import MAX_EPOCH
 from sentrio.sentinel.machine.state import (
@@ -548,7 +548,7 @@ class ConfigFile:
         self._lock = threading.Lock()
         self._saved = 0
         self._written = b""
-        self._warn = say_once(config.warn)
+        self._warn = once_per_text(config.warn)
 
     def draft(self, state: State) -> list[Line]:
         """Return the current lines, for :meth:`save`."""
@@ -577,4 +577,4 @@ class ConfigFile:
 
     async def save_aside(self, lines: Sequence[Line], number: int) -> None:
         """Do what :meth:`save` does in a thread. Raises OSError."""
-        await self._files.run_aside(partial(self.save, lines), number)
+        await self._files.run_in_thread(partial(self.save, lines), number)

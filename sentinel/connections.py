@@ -20,7 +20,7 @@ from sentrio.node.client.codec import INCOMPLETE, RECEIVE_BYTES, ReplyReader
 from sentrio.node.client.errors import ErrorReply, InvalidReply
 from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.system.network import (
-    CONNECT_SECONDS,
+    CONNECT_TIMEOUT_SECONDS,
     describe_failure,
     receive_when_ready,
     socket_of,
@@ -168,7 +168,9 @@ class OutboundConnections:
     async def _connect(self, connection: LinkConnection, ip: str, port: int) -> str:
         """Connect, and serve the connection until it ends. Return the reason."""
         try:
-            stream = await self._network.connect(ip, port, self.source_address, CONNECT_SECONDS)
+            stream = await self._network.connect(
+                ip, port, self.source_address, CONNECT_TIMEOUT_SECONDS
+            )
         except OSError as error:
             return describe_failure(error)
         try:

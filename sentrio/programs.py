@@ -171,7 +171,7 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
     try:
         read_configuration(config, arguments, early, program.examine)
         log = open_log(config, clock)
-        restarts = process.Restarts(log)
+        restarts = process.Restarter(log)
         os.chdir(config.text("dir"))
     except UnreadableFile as error:
         early.warning(error.message)
@@ -184,7 +184,7 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
         return 1
     config.warn = log.warning
     crashes = process.CrashReports(log)
-    supervisor = process.Supervisor(config.text("supervised"), os.environ, log)
+    supervisor = process.ServiceManager(config.text("supervised"), os.environ, log)
     supervisor.starting()
     background = config.boolean("daemonize") and not supervisor.kind
     started: Callable[[], None] = _do_nothing
@@ -196,7 +196,7 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
     config.on_change(
         "crash-log-enabled", lambda: crashes.enable(config.boolean("crash-log-enabled"))
     )
-    process.greet(log, bool(arguments), f"sentrio {program.name}")
+    process.log_startup(log, bool(arguments), f"sentrio {program.name}")
     for name in config.ignored_directives():
         log.warning(f"The directive '{name}' is accepted, but has no effect in Sentrio.")
     pid_file = process.PidFile(config.text("pidfile"), log)
@@ -274,9 +274,9 @@ def serve(
     config: Config,
     log: Log,
     clock: Clock,
-    supervisor: process.Supervisor,
+    supervisor: process.ServiceManager,
     pid_file: process.PidFile,
-    restarts: process.Restarts,
+    restarts: process.Restarter,
     started: Callable[[], None],
 ) -> int:
     """Run the server until it is shut down, and return the exit code.
@@ -286,7 +286,7 @@ def serve(
     """
     log.role = program.role
     log.notice("monotonic clock: POSIX clock_gettime")
-    config.adopt("maxclients", process.allow_clients(config.integer("maxclients"), log))
+    config.adopt("maxclients", process.adjust_open_files_limit(config.integer("maxclients"), log))
     server = program.compose(config, log, clock, SystemNetwork(), choose_files(os.environ))
     server.on_crash_request.append(restarts.replace)
     started()
@@ -382,7 +382,7 @@ def allow_more_clients(config: Config, log: Log) -> None:
     """Raise ConfigError if the system does not allow enough open files for `maxclients`."""
     wanted = config.integer("maxclients")
     try:
-        possible = process.allow_clients(wanted, log)
+        possible = process.adjust_open_files_limit(wanted, log)
     except process.TooFewFiles as error:
         raise ConfigError(str(error)) from None
     if possible < wanted:

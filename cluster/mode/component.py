@@ -250,7 +250,7 @@ class Cluster(Component, Driver):
 
     def _listen(self) -> None:
         """Listen for other nodes on all addresses on which clients connect. Raises CannotListen."""
-        sockets = self._server.listen_everywhere(self._listening_port(), "cluster")
+        sockets = self._server.listen_on_port(self._listening_port(), "cluster")
         self.bus.listeners = [self._server.network.wrap_listener(each) for each in sockets]
 
     # Tasks.

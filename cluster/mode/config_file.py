@@ -41,7 +41,7 @@ from sentrio.node.protocol.client_addresses import parse_addresses
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.slots import find_ranges, parse_range
 from sentrio.node.system.files import Files
-from sentrio.node.system.log import say_once
+from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import Replacement, restore_file
 
 FLAGS: Final = {
@@ -264,7 +264,7 @@ class ConfigFile:
     def __init__(self, path: str, files: Files, warn: Callable[[str], None] | None = None) -> None:
         self.path = str(Path(path).absolute())
         self._files = files
-        self._warn = None if warn is None else say_once(warn)
+        self._warn = None if warn is None else once_per_text(warn)
         # Held while the file or a note is replaced, but not while waiting for the disk.
         self._lock = threading.Lock()
         self._descriptor = -1  # of the file; it holds the lock
@@ -306,7 +306,7 @@ class ConfigFile:
 
     async def save_aside(self, content: bytes, number: int) -> None:
         """Do what :meth:`save` does in a thread. Raises OSError."""
-        await self._files.run_aside(partial(self.save, content), number)
+        await self._files.run_in_thread(partial(self.save, content), number)
 
     def _write(self, content: bytes, number: int) -> None:
         replacement = Replacement(self.path, content, self._files)

@@ -117,9 +117,9 @@ class Cursors:
         def take(wire: bytes) -> None:
             wire = step.revise(wire)
             if step.needs_survey:
-                dispatcher.survey(lambda: portion.give(index, step.confirm(wire)))
+                dispatcher.survey(lambda: portion.fulfill(index, step.confirm(wire)))
             else:
-                portion.give(index, wire)
+                portion.fulfill(index, wire)
 
         request = dispatcher.make(step.argv, step.slot, True, client)
         if client.preface:

@@ -36,7 +36,7 @@ class Door:
                 client = session.promises
                 if isinstance(client, Client) and not (client.user or client.password):
                     session.authenticated = client.is_known and self._dispatcher.was_open
-        self._connections.classify_all()
+        self._connections.update_all_gates()
 
     def translate(self, user: bytes, password: bytes) -> tuple[bytes, bytes] | None:
         """Return what a client's login is at the nodes, or None if `requirepass` rules it out.

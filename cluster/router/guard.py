@@ -16,7 +16,7 @@ from sentrio.cluster.mode.routing import CHANNELS, FIRST, NO_KEYS, find_kind
 from sentrio.cluster.router.dispatcher import Dispatcher
 from sentrio.cluster.router.precedence import claim_keys
 from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool, Request, Sender, Target
-from sentrio.node.engine.admission import SUBSCRIBED_ALLOWED, UNQUEUED
+from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, READONLY, Command
 from sentrio.node.engine.session import GATE_MULTI, GATE_SUBSCRIBED, Session
@@ -248,7 +248,7 @@ class Guard:
     def _consider(self, client: Client, kind: int, command: Command, argv: list[bytes]) -> Reply:
         session = client.session
         gate = session.gate
-        if gate & GATE_MULTI and command.name not in UNQUEUED:
+        if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
             return self._parts.transactions.queue(client, command, argv)
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
             if command.name not in SUBSCRIBED_ALLOWED:
@@ -415,7 +415,7 @@ class Guard:
 
     def wait_even(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Begin with the request again when all earlier ones have been answered."""
-        client.on_even = _Resumption(client, self.block(client, command, argv)).resume
+        client.on_all_fulfilled = _Resumption(client, self.block(client, command, argv)).resume
         return NO_REPLY
 
     def fence(
@@ -448,7 +448,7 @@ class Guard:
             client.window = max(1, min(fitting, MAX_WINDOW))
             resumption.resume()
 
-        client.on_even = adapt
+        client.on_all_fulfilled = adapt
         return NO_REPLY
 
     def _wait_drained(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -470,7 +470,7 @@ class _Resumption:
     def resume(self) -> None:
         client = self.client
         session = client.session
-        client.on_even = None
+        client.on_all_fulfilled = None
         session.on_drained = None
         if session.blocked is self.wait:
             session.engine.blocking.cancel(self.wait)

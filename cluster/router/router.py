@@ -31,7 +31,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.suspension import BUSY
 from sentrio.node.protocol.replies import ERROR, NotReplies
 from sentrio.node.protocol.resp import encode_error, encode_request
-from sentrio.node.system.network import CONNECT_SECONDS
+from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.node.system.wire import SocketWire
 
 if TYPE_CHECKING:
@@ -128,7 +128,7 @@ class Router(Component):
 
     def _collect(self) -> Fields:
         return [
-            ("router_mem_clients", self.engine.census.clients_memory),
+            ("router_mem_clients", self.engine.client_stats.clients_memory),
             ("router_links", self._links),
             ("router_mem_links", self._link_memory),
         ]
@@ -225,14 +225,16 @@ class Router(Component):
         """Connect to a node, check who it is, and greet it. Then the hub serves the connection."""
         target = upstream.target
         try:
-            stream = await self._network.connect(target.host, target.port, "", CONNECT_SECONDS)
+            stream = await self._network.connect(
+                target.host, target.port, "", CONNECT_TIMEOUT_SECONDS
+            )
         except OSError:
             upstream.fail()
             return
         close = partial(_close, stream)
         try:
             upstream.process = await self.directory.identify(target)
-            with trio.fail_after(CONNECT_SECONDS):
+            with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                 refusal = await _greet(stream, upstream)
                 if not refusal and upstream.process is UNKNOWN:
                     await _serve_urgent(stream, upstream)

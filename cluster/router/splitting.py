@@ -148,7 +148,7 @@ class Splitting:
     def scatter(self, client: Client, parts: Parts, merge: Merge, safe: bool) -> None:
         """Send a request to the owner of each slot, and promise the merged reply to the client."""
         portion, index = client.add()
-        gathering = Gathering(client, len(parts), merge, partial(portion.give, index))
+        gathering = Gathering(client, len(parts), merge, partial(portion.fulfill, index))
         for number, (slot, words) in enumerate(parts):
             request = self._dispatcher.make(words, slot, safe, client)
             if client.preface:
@@ -187,7 +187,7 @@ class Splitting:
             if is_urgent:
                 dispatcher.close_pool(pool)
             revise = self.revisions.get(command.name)
-            portion.give(index, wire if revise is None else revise(argv, wire))
+            portion.fulfill(index, wire if revise is None else revise(argv, wire))
 
         tips = command.spec.tips
         bystanders = dispatcher.bystanders if ALL_NODES in tips else []

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from sentrio.node.engine.blocking import Wait
-    from sentrio.node.engine.transaction import Queued
+    from sentrio.node.engine.transaction import QueuedCommand
 
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 # Errors that EXEC passes on without saying that the transaction was discarded.
@@ -205,13 +205,13 @@ class Transactions:
             _Verification(self, client, joint, wait).begin()
         else:
             portion, index = client.add()
-            joint.on_end = partial(portion.give, index)
+            joint.on_end = partial(portion.fulfill, index)
             for number in range(len(slots)):
                 self.send_piece(client, joint, number, bool(client.watched))
         self._return(client)
         return NO_REPLY
 
-    def _cut(self, client: Client, queue: Sequence[Queued]) -> Joint | None:
+    def _cut(self, client: Client, queue: Sequence[QueuedCommand]) -> Joint | None:
         """Cut a transaction into pieces, or return None if it must not be cut."""
         cutter = _Cutter(self._dispatcher.owners)
         merges: dict[int, Merge] = {}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64, mypyc_attr
 
-from sentrio.node.engine.promises import UNWANTED, Promises
+from sentrio.node.engine.promises import SUPPRESSED, Promises
 from sentrio.node.engine.session import LARGE_REPLY
 from sentrio.node.protocol.replies import ERROR, PUSH, NotReplies, ReplySplitter
 from sentrio.node.protocol.resp import encode_request
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     import socket
 
     from sentrio.cluster.router.dispatcher import Dispatcher
-    from sentrio.node.engine.promises import Portion
+    from sentrio.node.engine.promises import ReplyBatch
     from sentrio.node.server.connection import Connection
     from sentrio.node.system.wire import Wire
 
@@ -223,7 +223,7 @@ class Request:
         self.deadline = 0
         # Who gets the reply: the receiver, or the client to whom it is promised.
         self.receiver: Receiver | None = None
-        self.portion: Portion | None = None
+        self.portion: ReplyBatch | None = None
         self.index = 0
 
     def encode(self) -> bytes:
@@ -233,7 +233,7 @@ class Request:
     def answer(self, wire: bytes) -> None:
         """Pass the reply on."""
         if self.portion is not None:
-            self.portion.give(self.index, wire)
+            self.portion.fulfill(self.index, wire)
         elif self.receiver is not None:
             self.receiver.take(self, wire)
 
@@ -484,7 +484,7 @@ class Upstream:
         self._wire = wire
         self._fd = sock.fileno()
         hub = self.dispatcher.hub
-        hub.guests[self._fd] = self.attend
+        hub.event_handlers[self._fd] = self.attend
         hub.poller.register(self._fd, READABLE)
         self.dispatcher.review(self)
         self.flush()
@@ -600,7 +600,7 @@ class Upstream:
             return
         request = self._sent[self._answered]
         sender = request.sender
-        if request.index == UNWANTED or (sender is not None and not sender.admit(splitter.size)):
+        if request.index == SUPPRESSED or (sender is not None and not sender.admit(splitter.size)):
             splitter.discard(DISCARDED)
 
     def close(self) -> None:
@@ -613,7 +613,7 @@ class Upstream:
         if self.sock is not None:
             hub = self.dispatcher.hub
             hub.poller.unregister(self._fd)
-            del hub.guests[self._fd]
+            del hub.event_handlers[self._fd]
             self.sock.close()
             self._wire = None
         if self.release is not None:

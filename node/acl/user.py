@@ -258,7 +258,7 @@ class User:
         first = self.selectors[0]
         if self.unlimited:
             return _ALWAYS
-        if first.databases is not None or not (command.is_free or first.allows(command.name)):
+        if first.databases is not None or not (command.is_no_auth or first.allows(command.name)):
             return _FULL_CHECK
         if command.name in _CHANNELS and not first.all_channels:
             return _FULL_CHECK
@@ -285,7 +285,7 @@ class User:
             denial: Denial | None = None
             if selector.databases is not None:
                 denial = _check_databases(selector.databases, command, argv, database)
-            if denial is None and not command.is_free:
+            if denial is None and not command.is_no_auth:
                 if not selector.allows_request(command, argv):
                     denial = Denial(COMMAND, command.name)
             if denial is None and not selector.all_keys:

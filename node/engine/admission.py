@@ -25,7 +25,7 @@ from sentrio.node.engine.proxies import check_stopped, note_refusal
 from sentrio.node.engine.session import (
     GATE_CACHING,
     GATE_MULTI,
-    GATE_OUTSIDE,
+    GATE_NO_KEYSPACE,
     GATE_RESTRICTED,
     GATE_STOPPED,
     GATE_SUBSCRIBED,
@@ -53,10 +53,10 @@ SUBSCRIBED_ALLOWED: Final = frozenset(
     )
 )
 # Commands that run at once inside MULTI.
-UNQUEUED: Final = frozenset((b"exec", b"discard", b"multi", b"watch", b"quit", b"reset"))
+NEVER_QUEUED: Final = frozenset((b"exec", b"discard", b"multi", b"watch", b"quit", b"reset"))
 
 
-def is_plainly_permitted(session: Session, command: Command, argv: list[bytes]) -> bool:
+def needs_no_admission(session: Session, command: Command, argv: list[bytes]) -> bool:
     """Return whether a user with limited rights may obviously execute a request."""
     if session.gate != GATE_RESTRICTED or command.flags & PROTECTED:
         return False
@@ -112,9 +112,9 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
                 b"QUIT / RESET are allowed in this context" % command.name
             ),
         )
-    if gate & GATE_OUTSIDE and flags & (READONLY | WRITE | MAY_REPLICATE):
+    if gate & GATE_NO_KEYSPACE and flags & (READONLY | WRITE | MAY_REPLICATE):
         return refuse(session, command, Error(b"ERR Replica can't interact with the keyspace"))
-    if gate & GATE_MULTI and session.transaction is not None and command.name not in UNQUEUED:
+    if gate & GATE_MULTI and session.transaction is not None and command.name not in NEVER_QUEUED:
         session.transaction.add(command, argv)
         return QUEUED
     return None

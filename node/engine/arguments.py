@@ -55,8 +55,8 @@ def integer(argument: bytes, error: bytes = NOT_AN_INTEGER) -> int:
 
 def bounded_integer(
     argument: bytes,
-    least: int = MIN_INTEGER,
-    most: int = MAX_INTEGER,
+    minimum: int = MIN_INTEGER,
+    maximum: int = MAX_INTEGER,
     error: bytes | None = None,
 ) -> int:
     """Return an integer from ``least`` to ``most``.
@@ -66,9 +66,9 @@ def bounded_integer(
     number = parse_integer(argument)
     if number is None:
         raise ReplyError(NOT_AN_INTEGER if error is None else error)
-    if not least <= number <= most:
+    if not minimum <= number <= maximum:
         if error is None:
-            error = b"ERR value is out of range, value must between %d and %d" % (least, most)
+            error = b"ERR value is out of range, value must between %d and %d" % (minimum, maximum)
         raise ReplyError(error)
     return number
 
@@ -102,18 +102,18 @@ def pop_count(argument: bytes) -> int:
 
 
 # The reply is built in memory before it is sent, so repetitions need a limit.
-RANDOM_COUNT_LIMIT: Final = 1 << 24
-SHORTEST_ITEM: Final = len(b"$0\r\n\r\n")
+MAX_RANDOM_COUNT: Final = 1 << 24
+MIN_ITEM_BYTES: Final = len(b"$0\r\n\r\n")
 
 
-def most_items(ctx: Session) -> int:
+def max_reply_items(ctx: Session) -> int:
     """Return how many strings a reply needs at most.
 
     A reply with that many is refused, however short they are (`Engine.find_reply_limit`). So a
     command may stop there.
     """
     limit = ctx.engine.output_limits.find_reply_limit(ctx)
-    return limit // SHORTEST_ITEM + 1 if limit else MAX_INTEGER
+    return limit // MIN_ITEM_BYTES + 1 if limit else MAX_INTEGER
 
 
 def random_count(ctx: Session, argument: bytes) -> int:
@@ -123,13 +123,13 @@ def random_count(ctx: Session, argument: bytes) -> int:
     """
     count = bounded_integer(argument, -MAX_INTEGER)
     if count < 0:
-        count = max(count, -most_items(ctx))
-    if count < -RANDOM_COUNT_LIMIT:
+        count = max(count, -max_reply_items(ctx))
+    if count < -MAX_RANDOM_COUNT:
         raise ReplyError(b"ERR value is out of range")
     return count
 
 
-def floating(argument: bytes, error: bytes = NOT_A_FLOAT) -> float:
+def double(argument: bytes, error: bytes = NOT_A_FLOAT) -> float:
     """Return a double, which may be infinite but not NaN, or raise ``error``."""
     number = parse_float(argument)
     if number is None:
@@ -205,7 +205,7 @@ def find_untouched(db: Database, key: bytes) -> Value | None:
 # Errors.
 
 
-def cut_word(word: bytes) -> bytes:
+def cut_at_nul(word: bytes) -> bytes:
     """Return what Redis shows of a word in an error: the part before a zero byte."""
     return word.partition(b"\0")[0]
 
@@ -226,7 +226,7 @@ def subcommand_error(argv: Sequence[bytes]) -> ReplyError:
     """Return the error for a subcommand that is unknown or has the wrong number of arguments."""
     return ReplyError(
         b"ERR unknown subcommand or wrong number of arguments for '%b'. Try %b HELP."
-        % (cut_word(argv[1])[:128], argv[0].upper())
+        % (cut_at_nul(argv[1])[:128], argv[0].upper())
     )
 
 

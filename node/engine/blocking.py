@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from sortedcontainers import SortedList
 
-from sentrio.node.engine.session import GATE_OUTSIDE
+from sentrio.node.engine.session import GATE_NO_KEYSPACE
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class Wait:
         "keys",
         "kind",
         "needs_key",
-        "follows",
+        "wakes_on_replace",
         "deadline",
         "alarm",
         "timeout_reply",
@@ -67,7 +67,9 @@ class Wait:
         self.keys: list[bytes] = []  # keys that can end the wait, without duplicates
         self.kind: type | None = None  # the class of values that can end it; None: any
         self.needs_key = False  # it also ends when one of the keys is deleted or replaced
-        self.follows = False  # its command also runs again when a key that exists is replaced
+        self.wakes_on_replace = (
+            False  # its command also runs again when a key that exists is replaced
+        )
         self.deadline = deadline  # monotonic nanoseconds; 0: never
         self.alarm = 0  # when the command runs again, in monotonic nanoseconds; 0: never
         self.timeout_reply = timeout_reply
@@ -150,7 +152,7 @@ class Blocking:
         timeout_ms: int,
         timeout_reply: Reply,
         needs_key: bool = False,
-        follows: bool = False,
+        wakes_on_replace: bool = False,
     ) -> Reply:
         """Block until one of ``keys`` holds a value of class ``kind``.
 
@@ -166,12 +168,12 @@ class Blocking:
             wait = self.wait(session, argv, timeout_ms, timeout_reply)
             wait.kind = kind
             wait.needs_key = needs_key
-            wait.follows = needs_key or follows
+            wait.wakes_on_replace = needs_key or wakes_on_replace
             wait.keys = list(dict.fromkeys(keys))
             awaited = wait.db.blocking_keys
             for key in wait.keys:
                 self.queues.setdefault((wait.db, key), {})[wait] = None
-                awaited[key] = awaited.get(key, 0) + int(wait.follows)
+                awaited[key] = awaited.get(key, 0) + int(wait.wakes_on_replace)
         return NO_REPLY
 
     def resume_after(self, wait: Wait, delay_ms: int) -> None:
@@ -179,14 +181,14 @@ class Blocking:
 
         This replaces the time given before.
         """
-        self._silence(wait)
+        self._cancel_alarm(wait)
         wait.alarm = self.engine.clock.monotonic_ns() + delay_ms * 1_000_000
         self._alarms.add((wait.alarm, wait.serial, wait))
         if self._alarms[0][2] is wait:
             for notify in self.on_deadline_change:
                 notify()
 
-    def _silence(self, wait: Wait) -> None:
+    def _cancel_alarm(self, wait: Wait) -> None:
         if wait.alarm:
             self._alarms.discard((wait.alarm, wait.serial, wait))
             wait.alarm = 0
@@ -205,21 +207,21 @@ class Blocking:
         session: Session,
         command: Command,
         argv: list[bytes],
-        concerns: Callable[[Command, list[bytes]], bool],
+        applies_to: Callable[[Command, list[bytes]], bool],
     ) -> Reply:
         """Postpone a request of which ``concerns`` is true, unless the client cannot wait.
 
         Of a transaction, EXEC is postponed if it is true of any queued command, which does nothing
         before. This is what a guard returns: NO_REPLY, or None for a request that may run.
         """
-        if session.wake is None or session.gate & GATE_OUTSIDE:
+        if session.wake is None or session.gate & GATE_NO_KEYSPACE:
             return None
         transaction = session.transaction
         if transaction is None:
-            if not concerns(command, argv):
+            if not applies_to(command, argv):
                 return None
         elif command.name != b"exec" or not any(
-            concerns(queued.command, queued.argv) for queued in transaction.queue
+            applies_to(queued.command, queued.argv) for queued in transaction.queue
         ):
             return None
         self.postpone(session, command, argv)
@@ -250,9 +252,9 @@ class Blocking:
         if type(reply) is Error:
             wait.command.failed += 1
             self.engine.statistics.count_error(reply.text)
-        self.conclude(wait, reply)
+        self.finish_counted(wait, reply)
 
-    def conclude(self, wait: Wait, reply: Reply) -> None:
+    def finish_counted(self, wait: Wait, reply: Reply) -> None:
         """Do the same for a reply whose error, if it is one, has been counted."""
         self._count(wait, reply)
         self.end(wait, reply)
@@ -267,20 +269,20 @@ class Blocking:
         del self.waits[wait]
         if wait.deadline:
             self._deadlines.discard((wait.deadline, wait.serial, wait))
-        self._silence(wait)
+        self._cancel_alarm(wait)
         for key in wait.keys:
             waits = self.queues[wait.db, key]
             del waits[wait]
             if not waits:
                 del self.queues[wait.db, key]
                 del wait.db.blocking_keys[key]
-            elif wait.follows:
+            elif wait.wakes_on_replace:
                 wait.db.blocking_keys[key] -= 1
         if wait.on_end is not None:
             wait.on_end(wait)
 
     @property
-    def limited(self) -> int:
+    def deadline_count(self) -> int:
         """The number of waits that have a deadline."""
         return len(self._deadlines)
 
@@ -300,7 +302,7 @@ class Blocking:
         alarms = self._alarms
         while alarms and alarms[0][0] <= now:
             wait = alarms[0][2]
-            self._silence(wait)
+            self._cancel_alarm(wait)
             self._resume_if_waiting(wait)
         deadlines = self._deadlines
         while deadlines and deadlines[0][0] <= now:

@@ -238,7 +238,7 @@ def keys_counted(flags: str, index: int = 1) -> KeySpec:
     return KeySpec(flags, index=index, keynum=0, first=1)
 
 
-def plain_range(keys: Sequence[KeySpec]) -> tuple[int, int, int, bool]:
+def legacy_range(keys: Sequence[KeySpec]) -> tuple[int, int, int, bool]:
     """Return the plain range (first, last, step) that describes ``keys`` best, and movablekeys.
 
     COMMAND INFO reports them for clients that do not know key specifications
@@ -246,14 +246,14 @@ def plain_range(keys: Sequence[KeySpec]) -> tuple[int, int, int, bool]:
     numbers are 0 if there is no plain range. The flag ``movablekeys`` is set if the range does not
     cover all keys.
     """
-    if len(keys) == 1 and _is_plain(keys[0]):
+    if len(keys) == 1 and _is_simple_range(keys[0]):
         only = keys[0]
         last = only.index + only.last if only.last >= 0 else only.last
         return only.index, last, only.step, "incomplete" in only.flags
     first = last = 0
     movable = False
     for spec in keys:
-        if not _is_plain(spec) or spec.step != 1 or (last and last != spec.index - 1):
+        if not _is_simple_range(spec) or spec.step != 1 or (last and last != spec.index - 1):
             movable = True
             continue
         movable = movable or "incomplete" in spec.flags
@@ -263,7 +263,7 @@ def plain_range(keys: Sequence[KeySpec]) -> tuple[int, int, int, bool]:
     return first, last, 1 if first else 0, movable
 
 
-def _is_plain(spec: KeySpec) -> bool:
+def _is_simple_range(spec: KeySpec) -> bool:
     return not spec.unknown and spec.keyword is None and spec.keynum is None
 
 
@@ -272,7 +272,7 @@ KeyFinder = Callable[[Sequence[bytes]], list[tuple[int, tuple[str, ...]]]]
 F = TypeVar("F", bound=Handler)
 
 
-class Spec:
+class CommandSpec:
     """A command's declaration. All engines that install the command share it."""
 
     __slots__ = (
@@ -335,7 +335,7 @@ class Spec:
         self.doc_flags = tuple(doc_flags)
 
 
-DURATIONS: Final = 65
+HISTOGRAM_BUCKETS: Final = 65
 """The entries of a histogram of durations, each twice as long as the one before."""
 
 
@@ -357,7 +357,7 @@ class Command:
         "failed",
     )
 
-    def __init__(self, spec: Spec, handler: Handler) -> None:
+    def __init__(self, spec: CommandSpec, handler: Handler) -> None:
         self.spec = spec
         self.name: bytes = spec.name.encode()
         self.arity = spec.arity
@@ -371,7 +371,7 @@ class Command:
         # Counters, which CONFIG RESETSTAT clears.
         self.nanoseconds = 0  # the duration of all calls
         # Entry i counts the calls that took at least 2**(i-1) and less than 2**i nanoseconds.
-        self.histogram: vec[i64] = vec[i64]([0] * DURATIONS)
+        self.histogram: vec[i64] = vec[i64]([0] * HISTOGRAM_BUCKETS)
         self.rejected = 0  # requests that were refused before the handler ran
         self.failed = 0  # calls that returned an error
 
@@ -384,7 +384,7 @@ class Command:
         return calls
 
     @property
-    def is_free(self) -> bool:
+    def is_no_auth(self) -> bool:
         """True if clients may call it without authentication and whatever their rights are."""
         return bool(self.flags & NO_AUTH)
 
@@ -397,7 +397,7 @@ class Command:
 
     def reset_stats(self) -> None:
         self.nanoseconds = 0
-        self.histogram = vec[i64]([0] * DURATIONS)
+        self.histogram = vec[i64]([0] * HISTOGRAM_BUCKETS)
         self.rejected = 0
         self.failed = 0
 
@@ -445,7 +445,7 @@ class Group:
             )
         self.name = name
         self.category = category
-        self.specs: list[Spec] = []
+        self.specs: list[CommandSpec] = []
 
     def command(
         self,
@@ -538,13 +538,13 @@ class Group:
         bits = 0
         for flag in flags.split():
             bits |= _FLAGS[flag]
-        if plain_range(keys)[3]:
+        if legacy_range(keys)[3]:
             bits |= MOVABLEKEYS
         implied = _implied_categories(bits, group, bool(function))
         if self.category and function is not None:
             implied.add(self.category)
         self.specs.append(
-            Spec(
+            CommandSpec(
                 name,
                 arity,
                 bits,

@@ -78,7 +78,7 @@ class CommandLog:
         else:
             self.append([(db, argv)])
 
-    def append(self, commands: list[tuple[int, list[bytes]]], *, together: bool = True) -> None:
+    def append(self, commands: list[tuple[int, list[bytes]]], *, atomic: bool = True) -> None:
         """Log (database, request) pairs. With ``together``, several are logged as a transaction.
 
         Only ``message_readers``, which are the replicas, get a request whose database is MESSAGE.
@@ -87,13 +87,13 @@ class CommandLog:
             return
         for db, _ in commands:
             if not 0 <= db < REPLICAS_ONLY:
-                self._append_differing(commands, together)
+                self._append_per_reader(commands, atomic)
                 return
-        wire = self._encode(commands, together)
+        wire = self._encode(commands, atomic)
         for reader in self.readers:
             reader(wire)
 
-    def _append_differing(self, commands: list[tuple[int, list[bytes]]], together: bool) -> None:
+    def _append_per_reader(self, commands: list[tuple[int, list[bytes]]], atomic: bool) -> None:
         """Log commands of which the file and the replicas get different ones."""
         to_file = []
         to_replicas = []
@@ -103,10 +103,10 @@ class CommandLog:
             if db == MESSAGE or not db & FILE_ONLY:
                 to_replicas.append((db if db == MESSAGE else db & ~REPLICAS_ONLY, argv))
         before = self.selected
-        file_wire = self._encode(to_file, together)
+        file_wire = self._encode(to_file, atomic)
         selected = self.selected
         self.selected = before
-        replica_wire = self._encode(to_replicas, together)
+        replica_wire = self._encode(to_replicas, atomic)
         if self.selected != selected:
             self.selected = -1
         for reader in self.readers:
@@ -114,9 +114,9 @@ class CommandLog:
             if wire:
                 reader(wire)
 
-    def _encode(self, commands: list[tuple[int, list[bytes]]], together: bool) -> bytes:
+    def _encode(self, commands: list[tuple[int, list[bytes]]], atomic: bool) -> bytes:
         parts: list[bytes] = []
-        unit = together and len(commands) > 1
+        unit = atomic and len(commands) > 1
         for i, (db, argv) in enumerate(commands):
             if db not in (self.selected, MESSAGE):
                 parts.append(encode_request([b"SELECT", b"%d" % db]))

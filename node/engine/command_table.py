@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from types import MethodType
 
-from sentrio.node.engine.command import Command, Group, Spec, unknown_command
+from sentrio.node.engine.command import Command, CommandSpec, Group, unknown_command
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
@@ -37,7 +37,7 @@ class CommandTable:
         read = self.flag_readers.get(command.name)
         return command.flags if read is None else read(command, argv)
 
-    def _install(self, spec: Spec, owner: object | None) -> None:
+    def _install(self, spec: CommandSpec, owner: object | None) -> None:
         function = spec.function
         if function is None:
             handler: Callable[..., Reply] = _call_container

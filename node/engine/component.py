@@ -24,7 +24,7 @@ C = TypeVar("C", bound="Component")
 
 # The longest idle time in seconds. It suits components whose periodic work has a resolution of
 # seconds, or depends only on what requests change.
-LONGEST_IDLE_TIME: Final = 1.0
+MAX_IDLE_SECONDS: Final = 1.0
 
 
 class Component:

@@ -22,9 +22,9 @@ from mypy_extensions import i64
 
 from sentrio.node.acl.users import Users
 from sentrio.node.config import Config
-from sentrio.node.engine.admission import admit, is_plainly_permitted, refuse
+from sentrio.node.engine.admission import admit, needs_no_admission, refuse
 from sentrio.node.engine.blocking import Blocking, Wait
-from sentrio.node.engine.census import Census
+from sentrio.node.engine.client_stats import ClientStatistics
 from sentrio.node.engine.command import (
     BLOCKING,
     PROTECTED,
@@ -36,7 +36,7 @@ from sentrio.node.engine.command_log import CommandLog
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import Guards
-from sentrio.node.engine.meter import OVERSIZED, Meter, is_oversized
+from sentrio.node.engine.meter import OVERSIZED, SizeMeter, is_oversized
 from sentrio.node.engine.observers import EngineObservers
 from sentrio.node.engine.output_limits import OutputLimits
 from sentrio.node.engine.propagation import Propagation
@@ -50,8 +50,8 @@ from sentrio.node.engine.session import (
     GATE_REPLY,
     GATE_RESTRICTED,
     LARGE_REPLY,
+    REPLY_ERRORS_OBSERVED,
     REPLY_NEVER,
-    REPLY_NOTED,
     REPLY_ON,
     REPLY_SKIP,
     REPLY_SKIP_NEXT,
@@ -81,9 +81,9 @@ from sentrio.node.system.log import Log
 if TYPE_CHECKING:
     from sentrio.node.engine.cluster_view import ClusterView
 
-_BITS: Final = bytes([n.bit_length() for n in range(256)])
+_BIT_LENGTHS: Final = bytes([n.bit_length() for n in range(256)])
 
-REFRESH_NS: Final = 1_000_000  # the greatest age of the time that commands see
+TIME_REFRESH_INTERVAL_NS: Final = 1_000_000  # the greatest age of the time that commands see
 
 
 # The first words of lines in HTTP requests. No commands have these names.
@@ -118,7 +118,7 @@ class Engine:
         self.command_log = CommandLog()
         self.propagation = Propagation(self, keyspace, self.command_log)
         self.output_limits = OutputLimits(self)
-        self.meter = Meter(self)
+        self.meter = SizeMeter(self)
 
         # Components and their commands. They do not change once the server runs.
         self.components: list[Component] = []  # in the order of installation
@@ -128,7 +128,7 @@ class Engine:
         # Sessions and their users.
         self.users = Users()
         self.sessions: dict[int, Session] = {}  # by ID
-        self.census = Census(self.sessions)
+        self.client_stats = ClientStatistics(self.sessions)
         self._next_session = 1  # 0 is the ID of all sessions that are not in `sessions`
         self.gated: Session | None = None  # whose command is running, if its `gate` is not 0
 
@@ -164,7 +164,7 @@ class Engine:
         session.created = self.clock.wall()
         session.active = int(session.created * 1000)
         self.sessions[session.id] = session
-        self.census.add(session)
+        self.client_stats.add(session)
         return session
 
     def close_session(self, session: Session) -> None:
@@ -174,7 +174,7 @@ class Engine:
         for component in self.components:
             component.session_closed(session)
         self.sessions.pop(session.id, None)
-        self.census.remove(session)
+        self.client_stats.remove(session)
         session.wake = None
         session.close = None
         session.retry = None
@@ -200,7 +200,7 @@ class Engine:
         """Read the clocks, and update the time that commands see."""
         self.keyspace.now = int(self.clock.wall() * 1000)
         self.ended_ns = self.clock.monotonic_ns()
-        self._refresh_ns = self.ended_ns + REFRESH_NS
+        self._refresh_ns = self.ended_ns + TIME_REFRESH_INTERVAL_NS
 
     def begin_batch(self) -> None:
         """Read the time before the first request of a batch.
@@ -225,7 +225,7 @@ class Engine:
                 found = self.table.find(argv)
                 if type(found) is not Command:
                     if argv[0].lower() in CROSS_PROTOCOL:
-                        self._cut_off(session)
+                        self._disconnect_http_client(session)
                     else:
                         self._reject(session, None, found)
                     return
@@ -238,7 +238,7 @@ class Engine:
             self._reject(session, command, wrong_arity(command))
             return
         if session.gate or self.guards.is_active or command.flags & PROTECTED:
-            if self.guards.is_active or not is_plainly_permitted(session, command, argv):
+            if self.guards.is_active or not needs_no_admission(session, command, argv):
                 refusal = admit(session, command, argv)
                 if refusal is not None:
                     self.reply(session, refusal)
@@ -261,7 +261,7 @@ class Engine:
             if size > self.meter.large_reply:
                 self.meter.report(session, command, argv, 0, size)
 
-    def execute_departed(self, session: Session, argv: list[bytes]) -> None:
+    def execute_half_closed(self, session: Session, argv: list[bytes]) -> None:
         """Execute a request of a client that has closed its side and may have disconnected.
 
         A blocking command ends as if it had timed out. If it removes data (BLPOP), it does not even
@@ -275,7 +275,7 @@ class Engine:
         self.execute(session, argv)
         self.blocking.unblock(session, None)
 
-    def _cut_off(self, session: Session) -> None:
+    def _disconnect_http_client(self, session: Session) -> None:
         """Disconnect a client that sends HTTP. A website may be using a browser for an attack."""
         session.killed = True
         if self.ended_ns >= self._next_warning_ns:
@@ -291,7 +291,7 @@ class Engine:
         if session.gate & GATE_NO_TOUCH and command.name != b"touch":
             self.keyspace.touching = False
         transaction = session.transaction
-        request = self.meter.weigh(session, argv) if session.gate & GATE_LARGE else 0
+        request = self.meter.measure_if_large(session, argv) if session.gate & GATE_LARGE else 0
         self.gated = session
         if session.gate & GATE_IMPORT:
             self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
@@ -333,18 +333,20 @@ class Engine:
             for observer in self.observers.reads:
                 observer(session, command, argv)
         ended = int(self._monotonic() * 1e9 + 0.5)
-        taken = ended - self.ended_ns
+        duration_ns = ended - self.ended_ns
         self.ended_ns = ended
         statistics = self.statistics
-        statistics.spent_ns += taken
+        statistics.spent_ns += duration_ns
         if reply is NO_REPLY and session.blocked is not None:
-            session.blocked.spent += taken  # all attempts count as one call when the wait ends
+            session.blocked.spent += (
+                duration_ns  # all attempts count as one call when the wait ends
+            )
         else:
-            command.nanoseconds += taken
-            command.histogram[_count_bits(taken)] += 1
+            command.nanoseconds += duration_ns
+            command.histogram[_count_bits(duration_ns)] += 1
             statistics.executed += 1
-        if taken > self.observers.slow_ns:
-            self.observers.report_slow(session, command, argv, taken, reply)
+        if duration_ns > self.observers.slow_ns:
+            self.observers.report_slow(session, command, argv, duration_ns, reply)
         if self.keyspace.pending:
             self.propagation.settle(session, argv)
         session.running = None
@@ -405,14 +407,14 @@ class Engine:
         if session.gate & GATE_REPLY and session.reply_mode:
             if reply is NO_REPLY and session.blocked is not None:
                 return 0  # the wait's reply is the one that CLIENT REPLY SKIP refers to
-            if session.reply_mode == REPLY_NOTED:
+            if session.reply_mode == REPLY_ERRORS_OBSERVED:
                 if type(reply) is Error:
                     for observer in self.observers.import_errors:
                         observer(session, reply)
                 return 0
             if session.reply_mode == REPLY_NEVER:
                 if reply is not NO_REPLY:
-                    self._cut_replica(session)
+                    self._disconnect_replica(session)
                 return 0
             if session.reply_mode == REPLY_SKIP:
                 session.reply_mode = REPLY_ON
@@ -436,17 +438,17 @@ class Engine:
         if type(reply) is bytes and len(reply) > LARGE_REPLY:
             head = b"$%d\r\n" % len(reply)
             session.out += (head, reply, CRLF)
-            session.is_bulky = True
+            session.has_large_parts = True
             size = len(head) + len(reply) + len(CRLF)
         else:
             wire = encode(reply, session.protocol)
             session.out.append(wire)
             size = len(wire)
         if size > LARGE_REPLY:
-            self.output_limits.weigh(session)
+            self.output_limits.check_after_reply(session)
         return size
 
-    def _cut_replica(self, session: Session) -> None:
+    def _disconnect_replica(self, session: Session) -> None:
         """Disconnect a replica that has sent a command with a reply.
 
         The replica would take the reply for a part of the replication stream.
@@ -468,7 +470,7 @@ def _removes_data(command: Command) -> bool:
 def _count_bits(number: int) -> i64:
     """Return ``number.bit_length()``, but faster for small numbers."""
     if number < 256:
-        return _BITS[number]
+        return _BIT_LENGTHS[number]
     if number < 65536:
-        return _BITS[number >> 8] + 8
+        return _BIT_LENGTHS[number >> 8] + 8
     return number.bit_length()

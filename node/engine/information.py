@@ -15,10 +15,10 @@ from mypy_extensions import i64
 Fields = list[tuple[str, object]]
 
 # The greatest age of cached fields, in nanoseconds.
-MOMENT_NS: Final = 10_000_000
+INFO_CACHE_NS: Final = 10_000_000
 
 # Redis's order of sections. Others follow these, in the order of installation.
-ORDER: Final = (
+SECTION_ORDER: Final = (
     *("server", "clients", "memory", "persistence", "stats", "replication", "cpu"),
     *("hotkeys", "modules"),
     *("commandstats", "errorstats", "latencystats", "cluster", "keyspace"),
@@ -26,7 +26,7 @@ ORDER: Final = (
 
 # Redis's order of fields (genRedisInfoString), for sections to which several components contribute.
 # A field that is missing here follows the one that was collected before it.
-_FIELDS: Final = (
+_FIELD_ORDER: Final = (
     # Server
     *("shutdown_in_milliseconds", "listener0"),
     # Clients
@@ -78,7 +78,7 @@ _FIELDS: Final = (
     *("acl_access_denied_auth", "acl_access_denied_cmd"),
     *("acl_access_denied_key", "acl_access_denied_channel"),
 )
-_PLACES: Final = {field: place for place, field in enumerate(_FIELDS, 1)}
+_FIELD_RANKS: Final = {field: index for index, field in enumerate(_FIELD_ORDER, 1)}
 
 
 class Section:
@@ -89,7 +89,7 @@ class Section:
     default   INFO without arguments shows the section. Otherwise it is shown only if it is named,
               or with ``all`` or ``everything``.
     watch     Returns a value that changes when the fields must be collected again. While it stays
-              equal, they may be ``MOMENT_NS`` old. None: collect them for each INFO.
+              equal, they may be ``INFO_CACHE_NS`` old. None: collect them for each INFO.
     """
 
     __slots__ = ("name", "collect", "default", "watch")
@@ -107,7 +107,7 @@ class Section:
         self.watch = watch
 
 
-class Run:
+class LineGroup:
     """Consecutive lines of a chapter that come from the same section.
 
     Lines are cached together with the pairs that they were made from, because most values stay the
@@ -117,22 +117,22 @@ class Run:
     text      all lines
     """
 
-    __slots__ = ("section", "text", "_places", "_pairs", "_fields", "_values", "_lines")
+    __slots__ = ("section", "text", "_indexes", "_pairs", "_fields", "_values", "_lines")
 
     def __init__(self, section: int) -> None:
         self.section = section
         self.text = b""
         # For each line: its index in the collected pairs, the pair, its two parts, and the text.
-        self._places: list[int] = []
+        self._indexes: list[int] = []
         self._pairs: list[object] = []
         self._fields: list[str] = []
         self._values: list[object] = []
         self._lines: list[bytes] = []
 
-    def add(self, place: int, pair: object) -> None:
+    def add(self, index: int, pair: object) -> None:
         """Append a line for ``pair``, which the section collects at index ``place``."""
         field, value = cast("tuple[str, object]", pair)
-        self._places.append(place)
+        self._indexes.append(index)
         self._pairs.append(pair)
         self._fields.append(field)
         self._values.append(value)
@@ -142,10 +142,10 @@ class Run:
     def update(self, pairs: list[object]) -> bool:
         """Update the text. Return False if the names of the fields have changed."""
         changed = False
-        count: i64 = len(self._places)
+        count: i64 = len(self._indexes)
         at: i64 = 0
         while at < count:
-            pair = pairs[self._places[at]]
+            pair = pairs[self._indexes[at]]
             if pair is not self._pairs[at]:
                 field, value = cast("tuple[str, object]", pair)
                 if field != self._fields[at]:
@@ -162,12 +162,12 @@ class Run:
         return True
 
 
-class Chapter:
+class MergedSection:
     """All sections of the same name, printed as one."""
 
     __slots__ = (
         *("name", "default", "_sections", "_title"),
-        *("_moment", "_watched", "_collected", "_fresh", "_runs"),
+        *("_period", "_watched", "_collected", "_fresh", "_groups"),
     )
 
     def __init__(self, sections: list[Section]) -> None:
@@ -175,64 +175,64 @@ class Chapter:
         self.default = sections[0].default
         self._sections = sections
         self._title = f"# {self.name}\r\n".encode()
-        self._moment = -1  # that of the last INFO, see ``Book.print``
+        self._period = -1  # that of the last INFO, see ``Book.print``
         # For each section: the last value of its ``watch``, the collected pairs, and whether they
         # were collected for the current INFO.
         self._watched: list[object] = [None] * len(sections)
         self._collected: list[list[object]] = [[] for _ in sections]
         self._fresh = [False] * len(sections)
-        self._runs: list[Run] = []
+        self._groups: list[LineGroup] = []
 
-    def print(self, out: BytesWriter, moment: int) -> None:
+    def print(self, out: BytesWriter, period: int) -> None:
         """Write the title and a line for each field. See ``Book.print`` for ``moment``."""
-        if not self._collect(moment) or not self._update():
-            self._arrange()
+        if not self._collect(period) or not self._update():
+            self._rebuild()
         out.write(self._title)
-        for run in self._runs:
-            out.write(run.text)
+        for group in self._groups:
+            out.write(group.text)
 
-    def _collect(self, moment: int) -> bool:
+    def _collect(self, period: int) -> bool:
         """Collect the fields that may have changed. Return False if their number has changed."""
-        later = moment != self._moment
-        self._moment = moment
-        alike = True
+        is_stale = period != self._period
+        self._period = period
+        is_same_size = True
         for at, section in enumerate(self._sections):
             watch = section.watch
             if watch is not None:
                 watched = watch()
                 known = self._watched[at]
-                if not later and (watched is known or watched == known):
+                if not is_stale and (watched is known or watched == known):
                     self._fresh[at] = False
                     continue
                 self._watched[at] = watched
             pairs = cast("list[object]", section.collect())
-            alike = alike and len(pairs) == len(self._collected[at])
+            is_same_size = is_same_size and len(pairs) == len(self._collected[at])
             self._collected[at] = pairs
             self._fresh[at] = True
-        return alike
+        return is_same_size
 
     def _update(self) -> bool:
-        for run in self._runs:
-            if self._fresh[run.section] and not run.update(self._collected[run.section]):
+        for group in self._groups:
+            if self._fresh[group.section] and not group.update(self._collected[group.section]):
                 return False
         return True
 
-    def _arrange(self) -> None:
+    def _rebuild(self) -> None:
         """Sort all fields, and format their lines."""
         lines: list[tuple[int, int, int]] = []
-        place = 0
+        index = 0
         for section, pairs in enumerate(self._collected):
             for at, pair in enumerate(pairs):
-                place = _PLACES.get(cast("tuple[str, object]", pair)[0], place)
-                lines.append((place, section, at))
-        self._runs = []
-        for _, section, at in sorted(lines, key=_first):
-            if not self._runs or self._runs[-1].section != section:
-                self._runs.append(Run(section))
-            self._runs[-1].add(at, self._collected[section][at])
+                index = _FIELD_RANKS.get(cast("tuple[str, object]", pair)[0], index)
+                lines.append((index, section, at))
+        self._groups = []
+        for _, section, at in sorted(lines, key=_line_rank):
+            if not self._groups or self._groups[-1].section != section:
+                self._groups.append(LineGroup(section))
+            self._groups[-1].add(at, self._collected[section][at])
 
 
-def _first(line: tuple[int, int, int]) -> int:
+def _line_rank(line: tuple[int, int, int]) -> int:
     return line[0]
 
 
@@ -241,33 +241,33 @@ def _make_line(field: str, value: object) -> bytes:
     return f"{field}:{text}\r\n".encode("utf-8", "surrogateescape")
 
 
-class Book:
+class InfoFormatter:
     """The whole INFO."""
 
-    __slots__ = ("_chapters",)
+    __slots__ = ("_sections_by_name",)
 
     def __init__(self, sections: Iterable[Section]) -> None:
         by_name: dict[str, list[Section]] = {}
         for section in sections:
             by_name.setdefault(section.name.lower(), []).append(section)
-        names = sorted(by_name, key=_place)
-        self._chapters = {name: Chapter(by_name[name]) for name in names}
+        names = sorted(by_name, key=_section_rank)
+        self._sections_by_name = {name: MergedSection(by_name[name]) for name in names}
 
-    def print(self, wanted: Sequence[str], moment: int) -> bytes:
+    def print(self, wanted: Sequence[str], period: int) -> bytes:
         """Return the text of the ``wanted`` sections, given in lower case, or of the default ones.
 
-        ``moment`` is the current monotonic time in units of ``MOMENT_NS``.
+        ``moment`` is the current monotonic time in units of ``INFO_CACHE_NS``.
         """
         everything = "all" in wanted or "everything" in wanted
         with_default = not wanted or "default" in wanted
         out = BytesWriter()
-        for name, chapter in self._chapters.items():
-            if everything or name in wanted or (with_default and chapter.default):
+        for name, merged in self._sections_by_name.items():
+            if everything or name in wanted or (with_default and merged.default):
                 if len(out):
                     out.write(b"\r\n")
-                chapter.print(out, moment)
+                merged.print(out, period)
         return out.getvalue()
 
 
-def _place(name: str) -> int:
-    return ORDER.index(name) if name in ORDER else len(ORDER)
+def _section_rank(name: str) -> int:
+    return SECTION_ORDER.index(name) if name in SECTION_ORDER else len(SECTION_ORDER)

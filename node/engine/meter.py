@@ -2,9 +2,10 @@
 
 There are two ways to learn about sizes:
 
-- :meth:`Meter.observe` measures every command, which costs each of them some time.
+- :meth:`SizeMeter.observe` measures every command, which costs each of them some time.
 - ``on_large_request`` and ``on_large_reply`` are called for sizes above a limit. If the limits are
-  at least :data:`LEAST_REQUEST` and :data:`LEAST_REPLY`, small requests and replies cost nothing:
+  at least :data:`MIN_LARGE_REQUEST_BYTES` and :data:`MIN_LARGE_REPLY_BYTES`, small requests and
+  replies cost nothing:
   the hub marks the sessions whose requests do not arrive at once (GATE_LARGE), and the engine looks
   only at replies that have to be encoded in full.
 
@@ -22,23 +23,23 @@ from mypy_extensions import i64
 
 from sentrio.node.engine.command import SKIP_SLOWLOG, Command
 from sentrio.node.engine.session import GATE_LARGE, GATE_REPLY, Session
-from sentrio.node.engine.transaction import Queued
+from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.protocol.resp import Encoded, Error, Map, Push, Reply, SetReply, Verbatim, encode
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.engine import Engine
 
-NEVER: Final = (1 << 62) - 1  # a limit that no size exceeds
+NO_LIMIT: Final = (1 << 62) - 1  # a limit that no size exceeds
 
 # The lowest limits that cost nothing for small requests and replies, in bytes.
-LEAST_REQUEST: Final = 64 * 1024
-LEAST_REPLY: Final = 4096
+MIN_LARGE_REQUEST_BYTES: Final = 64 * 1024
+MIN_LARGE_REPLY_BYTES: Final = 4096
 # While more than this is waiting to be executed, a large request may be among it.
-WAITING: Final = 16 * 1024
+SMALL_QUERY_BYTES: Final = 16 * 1024
 
-EXEC_SIZE: Final = 14  # of the request EXEC
-HEAD: Final = 16  # more than the bytes that RESP adds to a string below 1 GB
+EXEC_REQUEST_BYTES: Final = 14  # of the request EXEC
+MAX_HEADER_BYTES: Final = 16  # more than the bytes that RESP adds to a string below 1 GB
 
 # Stands for a reply that exceeds `OutputLimits.find_reply_limit`. A handler may return it instead
 # of completing such a reply. It disconnects a client; only a proxy gets it as an error.
@@ -53,7 +54,7 @@ MeterObserver = Callable[[Session, Command, list[bytes], int, int, int], None]
 LargeObserver = Callable[[Session, Command, list[bytes], int], None]
 
 
-class Meter:
+class SizeMeter:
     """The meter of an engine."""
 
     __slots__ = (
@@ -75,25 +76,25 @@ class Meter:
         ] = []  # called after EXEC while all is measured
         self.spent_ns = 0  # what the observers have taken
         # The sizes in bytes above which a request or a reply is large.
-        self.large_request = NEVER
-        self.large_reply = NEVER
+        self.large_request = NO_LIMIT
+        self.large_reply = NO_LIMIT
         self.on_large_request: list[LargeObserver] = []
         self.on_large_reply: list[LargeObserver] = []
 
     # Every command.
 
-    def observe(self, observer: MeterObserver, wanted: bool) -> None:
+    def observe(self, observer: MeterObserver, enabled: bool) -> None:
         """Call ``observer`` for every command from now on, or stop doing so."""
-        if wanted == (observer in self._observers):
+        if enabled == (observer in self._observers):
             return
-        if wanted:
+        if enabled:
             self._observers.append(observer)
         else:
             self._observers.remove(observer)
         self._engine.observers.observe_slow(self._measure, 0 if self._observers else None)
 
     def _measure(
-        self, session: Session, command: Command, argv: list[bytes], taken: int, reply: Reply
+        self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
     ) -> None:
         if command.flags & SKIP_SLOWLOG:  # EXEC, whose commands have been measured
             for notify in self.on_exec:
@@ -104,13 +105,13 @@ class Meter:
         if not (session.from_master or (session.gate & GATE_REPLY and session.reply_mode)):
             size = reply_size(reply, session.protocol)
         if session.caller is None:
-            request = EXEC_SIZE if session.in_exec else request_size(argv)
+            request = EXEC_REQUEST_BYTES if session.in_exec else request_size(argv)
             if session.in_exec:
                 session.exec_size += size
                 if size:
                     size = session.exec_size + array_head_size(session.exec_length)
         for observer in self._observers:
-            observer(session, command, argv, taken, request, size)
+            observer(session, command, argv, duration_ns, request, size)
         engine = self._engine
         now = engine.clock.monotonic_ns()
         if session.blocked is None:
@@ -119,9 +120,9 @@ class Meter:
 
     # Large requests and replies.
 
-    def weigh(self, session: Session, argv: list[bytes]) -> int:
+    def measure_if_large(self, session: Session, argv: list[bytes]) -> int:
         """Return the size of a request if it is large, otherwise 0. ``session`` has GATE_LARGE."""
-        if session.query_size <= WAITING:
+        if session.query_size <= SMALL_QUERY_BYTES:
             session.set_gate(GATE_LARGE, False)
         size = request_size(argv)
         return size if size > self.large_request else 0
@@ -141,7 +142,7 @@ class Meter:
         self.report(wait.session, wait.command, wait.argv, request_size(wait.argv), reply)
 
     def report_transaction(
-        self, session: Session, queue: list[Queued], replies: list[Reply]
+        self, session: Session, queue: list[QueuedCommand], replies: list[Reply]
     ) -> None:
         """Tell the observers about the commands of a transaction whose replies are large."""
         size = array_head_size(len(queue))
@@ -205,16 +206,20 @@ def estimate_size(reply: Any) -> i64:
     if kind is Encoded:
         return len(reply.wire)
     if kind is Verbatim:
-        return len(reply.text) + 2 * HEAD
+        return len(reply.text) + 2 * MAX_HEADER_BYTES
     if kind is Map or kind is SetReply or kind is Push:
         reply = reply.items
         kind = list
     if kind is not list:
-        return len(reply) + HEAD if kind is bytes or kind is bytearray else 2 * HEAD
-    size: i64 = HEAD
+        return (
+            len(reply) + MAX_HEADER_BYTES
+            if kind is bytes or kind is bytearray
+            else 2 * MAX_HEADER_BYTES
+        )
+    size: i64 = MAX_HEADER_BYTES
     for item in reply:
         if type(item) is bytes:
-            size += len(item) + HEAD
+            size += len(item) + MAX_HEADER_BYTES
         else:
             size += estimate_size(item)
     return size

@@ -64,14 +64,14 @@ class EngineObservers:
         self.slow_ns = min(self._slow.values(), default=NEVER_NS) - 1
 
     def report_slow(
-        self, session: Session, command: Command, argv: list[bytes], taken: int, reply: Reply
+        self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
     ) -> None:
         """Tell the observers of slow commands that one has taken ``taken`` nanoseconds."""
         if session.blocked is not None:
             if reply is NO_REPLY:
                 return  # the command has not ended yet
             if session.resumed:
-                taken += session.blocked.spent
+                duration_ns += session.blocked.spent
         for observer, threshold in self._slow.items():
-            if taken >= threshold:
-                observer(session, command, argv, taken, reply)
+            if duration_ns >= threshold:
+                observer(session, command, argv, duration_ns, reply)

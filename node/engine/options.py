@@ -11,7 +11,7 @@ from typing import Final
 from sentrio.node.engine.arguments import (
     SYNTAX_ERROR,
     command_name,
-    cut_word,
+    cut_at_nul,
     integer,
     key_count,
     pop_count,
@@ -128,7 +128,7 @@ def scan_cursor(argument: bytes) -> int:
 
     Like Redis, call this before the key is looked up, and ``scan_options`` afterwards.
     """
-    text = cut_word(argument)
+    text = cut_at_nul(argument)
     if not text:
         return 0
     match = _CURSOR.fullmatch(text)

@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 
 # The hard limit of a client that has not authenticated, in bytes
 # (REPLY_BUFFER_SIZE_UNAUTHENTICATED_CLIENT).
-UNAUTHENTICATED_OUTPUT: Final = 1024
+MAX_UNAUTHENTICATED_OUTPUT_BYTES: Final = 1024
 # With more bytes of unsent replies, a proxy's requests wait (:mod:`.proxies`).
-CONGESTION: Final = 1024 * 1024
+MAX_PROXY_OUTPUT_BYTES: Final = 1024 * 1024
 
 
 class OutputLimits:
@@ -70,10 +70,10 @@ class OutputLimits:
             kind = CLASS_PUBSUB
         hard, soft, seconds = self._by_class[kind]
         if session.gate & GATE_UNAUTHENTICATED:
-            hard = UNAUTHENTICATED_OUTPUT
+            hard = MAX_UNAUTHENTICATED_OUTPUT_BYTES
         return hard, soft, seconds
 
-    def find_hard(self, session: Session) -> int:
+    def find_hard_limit(self, session: Session) -> int:
         """Return the hard limit in bytes. 0: none, or the session has no client, as in a script."""
         return 0 if session.wake is None else self._find(session)[0]
 
@@ -98,7 +98,7 @@ class OutputLimits:
     def refuse(self, session: Session) -> None:
         """Disconnect a client instead of sending a reply that reaches its limit."""
         limit = self.find_client_limit(session)
-        if 0 < self.find_hard(session) <= limit:
+        if 0 < self.find_hard_limit(session) <= limit:
             self._report(session, limit)
         else:
             for notify in self.on_eviction:
@@ -106,29 +106,31 @@ class OutputLimits:
         session.out = []
         session.killed = True
 
-    def weigh(self, session: Session) -> None:
+    def check_after_reply(self, session: Session) -> None:
         """Disconnect a client whose replies reach the hard limit with the one that was just made.
 
         It gets none of them, and its further requests are not executed.
         """
         promises = session.promises
         if is_shared(session):
-            session.is_congested = session.out_size + sum(map(len, session.out)) > CONGESTION
-        elif self.find_hard(session):
+            session.is_congested = (
+                session.out_size + sum(map(len, session.out)) > MAX_PROXY_OUTPUT_BYTES
+            )
+        elif self.find_hard_limit(session):
             if promises is not None and promises.count:
                 size = promises.reply_size
             else:
                 size = sum(map(len, session.out))
-            if self.is_flooded(session, size):
+            if self.reaches_hard_limit(session, size):
                 session.out = []
                 session.killed = True
 
-    def is_flooded(self, session: Session, size: int) -> bool:
+    def reaches_hard_limit(self, session: Session, size: int) -> bool:
         """Return whether another ``size`` bytes reach the hard limit, before any is sent.
 
         Replicas are excepted: the feed limits what it sends to them.
         """
-        hard = self.find_hard(session)
+        hard = self.find_hard_limit(session)
         size += session.out_size
         if not hard or size < hard or size <= LARGE_REPLY or session.client_class == CLASS_REPLICA:
             return False
@@ -142,7 +144,7 @@ class OutputLimits:
         hard, soft, seconds = self._find(session)
         size = session.out_size
         if is_shared(session):
-            session.is_congested = size > CONGESTION
+            session.is_congested = size > MAX_PROXY_OUTPUT_BYTES
             return False
         if session.promises is not None:
             size += session.promises.reply_size
@@ -160,7 +162,7 @@ class OutputLimits:
         return exceeded
 
     def _report(self, session: Session, size: int) -> None:
-        self._engine.statistics.output_limit_cuts += 1
+        self._engine.statistics.output_limit_disconnections += 1
         self._engine.log.warning(
             f"Client id={session.id} addr={session.socket.address.decode(errors='replace')} "
             f"omem={size} scheduled to be closed ASAP for overcoming of output buffer limits."

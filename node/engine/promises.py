@@ -15,11 +15,11 @@ from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.session import LARGE_REPLY, Session
 
-UNWANTED: Final = -1  # the index of a reply that the client has turned off
+SUPPRESSED: Final = -1  # the index of a reply that the client has turned off
 
 
 @mypyc_attr(acyclic=True)
-class Portion:
+class ReplyBatch:
     """Consecutive replies of a client. ``missing`` of them are promised, and empty until given."""
 
     __slots__ = ("promises", "replies", "missing", "size")
@@ -30,23 +30,23 @@ class Portion:
         self.missing = 0
         self.size = 0  # bytes of the replies that have been given
 
-    def give(self, index: int, wire: bytes) -> None:
+    def fulfill(self, index: int, wire: bytes) -> None:
         """Give the promised reply at ``index``, or discard it if that is UNWANTED."""
         promises = self.promises
         session = promises.session
-        if index != UNWANTED and not session.killed:
+        if index != SUPPRESSED and not session.killed:
             self.replies[index] = wire
             self.size += len(wire)
             promises.received += len(wire)
             promises.reply_size += len(wire)
             if promises.reply_size > LARGE_REPLY:
-                session.engine.output_limits.weigh(session)
+                session.engine.output_limits.check_after_reply(session)
         self.missing -= 1
         promises.count -= 1
         if not promises.count:
             promises.request_size = 0
-            if promises.on_even is not None:
-                promises.on_even()
+            if promises.on_all_fulfilled is not None:
+                promises.on_all_fulfilled()
         if not self.missing or session.killed:
             wake = session.wake
             if wake is not None:
@@ -62,8 +62,8 @@ class Promises:
         "request_size",
         "reply_size",
         "received",
-        "on_even",
-        "portions",
+        "on_all_fulfilled",
+        "batches",
         "_current",
     )
 
@@ -73,13 +73,13 @@ class Promises:
         self.request_size = 0  # bytes that the hub has read since `count` was last 0
         self.reply_size = 0  # bytes of the given replies in all portions
         self.received = 0  # bytes of all replies that have ever been given
-        self.on_even: Callable[[], None] | None = None  # called when `count` has become 0
+        self.on_all_fulfilled: Callable[[], None] | None = None  # called when `count` has become 0
         # Portions that wait for a promise in them, or in one before.
-        self.portions: deque[Portion] = deque()
+        self.batches: deque[ReplyBatch] = deque()
         # The portion whose replies are ``session.out``, if anything was promised in it.
-        self._current: Portion | None = None
+        self._current: ReplyBatch | None = None
 
-    def add(self) -> tuple[Portion, int]:
+    def add(self) -> tuple[ReplyBatch, int]:
         """Promise the next reply. Return its portion, and its index there.
 
         A reply that the client has turned off (CLIENT REPLY) has the index UNWANTED. Later ones
@@ -87,46 +87,46 @@ class Promises:
         """
         session = self.session
         out = session.out
-        portion = self._current
-        if portion is None:
-            portion = self._current = Portion(self, out)
-        portion.missing += 1
+        batch = self._current
+        if batch is None:
+            batch = self._current = ReplyBatch(self, out)
+        batch.missing += 1
         self.count += 1
         if session.reply_mode:
-            return portion, UNWANTED
+            return batch, SUPPRESSED
         out.append(b"")
-        return portion, len(out) - 1
+        return batch, len(out) - 1
 
     def abandon(self) -> None:
         """Forget all replies, because the client has disconnected."""
-        self.portions.clear()
+        self.batches.clear()
         self._current = None
         self.session.promises = None
 
     def settle(self) -> None:
         """Leave only replies in ``session.out`` that do not wait for a promise."""
         session = self.session
-        portions = self.portions
+        batches = self.batches
         current = self._current
-        if session.killed and (current is not None or portions):
+        if session.killed and (current is not None or batches):
             session.out = []  # some replies have been discarded, so none may follow
             return
         if current is not None:
             self._current = None
-            if not portions and not current.missing:
+            if not batches and not current.missing:
                 self.reply_size = 0
                 return
-            portions.append(current)
+            batches.append(current)
             session.out = []
-        elif not portions:
+        elif not batches:
             return
         elif session.out:
-            portions.append(Portion(self, session.out))
+            batches.append(ReplyBatch(self, session.out))
             session.out = []
-        while portions and not portions[0].missing:
-            portion = portions.popleft()
-            self.reply_size -= portion.size
-            replies = portion.replies
+        while batches and not batches[0].missing:
+            batch = batches.popleft()
+            self.reply_size -= batch.size
+            replies = batch.replies
             if session.out:
                 session.out += replies
             else:

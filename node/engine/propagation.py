@@ -98,8 +98,8 @@ class Propagation(KeyspaceObserver):
         if changes:
             # The expired keys that SCAN and RANDOMKEY delete do not form a transaction.
             command = session.running
-            together = command is None or not command.flags & TOUCHES_ARBITRARY_KEYS
-            self._log.append(changes, together=together)
+            atomic = command is None or not command.flags & TOUCHES_ARBITRARY_KEYS
+            self._log.append(changes, atomic=atomic)
         if keyspace.ready:
             self._engine.blocking.serve()
 
@@ -117,7 +117,7 @@ class Propagation(KeyspaceObserver):
         if self._unit is not None:
             self._unit.extend(changes)  # they follow the transaction's changes
             return
-        self._log.append(changes, together=False)
+        self._log.append(changes, atomic=False)
         if self._keyspace.ready:
             self._engine.blocking.serve()
 
@@ -147,7 +147,7 @@ class Propagation(KeyspaceObserver):
         return self._unit is not None
 
     @property
-    def copyable(self) -> bool:
+    def can_snapshot(self) -> bool:
         """True if the data may be copied for a replica or a new log, which then follow the changes.
 
         Not within a transaction, or while slots are being imported.

@@ -19,7 +19,7 @@ from typing import Final
 
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import (
-    GATE_OUTSIDE,
+    GATE_NO_KEYSPACE,
     GATE_PUSHED,
     GATE_STOPPED,
     GATE_SUBSCRIBED,
@@ -28,7 +28,7 @@ from sentrio.node.engine.session import (
 from sentrio.node.protocol.resp import Error, Reply
 
 # ASK is not among them: the requests that follow for the same key get it, too.
-TEMPORARY: Final = (b"MOVED ", b"TRYAGAIN ", b"CLUSTERDOWN ", b"LOADING ", b"MASTERDOWN ")
+RETRYABLE_ERRORS: Final = (b"MOVED ", b"TRYAGAIN ", b"CLUSTERDOWN ", b"LOADING ", b"MASTERDOWN ")
 STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refused")
 
 
@@ -36,12 +36,12 @@ def is_shared(session: Session) -> bool:
     """Return whether a connection is a proxy's, and gets nothing but this server's replies."""
     if not session.is_proxy or session.promises is not None:
         return False
-    return not session.gate & (GATE_SUBSCRIBED | GATE_PUSHED | GATE_OUTSIDE)
+    return not session.gate & (GATE_SUBSCRIBED | GATE_PUSHED | GATE_NO_KEYSPACE)
 
 
 def note_refusal(session: Session, error: Error) -> None:
     """Stop the connection if it is a proxy's, and the proxy will repeat the refused request."""
-    if session.is_proxy and error.text.startswith(TEMPORARY):
+    if session.is_proxy and error.text.startswith(RETRYABLE_ERRORS):
         session.gate |= GATE_STOPPED
 
 

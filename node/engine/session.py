@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.promises import Promises
-    from sentrio.node.engine.tracker import Tracker
+    from sentrio.node.engine.tracker import TrackingClient
     from sentrio.node.engine.transaction import Transaction
     from sentrio.node.keyspace.database import Database
 
@@ -35,7 +35,7 @@ GATE_SUBSCRIBED: Final = 1 << 2  # in RESP2, only pub/sub commands are allowed
 GATE_REPLY: Final = 1 << 3  # some replies are suppressed: CLIENT REPLY, or the client is a replica
 GATE_NO_TOUCH: Final = 1 << 4  # commands do not update access clocks (CLIENT NO-TOUCH)
 
-GATE_OUTSIDE: Final = 1 << 5  # no access to the keyspace (MONITOR, replicas)
+GATE_NO_KEYSPACE: Final = 1 << 5  # no access to the keyspace (MONITOR, replicas)
 GATE_LARGE: Final = 1 << 6  # a request may be large, see :mod:`.meter`
 # The client may be sent invalidations, which follow its replies. Stays set until it disconnects.
 GATE_PUSHED: Final = 1 << 7
@@ -55,7 +55,7 @@ REPLY_OFF: Final = 1
 REPLY_SKIP: Final = 2  # suppress the next reply
 REPLY_SKIP_NEXT: Final = 3  # suppress the next two: CLIENT REPLY SKIP itself has no reply either
 REPLY_NEVER: Final = 4  # for replicas, which would take a reply for a part of the stream
-REPLY_NOTED: Final = 5  # replies are not sent, but observers get the errors
+REPLY_ERRORS_OBSERVED: Final = 5  # replies are not sent, but observers get the errors
 
 # Up to this size, in bytes, replies do not count towards the output limits
 # (PROTO_REPLY_CHUNK_BYTES).
@@ -86,7 +86,7 @@ class Session:
         "resumed",
         "effects",
         "out",
-        "is_bulky",
+        "has_large_parts",
         "promises",
         "deferred",
         "reply_mode",
@@ -117,7 +117,7 @@ class Session:
         "is_congested",
         "created",
         "active",
-        "heard",
+        "last_read_ms",
         "query_size",
         "query_reserved",
         "out_size",
@@ -141,7 +141,7 @@ class Session:
 
         # Replies.
         self.out: list[bytes] = []  # encoded replies that the connection has not taken yet
-        self.is_bulky = False  # large strings are parts of their own in `out`
+        self.has_large_parts = False  # large strings are parts of their own in `out`
         # Replies that other servers will give. None: all requests are executed here.
         self.promises: Promises | None = None
         # Messages that the running command has caused for this client. They follow its reply.
@@ -172,7 +172,7 @@ class Session:
         self.watched = WatchedKeys()
 
         # Messages that the client has asked for.
-        self.tracker: Tracker | None = None  # None before the first CLIENT TRACKING ON
+        self.tracker: TrackingClient | None = None  # None before the first CLIENT TRACKING ON
         self.subscriptions = ClientSubscriptions()
 
         # What kind of client it is.
@@ -193,7 +193,7 @@ class Session:
         # Times, by the wall clock.
         self.created = 0.0  # seconds
         self.active = 0  # milliseconds: when the client last received or was sent anything
-        self.heard = 0  # milliseconds: when the client last sent anything
+        self.last_read_ms = 0  # milliseconds: when the client last sent anything
 
         # Limits and accounting. The hub keeps the sizes up to date.
         self.query_size = 0  # bytes of requests that are incomplete or held back
@@ -214,14 +214,14 @@ class Session:
         return self.in_exec or self.wake is None
 
     @property
-    def obeys(self) -> bool:
+    def must_obey(self) -> bool:
         """True if the session repeats what a master or the append-only file tells it."""
         if self.caller is not None:
-            return self.caller.obeys
+            return self.caller.must_obey
         return self.from_master or self.id == 0
 
     @property
-    def is_even(self) -> bool:
+    def no_pending_replies(self) -> bool:
         """True if no promised reply is missing."""
         return self.promises is None or not self.promises.count
 
@@ -250,7 +250,7 @@ class Session:
 
         A message that a command causes for its own client is sent after the command's reply. The
         engine sends it only if ``gate`` is not 0, so every client that may receive messages must
-        have a bit set (GATE_SUBSCRIBED, GATE_OUTSIDE, GATE_PUSHED).
+        have a bit set (GATE_SUBSCRIBED, GATE_NO_KEYSPACE, GATE_PUSHED).
         """
         if self.running is not None:
             self.deferred.append(wire)

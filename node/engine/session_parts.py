@@ -66,7 +66,7 @@ class ClientAccount:
     __slots__ = ("counted", "counted_as", "soft_limit_since")
 
     def __init__(self) -> None:
-        # The bytes and the kind with which the client is included in the totals of :mod:`.census`.
+        # The size in bytes and the kind last recorded for the client in :mod:`.client_stats`.
         self.counted = 0
         self.counted_as = -1
         # When its output reached the soft limit, in Unix seconds. 0: it is below the limit.

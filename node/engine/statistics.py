@@ -17,7 +17,7 @@ class EngineStatistics:
         "errors",
         "error_counts",
         "unexpected",
-        "output_limit_cuts",
+        "output_limit_disconnections",
     )
 
     def __init__(self) -> None:
@@ -26,7 +26,7 @@ class EngineStatistics:
         self.errors = 0  # error replies
         self.error_counts: dict[bytes, int] = {}  # the same by code, up to MAX_ERROR_CODES
         self.unexpected = 0  # errors that are bugs, or errors of a replica in its master's stream
-        self.output_limit_cuts = 0  # clients disconnected by client-output-buffer-limit
+        self.output_limit_disconnections = 0  # clients disconnected by client-output-buffer-limit
 
     def count_error(self, text: bytes) -> None:
         """Count an error reply by its code (INFO errorstats)."""

@@ -209,7 +209,7 @@ class Suspension:
                 engine.reset_session(session)  # its transaction may have subscribed it since
             return
         if type(outcome) is not _Failed:
-            engine.blocking.conclude(wait, outcome)
+            engine.blocking.finish_counted(wait, outcome)
         elif isinstance(outcome.error, ReplyError):
             engine.blocking.finish(wait, Error(outcome.error.text))
         else:

@@ -19,7 +19,7 @@ TRACK_OPTOUT: Final = 3  # keys that it has read, except by the commands after C
 TRACK_PREFIXES: Final = 4  # all keys with certain prefixes (BCAST)
 
 
-class Tracker:
+class TrackingClient:
     """A client that has used CLIENT TRACKING, whether it still tracks keys or not.
 
     session    None once the client has disconnected

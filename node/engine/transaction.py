@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 ARGUMENT_MEMORY: Final = 64  # bytes of a queued argument, besides its length
 
 
-class Queued:
+class QueuedCommand:
     """A command that is queued for EXEC."""
 
     __slots__ = ("command", "argv")
@@ -26,13 +26,13 @@ class Transaction:
     __slots__ = ("queue", "flags", "memory", "has_failed")
 
     def __init__(self) -> None:
-        self.queue: list[Queued] = []
+        self.queue: list[QueuedCommand] = []
         self.flags = 0  # the flags of all commands that were added, combined
         self.memory = 0  # bytes of their arguments
         self.has_failed = False  # a command could not be queued, so EXEC must fail
 
     def add(self, command: Command, argv: list[bytes]) -> None:
         """Queue a client's request."""
-        self.queue.append(Queued(command, argv))
+        self.queue.append(QueuedCommand(command, argv))
         self.memory += sum(map(len, argv)) + ARGUMENT_MEMORY * len(argv)
         self.flags |= command.flags

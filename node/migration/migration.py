@@ -40,7 +40,7 @@ import trio
 from sentrio.node.client.errors import InvalidReply
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Command, Group, KeySpec, key
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.information import Fields, Section
@@ -475,7 +475,7 @@ class Migration(Component):
             self._close_idle(trio.current_time() - IDLE_SECONDS)
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS
 
     # The exchange with the target.
 

@@ -17,7 +17,7 @@ class Wire:
 class Epoll:
     """Waits for the sockets of an epoll descriptor. Only on Linux."""
 
-    busy_ns: int  # see Poller.wait_busily in node/system/poller.py
+    busy_ns: int  # see Poller.set_busy_poll in node/system/poller.py
     def __init__(self, fd: int) -> None: ...
     def poll(self, milliseconds: int, /) -> list[tuple[int, int]]:
         """Wait up to ``milliseconds``. Return the ready descriptors as (fd, events).

@@ -31,7 +31,7 @@ import trio
 from sentrio.node.config import ConfigError
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.command_log import Reader
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
@@ -149,7 +149,7 @@ class AppendOnlyFile(Component):
         self.writer.skip_sync_during_child = config.boolean("no-appendfsync-on-rewrite")
         reader = self.writer.buffer.append
         if self.state != OFF:
-            self._server.hub.gathers = self.writer.policy == ALWAYS
+            self._server.hub.group_commit = self.writer.policy == ALWAYS
         self._follow(self._append_with_time if config.boolean("aof-timestamp-enabled") else reader)
 
     def groups(self) -> Sequence[Group]:
@@ -184,13 +184,13 @@ class AppendOnlyFile(Component):
         if self._reader not in self.engine.command_log.readers:
             self.engine.command_log.attach(self._reader)
             self._server.hub.barriers.add(BARRIER_AOF, self.writer.flush)
-        self._server.hub.gathers = self.writer.policy == ALWAYS
+        self._server.hub.group_commit = self.writer.policy == ALWAYS
 
     def _detach(self) -> None:
         if self._reader in self.engine.command_log.readers:
             self.engine.command_log.detach(self._reader)
             self._server.hub.barriers.remove(BARRIER_AOF)
-        self._server.hub.gathers = False
+        self._server.hub.group_commit = False
 
     # Loading at start.
 
@@ -271,7 +271,7 @@ class AppendOnlyFile(Component):
         """Return a status that says whether the rewrite has started or is scheduled."""
         if self._child.kind == KIND_REWRITE:
             raise ReplyError(IN_PROGRESS)
-        if self._child.running or ctx.in_exec or not self.engine.propagation.copyable:
+        if self._child.running or ctx.in_exec or not self.engine.propagation.can_snapshot:
             self.scheduled = True
             # An explicit request overrides the delay after failures.
             self.failures = 0
@@ -489,7 +489,7 @@ class AppendOnlyFile(Component):
                 "AOF was enabled but there is already another background operation. An AOF "
                 "background was scheduled to start when possible."
             )
-        elif not self.engine.propagation.copyable:
+        elif not self.engine.propagation.can_snapshot:
             self.scheduled = True
             log.notice(
                 "AOF was enabled during a transaction, or while slots are being imported. An AOF "
@@ -588,7 +588,7 @@ class AppendOnlyFile(Component):
         if self.writer.annotations.is_outdated:
             self.writer.annotate()
         self.keep_alive(now_ns)
-        if self._child.running or self._server.loading or not self.engine.propagation.copyable:
+        if self._child.running or self._server.loading or not self.engine.propagation.can_snapshot:
             return
         if self.scheduled:
             if not self._must_wait(now_ns):
@@ -610,7 +610,7 @@ class AppendOnlyFile(Component):
             self.writer.flush()
 
     def idle_time(self) -> float:
-        return 0.0 if self.writer.has_work else LONGEST_IDLE_TIME
+        return 0.0 if self.writer.has_work else MAX_IDLE_SECONDS
 
     def _must_wait(self, now_ns: int) -> bool:
         """Return whether the next rewrite is still delayed because of repeated failures."""

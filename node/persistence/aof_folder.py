@@ -20,7 +20,7 @@ from sentrio.node.persistence.aof_manifest import (
 )
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.files import Files, explain
-from sentrio.node.system.log import Log, say_once
+from sentrio.node.system.log import Log, once_per_text
 from sentrio.node.system.replacement import Replacement, restore_file
 
 
@@ -38,7 +38,7 @@ class AofFolder:
         self.manifest = Manifest(name)
         self._files = files
         self._log = log
-        self._warn = say_once(log.warning)
+        self._warn = once_per_text(log.warning)
 
     def settle(self, home: str) -> None:
         """Use the log's folder inside the folder ``home`` from now on."""

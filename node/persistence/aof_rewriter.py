@@ -18,7 +18,7 @@ from sentrio.node.persistence.dataset import (
 from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.rdb.writer import RdbWriter
-from sentrio.node.system.files import Files, Sink
+from sentrio.node.system.files import Files, FileWriter
 from sentrio.node.system.log import Log
 
 
@@ -81,7 +81,7 @@ def write_base(
     """
     portion = SYNC_PORTION if config.boolean("aof-rewrite-incremental-fsync") else 0
     try:
-        sink = Sink(files, path, portion)
+        sink = FileWriter(files, path, portion)
     except OSError as error:
         log.warning(f"Opening the temp file for AOF rewrite: {error.strerror}")
         return False

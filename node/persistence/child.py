@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.key_table import copy_texts
 from sentrio.node.system.log import NOTICE, ROLE_STARTING, VERBOSE
@@ -177,7 +177,7 @@ class Child(Component):
             self._reap(os.WNOHANG)
 
     def idle_time(self) -> float:
-        return 0.0 if self.running else LONGEST_IDLE_TIME
+        return 0.0 if self.running else MAX_IDLE_SECONDS
 
     def _reap(self, options: int) -> None:
         try:
@@ -234,7 +234,7 @@ class Child(Component):
             # Wait before touching much memory, which the kernel must copy: otherwise a busy machine
             # may let the child continue where the parent was interrupted.
             time.sleep(HEAD_START_SECONDS)
-            Scheduling().give_way(True)
+            Scheduling().set_batch_policy(True)
             log.role = ROLE_STARTING
             self.kind = kind
             self.cow_peak = 0

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Command, Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
@@ -35,7 +35,7 @@ from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.rdb.format import VERSION_WRITTEN
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
-from sentrio.node.system.files import Sink, explain
+from sentrio.node.system.files import FileWriter, explain
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -248,11 +248,11 @@ class Snapshots(Component):
         """Write the file; return False, and log why, if that failed."""
         files = self._files
         log = self._log
-        aside = self._server.unfinished = f"temp-{os.getpid()}.rdb"
+        aside = self._server.temp_file = f"temp-{os.getpid()}.rdb"
         folder = self._config.text("dir")
         portion = SYNC_PORTION if self._config.boolean("rdb-save-incremental-fsync") else 0
         try:
-            sink = Sink(files, aside, portion)
+            sink = FileWriter(files, aside, portion)
         except OSError as error:
             log.warning(
                 f"Failed opening the temp RDB file {aside} (in server root dir {folder}) "
@@ -359,7 +359,7 @@ class Snapshots(Component):
             self.start()
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS
 
     def replace_with_nothing(self) -> None:
         """After FLUSHALL: kill a background save, and replace the snapshot with an empty one.

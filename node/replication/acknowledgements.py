@@ -107,7 +107,7 @@ class Acknowledgements(Component):
         # In whole seconds, like the lag that INFO reports.
         since = (self.engine.keyspace.now - self._largest_lag) // 1000
         return sum(
-            replica.streaming and replica.session.heard // 1000 >= since
+            replica.streaming and replica.session.last_read_ms // 1000 >= since
             for replica in self._feed.replicas.values()
         )
 
@@ -137,11 +137,11 @@ class Acknowledgements(Component):
         for wait, aim in list(self._aims.items()):
             if aim.local and log_file.state == OFF:
                 self.engine.statistics.count_error(NO_LOG)
-                blocking.conclude(wait, Error(NO_LOG))
+                blocking.finish_counted(wait, Error(NO_LOG))
                 continue
             wait.timeout_reply = self._describe(aim)
             if self._is_reached(aim):
-                blocking.conclude(wait, wait.timeout_reply)
+                blocking.finish_counted(wait, wait.timeout_reply)
 
     def _count(self, aim: Aim) -> int:
         """Return how many replicas have acknowledged the position."""

@@ -18,12 +18,12 @@ from typing import Final
 from mypy_extensions import i64
 
 from sentrio.node.config import Config
-from sentrio.node.engine.admission import UNQUEUED
+from sentrio.node.engine.admission import NEVER_QUEUED
 from sentrio.node.engine.command import WRITE, Command, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.session import Session
-from sentrio.node.engine.transaction import Queued
+from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.protocol.resp import Error
 from sentrio.node.replication.stream import StreamParser
@@ -138,8 +138,8 @@ class Execution:
         session.last_command = command
         if self._disk_fails and command.flags & WRITE:
             self._write_in_vain()
-        if session.transaction is not None and command.name not in UNQUEUED:
-            session.transaction.queue.append(Queued(command, argv))
+        if session.transaction is not None and command.name not in NEVER_QUEUED:
+            session.transaction.queue.append(QueuedCommand(command, argv))
             return
         reply = engine.call(session, command, argv)
         if type(reply) is Error:

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
@@ -173,7 +173,7 @@ class Failover(Component):
         self._check()
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME if self.state == NONE else 0.0
+        return MAX_IDLE_SECONDS if self.state == NONE else 0.0
 
     def _check(self) -> None:
         """Hand over if the target is in sync. After the timeout, abort or hand over regardless."""

@@ -144,7 +144,7 @@ class Feed:
     def begin(self, replica: Replica) -> None:
         """Start the stream of a replica that has all data up to its position."""
         replica.state = CATCHING_UP
-        replica.session.heard = self._engine.keyspace.now
+        replica.session.last_read_ms = self._engine.keyspace.now
         replica.session.on_drained = lambda: self._catch_up(replica)
         self._catch_up(replica)
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.node.replication.child_stream import ChildStream
 from sentrio.node.replication.replica import Needs, Replica
-from sentrio.node.system.files import Sink
+from sentrio.node.system.files import FileWriter
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.child import Child
@@ -82,7 +82,7 @@ class FullSync(ChildStream):
             self.write(self._mark)
             return
         try:
-            sink = Sink(self._files, self.path)
+            sink = FileWriter(self._files, self.path)
             self._write_snapshot(sink.write)
             sink.finish()
         except OSError:

@@ -130,7 +130,7 @@ class Inflow:
         assert not self._listening
         assert not self._ended
         self._listening = True
-        self._hub.inlets.add(self._sock.fileno(), self.attend)
+        self._hub.read_handlers.add(self._sock.fileno(), self.attend)
 
     def end(self) -> None:
         """Stop reading and executing, even what has been received."""
@@ -141,14 +141,14 @@ class Inflow:
         if self._listening:
             assert self._sock is not None
             self._listening = False
-            self._hub.inlets.remove(self._sock.fileno())
-            self._scheduling.give_way(False)
+            self._hub.read_handlers.remove(self._sock.fileno())
+            self._scheduling.set_batch_policy(False)
 
     def attend(self) -> bool:
         """Read a portion. Called by the hub; return whether to delay the next read."""
         rests = self._resting = self._read() and not self._serves()
         if self._listening:
-            self._scheduling.give_way(rests)
+            self._scheduling.set_batch_policy(rests)
         return rests
 
     def _serves(self) -> bool:

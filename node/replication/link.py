@@ -60,7 +60,12 @@ from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.transfer import Transfer, TransferError
 from sentrio.node.server.hub import format_address
 from sentrio.node.server.waiting import wait_for_script
-from sentrio.node.system.network import CONNECT_SECONDS, describe_failure, resume_soon, socket_of
+from sentrio.node.system.network import (
+    CONNECT_TIMEOUT_SECONDS,
+    describe_failure,
+    limit_retransmit_interval,
+    socket_of,
+)
 from sentrio.node.system.scheduling import Scheduling
 
 if TYPE_CHECKING:
@@ -363,7 +368,7 @@ class MasterLink:
         try:
             with trio.fail_after(config.integer("repl-timeout")):
                 stream = await self._server.tls.to_masters.connect(
-                    host, port, config.text("bind-source-addr"), CONNECT_SECONDS
+                    host, port, config.text("bind-source-addr"), CONNECT_TIMEOUT_SECONDS
                 )
         except (TimeoutError, trio.TooSlowError):
             log.warning("Timeout connecting to the MASTER...")
@@ -602,7 +607,7 @@ class MasterLink:
         """
         sock = self._server.tls.to_masters.share_socket(stream)
         if sock is not None:
-            resume_soon(sock)
+            limit_retransmit_interval(sock)
         inflow = self._inflow = Inflow(
             self._server.hub,
             execution,

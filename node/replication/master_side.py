@@ -17,14 +17,14 @@ import socket
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, cut_word, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, cut_at_nul, integer
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
-    GATE_OUTSIDE,
+    GATE_NO_KEYSPACE,
     GATE_REPLY,
     REPLY_NEVER,
     Session,
@@ -48,7 +48,7 @@ from sentrio.node.replication.synchronizer import Synchronizer
 from sentrio.node.server.barriers import BARRIER_REPLICAS
 from sentrio.node.services.clients.description import describe
 from sentrio.node.services.clients.pause import BY_FAILOVER, BY_SHUTDOWN
-from sentrio.node.system.network import resume_soon
+from sentrio.node.system.network import limit_retransmit_interval
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -248,7 +248,7 @@ class MasterSide(Component):
                 raise ReplyError(b"ERR REPLCONF history needs <replication ID>:<offset>:<0 or 1>")
             self._restart.judge(self._replica_of(ctx).name, claim)
         else:
-            raise ReplyError(b"ERR Unrecognized REPLCONF option: %b" % cut_word(written))
+            raise ReplyError(b"ERR Unrecognized REPLCONF option: %b" % cut_at_nul(written))
 
     @staticmethod
     def _restrict(replica: Replica, value: bytes) -> None:
@@ -394,8 +394,8 @@ class MasterSide(Component):
         """Make the client a replica, which receives no replies from now on."""
         session = replica.session
         session.client_class = CLASS_REPLICA
-        self.engine.census.recount(session)
-        session.set_gate(GATE_OUTSIDE, True)
+        self.engine.client_stats.recount(session)
+        session.set_gate(GATE_NO_KEYSPACE, True)
         session.set_gate(GATE_REPLY, True)
         session.reply_mode = REPLY_NEVER
         self._hub.prefer(session, True)
@@ -414,7 +414,7 @@ class MasterSide(Component):
         """
         connection = self._hub.connections.get(replica.session.socket.fd)
         if connection is not None:
-            resume_soon(connection.sock)
+            limit_retransmit_interval(connection.sock)
 
     def _continue(self, replica: Replica, position: int) -> None:
         """Start a partial resync."""
@@ -481,7 +481,7 @@ class MasterSide(Component):
 
     def idle_time(self) -> float:
         synchronizing = any(replica.state != ONLINE for replica in self.replicas)
-        return 0.0 if synchronizing else LONGEST_IDLE_TIME
+        return 0.0 if synchronizing else MAX_IDLE_SECONDS
 
     def _check_lag(self, replica: Replica) -> None:
         """Disconnect a replica for which the backlog has to keep more than the output limits.
@@ -499,7 +499,7 @@ class MasterSide(Component):
             replica.lagging_since = now
         lags = replica.lagging_since and now - replica.lagging_since > self._soft_ms
         if lags or kept >= self._feed.limit:
-            self.engine.statistics.output_limit_cuts += 1
+            self.engine.statistics.output_limit_disconnections += 1
             self._log.warning(
                 f"Client id={session.id} addr={session.socket.address.decode(errors='replace')} "
                 f"omem={kept} scheduled to be closed ASAP for overcoming of output buffer limits."
@@ -523,7 +523,7 @@ class MasterSide(Component):
         for replica in self.replicas:
             streamed = replica.sync is not None and replica.sync.streamed
             if replica.streaming:
-                if not replica.old and now - replica.session.heard > limit:
+                if not replica.old and now - replica.session.last_read_ms > limit:
                     self._log.warning(
                         f"Disconnecting timedout replica (streaming sync): {replica.name}"
                     )
@@ -573,7 +573,7 @@ class MasterSide(Component):
         # As in Redis, a replica that waits for nothing is counted, but not listed.
         listed = [each for each in self._feed.replicas.values() if each.state != UNKNOWN]
         for number, replica in enumerate(listed):
-            lag = now // 1000 - replica.session.heard // 1000 if replica.streaming else 0
+            lag = now // 1000 - replica.session.last_read_ms // 1000 if replica.streaming else 0
             fields.append(
                 (
                     f"slave{number}",

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, Session
 from sentrio.node.persistence.aof_writer import EVERY_SECOND
@@ -360,7 +360,7 @@ class Replication(Component):
         self.tick(now_ns)
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME if not self.is_replica or self.link.connected else 0.0
+        return MAX_IDLE_SECONDS if not self.is_replica or self.link.connected else 0.0
 
     async def run(self) -> None:
         """Run the link to the master."""

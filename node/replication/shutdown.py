@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.resp import Error
 from sentrio.node.replication.replica import STATE_NAMES, Replica
@@ -115,7 +115,7 @@ class Shutdown(Component):
         self.tick(now_ns)
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS
 
     def _check(self) -> None:
         """Shut down if the replicas have all data, or the time is up."""
@@ -173,7 +173,7 @@ class Shutdown(Component):
         ]
         now = self.engine.keyspace.now
         for replica in lagging:
-            lag = now // 1000 - replica.session.heard // 1000 if replica.streaming else 0
+            lag = now // 1000 - replica.session.last_read_ms // 1000 if replica.streaming else 0
             self._log.notice(
                 f"Lagging replica {replica.name} reported offset "
                 f"{self._history.offset - replica.offset} behind master, lag={lag}, "

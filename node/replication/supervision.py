@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Supervision(Component):
 
     def idle_time(self) -> float:
         is_news = self._is_subscribed and not self._is_recorded and not self._role.clustered
-        return 0.0 if is_news else LONGEST_IDLE_TIME
+        return 0.0 if is_news else MAX_IDLE_SECONDS
 
     def _record(self, *, monitored: bool) -> None:
         self._is_recorded = monitored

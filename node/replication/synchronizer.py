@@ -69,7 +69,7 @@ class Synchronizer:
                 self._refuse_to_attach()
         elif self._child.kind == KIND_SNAPSHOT:
             self._refuse_to_attach()
-        elif not self._engine.propagation.copyable:
+        elif not self._engine.propagation.can_snapshot:
             log.notice("Slots are being imported. BGSAVE for replication delayed")
         elif self._child.running or sync is not None:
             log.notice(
@@ -92,7 +92,11 @@ class Synchronizer:
 
     def start_waiting(self) -> None:
         """Start a snapshot for the replicas in state WAITING, if it is time."""
-        if self._child.running or self._sync is not None or not self._engine.propagation.copyable:
+        if (
+            self._child.running
+            or self._sync is not None
+            or not self._engine.propagation.can_snapshot
+        ):
             return
         waiting = self._find_waiting()
         if not waiting:
@@ -239,7 +243,7 @@ class Synchronizer:
                     "Waiting for REPLCONF ACK from slave to enable streaming"
                 )
                 replica.state = SILENT
-                replica.session.heard = self._engine.keyspace.now
+                replica.session.last_read_ms = self._engine.keyspace.now
         if not sync.streamed:
             sync.remove_file()
 

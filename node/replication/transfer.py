@@ -30,7 +30,7 @@ from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.replication.history import read_failures
 from sentrio.node.replication.payload import Payload, PayloadError
 from sentrio.node.server.waiting import wait_for_script
-from sentrio.node.system.files import Sink, explain
+from sentrio.node.system.files import FileWriter, explain
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -169,7 +169,7 @@ class Transfer:
         name = self._config.text("dbfilename")
         aside = f"temp-{int(self._server.clock.wall())}.{os.getpid()}.rdb"
         try:
-            sink = Sink(files, aside, SYNC_PORTION)
+            sink = FileWriter(files, aside, SYNC_PORTION)
         except OSError as error:
             log.warning(
                 "Opening the temp file needed for MASTER <-> REPLICA synchronization: "
@@ -209,7 +209,7 @@ class Transfer:
             with contextlib.suppress(OSError):
                 files.remove(name)
 
-    async def _fill(self, sink: Sink, found: bytes) -> None:
+    async def _fill(self, sink: FileWriter, found: bytes) -> None:
         """Write the snapshot to the file. Raises TransferError and PayloadError."""
         payload = self.payload
         try:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import cut_word
+from sentrio.node.engine.arguments import cut_at_nul
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.words import split_words
 
@@ -45,13 +45,13 @@ def parse_script_shebang(text: bytes) -> tuple[int | None, bytes]:
     if not words:
         raise ReplyError(b"ERR Invalid engine in script shebang")
     if words[0] != b"#!lua":
-        raise ReplyError(b"ERR Unexpected engine in script shebang: " + cut_word(words[0]))
+        raise ReplyError(b"ERR Unexpected engine in script shebang: " + cut_at_nul(words[0]))
     flags = 0
     for word in words[1:]:
         if not word.startswith(b"flags="):
-            raise ReplyError(b"ERR Unknown lua shebang option: " + cut_word(word))
+            raise ReplyError(b"ERR Unknown lua shebang option: " + cut_at_nul(word))
         for name in word[6:].split(b",") if len(word) > 6 else ():
             if name not in FLAGS:
-                raise ReplyError(b"ERR Unexpected flag in script shebang: " + cut_word(name))
+                raise ReplyError(b"ERR Unexpected flag in script shebang: " + cut_at_nul(name))
             flags |= FLAGS[name]
     return flags, newline + rest

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from sentrio.node.engine.arguments import cut_word, help_reply, script_key_count, subcommand_error
+from sentrio.node.engine.arguments import cut_at_nul, help_reply, script_key_count, subcommand_error
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -28,7 +28,7 @@ from sentrio.node.scripting.api import LEVELS, TARGETS, VERSION, Api, as_text
 from sentrio.node.scripting.flags import FLAGS, NO_WRITES, name_flags, parse_script_shebang
 from sentrio.node.scripting.runner import Script
 from sentrio.node.scripting.scripts import CHANGED_KEYS, READ_FLAGS, READ_KEYS, WRITE_FLAGS, Scripts
-from sentrio.node.services.diagnostics.figures import ScriptUsage
+from sentrio.node.services.diagnostics.core_stats import ScriptUsage
 
 if TYPE_CHECKING:
     from sentrio.node.lua.interpreter import Interpreter
@@ -272,10 +272,10 @@ class Functions(Component):
         replacing = False
         for word in argv[2:-1]:
             if word.lower() != b"replace":
-                raise ReplyError(b"ERR Unknown option given: " + cut_word(word))
+                raise ReplyError(b"ERR Unknown option given: " + cut_at_nul(word))
             replacing = True
         self._synchronize()
-        library = self._compile(argv[-1], is_replayed=ctx.obeys, is_new=not replacing)
+        library = self._compile(argv[-1], is_replayed=ctx.must_obey, is_new=not replacing)
         self._add(library, replacing)
         self._record()
         return library.name
@@ -342,7 +342,7 @@ class Functions(Component):
             elif option == b"libraryname" and pattern is None:
                 pattern = args.take(b"ERR library name argument was not given")
             else:
-                raise ReplyError(b"ERR Unknown argument " + cut_word(args.previous()))
+                raise ReplyError(b"ERR Unknown argument " + cut_at_nul(args.previous()))
         self._synchronize()
         matches = None if pattern is None else patterns.compile(pattern, nocase=True)
         return [
@@ -395,7 +395,7 @@ class Functions(Component):
             self._forget_all()
         try:
             for text in texts:
-                self._add(self._compile(text, is_replayed=ctx.obeys), policy == b"replace")
+                self._add(self._compile(text, is_replayed=ctx.must_obey), policy == b"replace")
         except ReplyError:
             self._compiled = []
             self.engine.keyspace.libraries = [*before]
@@ -540,7 +540,7 @@ def parse_library_shebang(text: bytes) -> tuple[bytes, bytes]:
     name: bytes | None = None
     for word in words[1:]:
         if not word.lower().startswith(b"name="):
-            raise ReplyError(b"ERR Invalid metadata value given: " + cut_word(word))
+            raise ReplyError(b"ERR Invalid metadata value given: " + cut_at_nul(word))
         if name is not None:
             raise ReplyError(b"ERR Invalid metadata value, name argument was given multiple times")
         name = word[5:]

@@ -19,7 +19,7 @@ from sentrio.node.engine.command import (
 )
 from sentrio.node.engine.command_log import FILE_ONLY, REPLICAS_ONLY
 from sentrio.node.engine.guards import STAGE_DISK, STAGE_REPLICA, STAGE_ROUTE
-from sentrio.node.engine.meter import HEAD, OVERSIZED, estimate_size
+from sentrio.node.engine.meter import MAX_HEADER_BYTES, OVERSIZED, estimate_size
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
 from sentrio.node.lua.conversion import Failure, Value, make_error, make_reply, make_value
 from sentrio.node.protocol.resp import Error, Reply, Status
@@ -337,7 +337,7 @@ class Runner:
         if kind is int:
             return reply
         if kind is bytes:
-            if len(reply) > engine.meter.large_reply - HEAD:
+            if len(reply) > engine.meter.large_reply - MAX_HEADER_BYTES:
                 engine.meter.report_nested(client, command, argv, reply)
             return reply
         if kind is not Status and reply is not None:
@@ -404,7 +404,7 @@ class Runner:
         that it publishes to its own client are buffered until then, too.
         """
         engine = self.engine
-        if self.client.obeys or (run.script.flags or 0) & ALLOW_OOM:
+        if self.client.must_obey or (run.script.flags or 0) & ALLOW_OOM:
             return False
         used = engine.keyspace.used_memory
         if run.used_before < 0:

@@ -15,7 +15,7 @@ import trio
 
 from sentrio.node.engine.arguments import help_reply, script_key_count
 from sentrio.node.engine.command import Group, KeySpec
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.session import Session
 from sentrio.node.lua.conversion import CompileError
 from sentrio.node.protocol.number import MAX_INTEGER
@@ -93,7 +93,7 @@ class Scripts(Component):
         return (GROUP,)
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS
 
     # Scripts that take long.
 

@@ -28,15 +28,15 @@ class Connection:
         "backlog",
         "backlog_size",
         "unsent",
-        "marked",
-        "held",
+        "is_pending",
+        "is_runnable",
         "is_throttled",
         "unparsed",
         "input_ended",
         "output_lost",
         "watched",
         "closed",
-        "farewell",
+        "shutdown_tls",
     )
 
     def __init__(
@@ -57,8 +57,8 @@ class Connection:
         # Replies that the socket has not accepted yet. While there are any, `watched` includes
         # WRITABLE.
         self.unsent: deque[bytes | memoryview] = deque()
-        self.marked = False  # the connection is in `Hub.pending`
-        self.held = False  # the connection is in `Hub.held`
+        self.is_pending = False  # the connection is in `Hub.pending`
+        self.is_runnable = False  # the connection is in `Hub.runnable`
         self.is_throttled = False  # nothing is read from it, see `Hub._is_saturated`
         # What has arrived behind a login that another server is still checking.
         self.unparsed = b""
@@ -67,15 +67,15 @@ class Connection:
         self.watched = 0  # the events that the poller reports; 0: the socket is not registered
         self.closed = False  # the hub has dropped the connection
         # Ends the encryption, before the socket is closed. None: the connection is not encrypted.
-        self.farewell: Callable[[], None] | None = None
+        self.shutdown_tls: Callable[[], None] | None = None
 
     def wake(self) -> None:
         """Make the hub attend to the client, after a message was queued or a wait has ended."""
-        if not self.marked and not self.closed:
-            self.marked = True
+        if not self.is_pending and not self.closed:
+            self.is_pending = True
             self.session.active = self.hub.engine.keyspace.now
             self.hub.pending.append(self)
-            self.hub.nudge()
+            self.hub.wake()
 
     def close(self) -> None:
         self.hub.drop(self)
@@ -86,8 +86,8 @@ class Connection:
         A wire may hold only the descriptor's number, which the system assigns to the next client.
         So replace it by a wire over the closed socket, where every operation fails.
         """
-        if self.farewell is not None:
-            self.farewell()
+        if self.shutdown_tls is not None:
+            self.shutdown_tls()
         self.sock.close()
         self.wire = SocketWire(self.sock)
 
@@ -95,28 +95,28 @@ class Connection:
         """Execute a postponed request, before the requests that followed it."""
         self.backlog.appendleft(argv)
         self.backlog_size += _size_of(argv)
-        self.weigh()
+        self.update_query_size()
         self.wake()
 
-    def keep_back(self, requests: list[list[bytes]]) -> None:
+    def add_to_backlog(self, requests: list[list[bytes]]) -> None:
         """Add requests to the backlog."""
         for argv in requests:
             self.backlog.append(argv)
             self.backlog_size += _size_of(argv)
 
-    def take_up(self) -> list[bytes]:
+    def pop_backlog(self) -> list[bytes]:
         """Remove and return the first request of the backlog."""
         argv = self.backlog.popleft()
         self.backlog_size -= _size_of(argv)
         return argv
 
-    def forget_backlog(self) -> None:
+    def clear_backlog(self) -> None:
         """Discard the backlog, because the client will be disconnected."""
         self.backlog.clear()
         self.backlog_size = 0
-        self.weigh()
+        self.update_query_size()
 
-    def weigh(self) -> None:
+    def update_query_size(self) -> None:
         """Update the session's account of incomplete requests and of the backlog."""
         argument = self.parser.argument
         self.session.query_reserved = 0 if argument is None else argument.missing

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.server.hub import format_address
 from sentrio.node.system.poller import READABLE, WRITABLE
-from sentrio.node.system.tls_wire import TlsWire, describe_fault
+from sentrio.node.system.tls_wire import TlsWire, describe_tls_error
 
 if TYPE_CHECKING:
     from sentrio.node.server.hub import Hub
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 
 # How long a handshake may take. Long enough for the last of thousands of clients that reconnect
 # at once, each of whose handshakes takes a millisecond.
-PATIENCE_NS: Final = 30_000_000_000
+HANDSHAKE_TIMEOUT_NS: Final = 30_000_000_000
 
 
-class Handshakes:
+class TlsHandshakes:
     """The handshakes in progress of one hub."""
 
     def __init__(self, hub: Hub, tls: Tls) -> None:
-        self.patience_ns = PATIENCE_NS
+        self.timeout_ns = HANDSHAKE_TIMEOUT_NS
         self._hub = hub
         self._tls = tls
-        self._open: dict[int, Handshake] = {}  # by descriptor, the oldest first
+        self._open: dict[int, TlsHandshake] = {}  # by descriptor, the oldest first
 
     def begin(self, sock: socket.socket, peer: object) -> None:
         """Begin the handshake with a client that has just connected."""
@@ -45,23 +45,23 @@ class Handshakes:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         wire = TlsWire(sock, hub.open_wire(sock), self._tls.clients, True)
         fd = sock.fileno()
-        self._open[fd] = Handshake(self, sock, peer, wire, hub.engine.ended_ns)
-        hub.guests[fd] = self._open[fd].attend
+        self._open[fd] = TlsHandshake(self, sock, peer, wire, hub.engine.ended_ns)
+        hub.event_handlers[fd] = self._open[fd].handle_events
         hub.poller.register(fd, READABLE)
 
     def tick(self, now_ns: int) -> None:
         """Close connections whose handshakes take too long."""
         for handshake in list(self._open.values()):
-            if now_ns - handshake.began_ns < self.patience_ns:
+            if now_ns - handshake.began_ns < self.timeout_ns:
                 break
-            self.fail(handshake, f"no handshake within {self.patience_ns // 10**9} s")
+            self.fail(handshake, f"no handshake within {self.timeout_ns // 10**9} s")
 
     @property
     def idle(self) -> bool:
         """Return whether no handshake is in progress."""
         return not self._open
 
-    def fail(self, handshake: Handshake, reason: str) -> None:
+    def fail(self, handshake: TlsHandshake, reason: str) -> None:
         """Disconnect a client, and log why."""
         sock = handshake.sock
         with contextlib.suppress(OSError):
@@ -70,41 +70,41 @@ class Handshakes:
                 f"Error accepting a client connection: {reason} "
                 f"(addr={format_address(handshake.peer).decode()} laddr={local})"
             )
-        self._forget(handshake)
+        self._remove(handshake)
         sock.close()
 
-    def finish(self, handshake: Handshake) -> None:
+    def finish(self, handshake: TlsHandshake) -> None:
         """Let the hub serve a client."""
-        self._forget(handshake)
+        self._remove(handshake)
         hub = self._hub
         wire = handshake.wire
         connection = hub.adopt(handshake.sock, handshake.peer, wire)
         if connection is not None and not connection.closed:
-            connection.farewell = wire.close
+            connection.shutdown_tls = wire.close
             self._tls.admit(connection.session, wire)
             # The first request may have arrived with the end of the handshake.
-            hub.attend_now(connection)
+            hub.read_now(connection)
 
-    def _forget(self, handshake: Handshake) -> None:
+    def _remove(self, handshake: TlsHandshake) -> None:
         fd = handshake.sock.fileno()
         del self._open[fd]
-        del self._hub.guests[fd]
+        del self._hub.event_handlers[fd]
         self._hub.poller.unregister(fd)
 
     def close(self) -> None:
         """Disconnect all."""
         for handshake in list(self._open.values()):
-            self._forget(handshake)
+            self._remove(handshake)
             handshake.sock.close()
 
 
-class Handshake:
+class TlsHandshake:
     """The handshake with one client."""
 
     __slots__ = ("sock", "peer", "wire", "began_ns", "_owner", "_events")
 
     def __init__(
-        self, owner: Handshakes, sock: socket.socket, peer: object, wire: TlsWire, began_ns: int
+        self, owner: TlsHandshakes, sock: socket.socket, peer: object, wire: TlsWire, began_ns: int
     ) -> None:
         self.sock = sock
         self.peer = peer
@@ -113,17 +113,17 @@ class Handshake:
         self._owner = owner
         self._events = READABLE
 
-    def attend(self, events: int) -> None:
+    def handle_events(self, events: int) -> None:
         """Continue, because the socket is ready."""
         try:
-            complete = self.wire.shake_hands()
+            complete = self.wire.continue_handshake()
         except OSError as error:
-            self._owner.fail(self, describe_fault(error))
+            self._owner.fail(self, describe_tls_error(error))
             return
         if complete:
             self._owner.finish(self)
             return
-        wanted = WRITABLE if self.wire.stuck else READABLE
+        wanted = WRITABLE if self.wire.wants_write else READABLE
         if wanted != self._events:
             self._events = wanted
             self._owner._hub.poller.modify(self.sock.fileno(), wanted)

@@ -40,8 +40,8 @@ from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.server.barriers import Barriers
 from sentrio.node.server.connection import Connection
-from sentrio.node.server.inlets import Inlets
-from sentrio.node.server.limits import Limits, Statistics
+from sentrio.node.server.limits import ConnectionLimits, NetworkStatistics
+from sentrio.node.server.read_handlers import ReadHandlers
 from sentrio.node.system.network import Network
 from sentrio.node.system.poller import READABLE, WRITABLE
 from sentrio.node.system.wire import SocketWire, Wire
@@ -52,26 +52,26 @@ FIRST_READ_SIZE: Final = 1024
 LARGE_READ_SIZE: Final = 1024 * 1024  # the most that is read at once of a large argument
 UNAUTHENTICATED_READ_SIZE: Final = 1024
 # With more bytes of requests that other servers have yet to answer, a client is not read from.
-MAX_FORWARDED: Final = 1024 * 1024
-WRITE_LIMIT: Final = 64 * 1024  # NET_MAX_WRITES_PER_EVENT: then other clients are served
-FEW_PARTS: Final = 6  # of replies, which are sent separately if the socket is full
-ACCEPTS_PER_EVENT: Final = 1000
+MAX_FORWARDED_BYTES: Final = 1024 * 1024
+MAX_WRITE_BYTES: Final = 64 * 1024  # NET_MAX_WRITES_PER_EVENT: then other clients are served
+MAX_SEPARATE_PARTS: Final = 6  # of replies, which are sent separately if the socket is full
+MAX_ACCEPTS_PER_EVENT: Final = 1000
 # The most reads that discard unread requests before a connection is closed.
-DISCARDS: Final = 64
+MAX_DISCARD_READS: Final = 64
 # How long the poller waits for clients before other tasks run, in milliseconds. The short time
 # applies if the other tasks had work in the last pause. A timeout that is shorter than the kernel's
 # tick, which is up to 4 ms, costs each request about 3 µs.
-PATIENCE: Final = 4
-SHORT_PATIENCE: Final = 1
+POLL_TIMEOUT_MS: Final = 4
+SHORT_POLL_TIMEOUT_MS: Final = 1
 # After a pause of this length, the hub returns to trio without waiting for another request.
-SPARSE_NS: Final = 10_000_000
+IDLE_GAP_NS: Final = 10_000_000
 # If a pause takes longer than this, the other tasks had work.
-BUSY_NS: Final = 200_000
+BUSY_PAUSE_NS: Final = 200_000
 # The length of a turn, and the least time that a client gets, however little of the turn is left.
 TURN_NS: Final = 2_000_000
-SHARE_NS: Final = 250_000
+MIN_SHARE_NS: Final = 250_000
 # After so many requests the clock is read, because requests that are refused do not read it.
-GLANCE: Final = 64
+REQUESTS_PER_CLOCK_READ: Final = 64
 
 
 class Hub:
@@ -79,14 +79,14 @@ class Hub:
 
     def __init__(self, engine: Engine, network: Network) -> None:
         self.engine = engine
-        self.limits = Limits()
-        self.statistics = Statistics()
+        self.limits = ConnectionLimits()
+        self.statistics = NetworkStatistics()
 
         # Connections.
         self.connections: dict[int, Connection] = {}  # by `Connection.fd`
         self._preferred: dict[int, None] = {}  # descriptors of connections that are served first
         # Clients that have closed their side, but whose requests or replies are not complete.
-        self._departed: dict[Connection, None] = {}
+        self._half_closed: dict[Connection, None] = {}
         # The number of connections without a socket. They have negative keys in `connections`.
         self._socketless = 0
         self.on_accept: list[Callable[[Connection], None]] = []  # called with each new client
@@ -95,9 +95,9 @@ class Hub:
         self.accept_checks: list[Callable[[Connection], bool]] = []
         self._listeners: dict[int, socket.socket] = {}  # by descriptor
         # What to do with the clients of a listener, if they cannot send requests at once.
-        self._receptions: dict[int, Callable[[socket.socket, object], object]] = {}
+        self._accept_handlers: dict[int, Callable[[socket.socket, object], object]] = {}
         # Other sockets, by descriptor: functions to call with the events that are reported.
-        self.guests: dict[int, Callable[[int], None]] = {}
+        self.event_handlers: dict[int, Callable[[int], None]] = {}
 
         # Work of the current turn.
         self._serving = False  # a batch is running, so that `pending` will be attended to
@@ -107,13 +107,13 @@ class Hub:
         # Connections that may have replies to send or a backlog to execute.
         self.pending: list[Connection] = []
         # Connections whose backlog can be executed, in the order in which they are served.
-        self.held: deque[Connection] = deque()
+        self.runnable: deque[Connection] = deque()
 
         # What runs once per batch, before its replies are sent.
         self.barriers = Barriers()
         # The barriers are slow, because they wait for a disk. So larger batches are worth a delay.
-        self.gathers = False
-        self._gathered = 0  # the number of clients in the last such batch
+        self.group_commit = False
+        self._last_batch_size = 0  # the number of clients in the last such batch
 
         # Pauses, in which the other tasks run. The hub does not wait for clients before them while
         # the tasks of a component are urgent.
@@ -127,7 +127,7 @@ class Hub:
         self.open_wire = network.open_wire
         self.poller = network.open_poller()
         self._poll = self.poller.poll
-        self.inlets = Inlets(self.poller)
+        self.read_handlers = ReadHandlers(self.poller)
         # A pair of sockets. A byte in it wakes the task for work that no client's socket reports.
         self._wake_sent = False  # there is a byte in it
         self._wake_receiver, self._wake_sender = network.pair()
@@ -145,7 +145,7 @@ class Hub:
         ``receive`` gets each socket and its address instead, and calls :meth:`adopt` later.
         """
         self._listeners[listener.fileno()] = listener
-        self._receptions[listener.fileno()] = receive or self.adopt
+        self._accept_handlers[listener.fileno()] = receive or self.adopt
         self.poller.register(listener.fileno(), READABLE)
 
     def take_tcp_listeners(self) -> list[socket.socket]:
@@ -164,9 +164,9 @@ class Hub:
 
     def _accept(self, listener: socket.socket) -> None:
         engine = self.engine
-        receive = self._receptions[listener.fileno()]
-        until = max(self._turn_end, engine.ended_ns + SHARE_NS)
-        for _ in range(ACCEPTS_PER_EVENT):
+        receive = self._accept_handlers[listener.fileno()]
+        until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
+        for _ in range(MAX_ACCEPTS_PER_EVENT):
             try:
                 sock, peer = listener.accept()
             except (BlockingIOError, InterruptedError):
@@ -184,7 +184,7 @@ class Hub:
     def has_room(self) -> bool:
         """Return whether another client may connect, if necessary in place of a departed one."""
         if len(self.connections) - self._socketless >= self.limits.max_clients:
-            self._close_departed()
+            self._close_half_closed()
         return len(self.connections) - self._socketless < self.limits.max_clients
 
     def adopt(
@@ -208,12 +208,12 @@ class Hub:
         connection = Connection(self, sock, self.engine.open_session(), wire)
         self.connections[connection.fd] = connection
         try:
-            self._introduce(connection, peer, outbound)
+            self._set_up(connection, peer, outbound)
         except Exception:
-            self._give_up(connection)
+            self._drop_after_bug(connection)
         return connection
 
-    def _introduce(self, connection: Connection, peer: object, outbound: bool) -> None:
+    def _set_up(self, connection: Connection, peer: object, outbound: bool) -> None:
         """Set the session's fields that describe the connection, and start reading from it."""
         sock = connection.sock
         session = connection.session
@@ -247,14 +247,14 @@ class Hub:
             return
         self._watch(connection, READABLE)
 
-    def _close_departed(self) -> None:
+    def _close_half_closed(self) -> None:
         """Close the socket of the client that closed its side first, to accept a new client.
 
         The requests of the closed one are still executed.
         """
-        for connection in self._departed:
-            del self._departed[connection]
-            self._lose_output(connection)
+        for connection in self._half_closed:
+            del self._half_closed[connection]
+            self._discard_output(connection)
             del self.connections[connection.fd]
             self._preferred.pop(connection.fd, None)
             connection.close_socket()
@@ -263,9 +263,9 @@ class Hub:
             self.connections[connection.fd] = connection
             return
 
-    def attend_now(self, connection: Connection) -> None:
+    def read_now(self, connection: Connection) -> None:
         """Read from a connection that may have sent a request already."""
-        self._attend(connection.fd, READABLE)
+        self._handle(connection.fd, READABLE)
 
     def prefer(self, session: Session, preferred: bool) -> None:
         """Serve a client before others whenever a turn is too short for all, or stop doing so."""
@@ -282,37 +282,37 @@ class Hub:
     def serve(self) -> bool:
         """Serve clients until other tasks should run. Return whether no work is left."""
         engine = self.engine
-        inlets = self.inlets
+        read_handlers = self.read_handlers
         # A task that has woken the hub may have more to send, such as the rest of a snapshot.
-        patience = 0 if self.urgent or self._wake_sent else PATIENCE
-        if self._paused_ns and engine.clock.monotonic_ns() - self._paused_ns > BUSY_NS:
-            patience = min(patience, SHORT_PATIENCE)
+        timeout_ms = 0 if self.urgent or self._wake_sent else POLL_TIMEOUT_MS
+        if self._paused_ns and engine.clock.monotonic_ns() - self._paused_ns > BUSY_PAUSE_NS:
+            timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
         started = engine.clock.monotonic_ns()
-        if self.idling or started - engine.ended_ns > SPARSE_NS:
-            patience = 0  # the next request will hardly come at once
+        if self.idling or started - engine.ended_ns > IDLE_GAP_NS:
+            timeout_ms = 0  # the next request will hardly come at once
         self._begin_turn()
         # Without work, the other tasks wait for a second turn, unless the first one takes as long
         # as both. So they wait for PATIENCE, or for one slow request.
-        pause_ns = self._turn_end + (TURN_NS if patience == PATIENCE else 0)
+        pause_ns = self._turn_end + (TURN_NS if timeout_ms == POLL_TIMEOUT_MS else 0)
         while True:
             if not self._ready:
-                busy = bool(self.pending or self.held)
-                if inlets.delayed:
-                    patience = min(patience, SHORT_PATIENCE)
-                self._ready = self._poll(0 if busy else patience)
-                if inlets.delayed and (
-                    not self._ready or engine.clock.monotonic_ns() >= inlets.delay_end
+                busy = bool(self.pending or self.runnable)
+                if read_handlers.delayed:
+                    timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
+                self._ready = self._poll(0 if busy else timeout_ms)
+                if read_handlers.delayed and (
+                    not self._ready or engine.clock.monotonic_ns() >= read_handlers.delay_end
                 ):
-                    self._ready += inlets.end_delay()
+                    self._ready += read_handlers.end_delay()
                 if not self._ready and not busy:
                     self._paused_ns = 0
                     return True
             self._serving = True
             self.statistics.cycles += 1
             engine.begin_batch()
-            self._attend_ready()
-            if self.gathers and self.pending:
-                self._gather()
+            self._handle_ready()
+            if self.group_commit and self.pending:
+                self._fill_batch()
             self.flush()
             self._serving = False
             if engine.ended_ns > self._turn_end:
@@ -323,10 +323,10 @@ class Hub:
 
     def _begin_turn(self) -> None:
         if self._ready:
-            self._attend_preferred()
+            self._handle_preferred()
         self._turn_end = self.engine.clock.monotonic_ns() + TURN_NS
 
-    def _attend_preferred(self) -> None:
+    def _handle_preferred(self) -> None:
         """Read from preferred connections and inlets, before sockets left over from the last turn.
 
         The poller has not reported them, so a read may find no data. Each connection gets a small
@@ -334,63 +334,63 @@ class Hub:
         """
         self._serving = True
         self.engine.begin_batch()
-        for fileno in [*self._preferred, *self.inlets.take_all()]:
-            self._attend(fileno, READABLE)
+        for fileno in [*self._preferred, *self.read_handlers.take_all()]:
+            self._handle(fileno, READABLE)
         self._serving = False
 
-    def _attend_ready(self) -> None:
+    def _handle_ready(self) -> None:
         """Read from all ready sockets, or leave some for the next turn if time is up.
 
         Even if waiting has used up the turn, clients get a share of time: the barriers may be slow,
         and then a larger batch is worth it.
         """
         engine = self.engine
-        until = max(self._turn_end, engine.ended_ns + SHARE_NS)
+        until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
         ready = self._ready
         self._ready = []
         for i, (fileno, events) in enumerate(ready):
-            self._attend(fileno, events)
+            self._handle(fileno, events)
             if engine.ended_ns > until:
                 self._ready = ready[i + 1 :]
                 return
 
-    def _attend(self, fileno: int, events: int) -> None:
+    def _handle(self, fileno: int, events: int) -> None:
         connection = self.connections.get(fileno)
         if connection is None:
-            self._attend_other(fileno, events)
+            self._handle_other(fileno, events)
             return
         try:
             if events & WRITABLE and connection.unsent:
-                self._transmit(connection)
+                self._send_unsent(connection)
             if events != WRITABLE:
                 self._receive(connection)
         except Exception:
-            self._give_up(connection)
+            self._drop_after_bug(connection)
 
-    def _gather(self) -> None:
+    def _fill_batch(self) -> None:
         """Wait briefly for more requests before slow barriers run.
 
         Stop when at least half as many clients as in the last batch have sent some.
         """
         engine = self.engine
-        until = engine.ended_ns + SHARE_NS
+        until = engine.ended_ns + MIN_SHARE_NS
         while not self._ready and engine.ended_ns < until:
             self._ready = self._poll(0)
             if self._ready:
                 engine.begin_batch()
-                self._attend_ready()
-            elif 2 * len(self.pending) >= self._gathered:
+                self._handle_ready()
+            elif 2 * len(self.pending) >= self._last_batch_size:
                 break
             else:
                 engine.begin_batch()
-        self._gathered = len(self.pending)
+        self._last_batch_size = len(self.pending)
 
-    def _attend_other(self, fileno: int, events: int) -> None:
+    def _handle_other(self, fileno: int, events: int) -> None:
         """Handle a ready descriptor that is no client's, but an inlet's, a listener's or a guest's.
 
-        It may also be the one by which :meth:`nudge` wakes the task.
+        It may also be the one by which :meth:`wake` wakes the task.
         """
-        if self.inlets.attend(fileno, self.engine.ended_ns):
+        if self.read_handlers.handle(fileno, self.engine.ended_ns):
             return
         listener = self._listeners.get(fileno)
         if listener is not None:
@@ -398,11 +398,11 @@ class Hub:
         elif fileno == self._wake_receiver.fileno():
             self._wake_receiver.recv(4096)
             self._wake_sent = False
-        elif fileno in self.guests:
-            self.guests[fileno](events)
+        elif fileno in self.event_handlers:
+            self.event_handlers[fileno](events)
             self.engine.begin_batch()
 
-    def nudge(self) -> None:
+    def wake(self) -> None:
         """Wake the server's task, because ``pending`` has work, unless a batch is running.
 
         A running batch does that work itself. Nothing is sent or executed here, because the caller
@@ -446,7 +446,7 @@ class Hub:
         except (BlockingIOError, InterruptedError):
             return
         except OSError:
-            self._lose_output(connection)
+            self._discard_output(connection)
             self._end_input(connection)
             return
         if not size:
@@ -459,7 +459,7 @@ class Hub:
         if session.gate & GATE_IMPORT:
             statistics.imported += size
         statistics.reads += 1
-        session.active = session.heard = self.engine.keyspace.now
+        session.active = session.last_read_ms = self.engine.keyspace.now
         promises = session.promises
         if promises is not None:
             # Only now, after a read, so that the end of the input behind one request is noticed.
@@ -476,7 +476,7 @@ class Hub:
         else:
             requests = parser.feed(data)
         if connection.backlog or session.blocked is not None:
-            connection.keep_back(requests)
+            connection.add_to_backlog(requests)
             self._check_query_limit(connection)
         elif len(requests) == 1:
             self.engine.execute(session, requests[0])
@@ -491,7 +491,7 @@ class Hub:
             self._check_query_limit(connection)
         if promises is not None and not promises.count:
             promises.request_size = 0
-        self._mark(connection)
+        self._add_pending(connection)
         if size == FIRST_READ_SIZE and argument is None and parser.argument is not None:
             if connection.wire.can_fill and not requests:
                 self._receive(connection)  # the rest has probably arrived with the beginning
@@ -508,7 +508,7 @@ class Hub:
             return session.is_congested
         if connection.parser.unauthenticated:
             return session.blocked is not None or len(connection.backlog) > 0
-        if promises.request_size + connection.backlog_size <= MAX_FORWARDED:
+        if promises.request_size + connection.backlog_size <= MAX_FORWARDED_BYTES:
             return False
         wait = session.blocked
         if wait is not None and not wait.unblockable and session.on_drained is None:
@@ -519,7 +519,7 @@ class Hub:
         """Stop reading from a client, which then cannot send more than the sockets hold."""
         connection.is_throttled = True
         self._watch(connection, connection.watched)
-        self._mark(connection)
+        self._add_pending(connection)
 
     def _unthrottle(self, connection: Connection) -> None:
         """Read from a client again, beginning with what was left unparsed."""
@@ -529,13 +529,13 @@ class Hub:
         data = connection.unparsed
         if data:
             connection.unparsed = b""
-            connection.keep_back(self._serve_unauthenticated(connection, data))
-            self._mark(connection)
+            connection.add_to_backlog(self._serve_unauthenticated(connection, data))
+            self._add_pending(connection)
 
-    def _mark(self, connection: Connection) -> None:
+    def _add_pending(self, connection: Connection) -> None:
         """Add the connection to ``pending``, so that this batch attends to it."""
-        if not connection.marked and not connection.closed:
-            connection.marked = True
+        if not connection.is_pending and not connection.closed:
+            connection.is_pending = True
             self.pending.append(connection)
 
     def _end_input(self, connection: Connection) -> None:
@@ -548,14 +548,14 @@ class Hub:
         session = connection.session
         connection.input_ended = True
         waits = connection.backlog or connection.unsent or session.out or session.blocked
-        if session.client_class == CLASS_REPLICA or not (waits or not session.is_even):
+        if session.client_class == CLASS_REPLICA or not (waits or not session.no_pending_replies):
             self.drop(connection)
             return
-        self._departed[connection] = None
+        self._half_closed[connection] = None
         self._watch(connection, WRITABLE if connection.unsent else 0)
         self.engine.blocking.unblock(session, None)
         self._drop_paused(connection)
-        self._mark(connection)
+        self._add_pending(connection)
 
     def _drop_paused(self, connection: Connection) -> None:
         """Drop a departed client's request that a pause holds, and all that follow it.
@@ -565,9 +565,9 @@ class Hub:
         wait = connection.session.blocked
         if wait is not None and wait.is_paused:
             self.engine.blocking.cancel(wait)
-            connection.forget_backlog()
+            connection.clear_backlog()
 
-    def _lose_output(self, connection: Connection) -> None:
+    def _discard_output(self, connection: Connection) -> None:
         """Discard all replies to a broken connection, but execute the requests that arrived."""
         session = connection.session
         if session.client_class == CLASS_REPLICA:
@@ -577,7 +577,7 @@ class Hub:
         connection.unsent.clear()
         session.out_size = 0
         self._watch(connection, 0 if connection.input_ended else READABLE)
-        self._mark(connection)
+        self._add_pending(connection)
         if session.blocked is not None and session.on_drained is not None:
             session.on_drained()  # its next request has waited for these replies to be read
 
@@ -598,17 +598,17 @@ class Hub:
     def _execute(self, connection: Connection, requests: list[list[bytes]]) -> None:
         session = connection.session
         engine = self.engine
-        until = max(self._turn_end, engine.ended_ns + SHARE_NS)
+        until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
         for i, argv in enumerate(requests):
             if not i % PREFETCH_BATCH:
                 session.db.table.expect(requests, i)
             engine.execute(session, argv)
             if session.closing or session.killed:
                 return
-            if i % GLANCE == GLANCE - 1:
+            if i % REQUESTS_PER_CLOCK_READ == REQUESTS_PER_CLOCK_READ - 1:
                 engine.begin_batch()
             if session.blocked is not None or session.is_congested or engine.ended_ns > until:
-                connection.keep_back(requests[i + 1 :])
+                connection.add_to_backlog(requests[i + 1 :])
                 return
 
     def _serve_unauthenticated(self, connection: Connection, data: bytes) -> list[list[bytes]]:
@@ -622,7 +622,7 @@ class Hub:
         rest = parser.take_rest()
         while rest:
             if connection.backlog or session.blocked is not None:
-                connection.keep_back(requests)
+                connection.add_to_backlog(requests)
             else:
                 self._execute(connection, requests)
             if session.closing or session.killed:
@@ -636,26 +636,26 @@ class Hub:
             rest = parser.take_rest()
         return requests
 
-    def _continue(self, connection: Connection) -> None:
+    def _execute_backlog(self, connection: Connection) -> None:
         """Execute requests of the client's backlog, until its share of the turn is used up."""
         session = connection.session
         backlog = connection.backlog
         engine = self.engine
-        until = max(self._turn_end, engine.ended_ns + SHARE_NS)
+        until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
         executed = 0
         while backlog and session.blocked is None and not session.closing and not session.killed:
-            argv = connection.take_up()
+            argv = connection.pop_backlog()
             if connection.input_ended:
-                engine.execute_departed(session, argv)
+                engine.execute_half_closed(session, argv)
                 self._drop_paused(connection)
             else:
                 engine.execute(session, argv)
             executed += 1
-            if executed % GLANCE == 0:
+            if executed % REQUESTS_PER_CLOCK_READ == 0:
                 engine.begin_batch()
             if session.is_congested or engine.ended_ns > until:
                 break
-        connection.weigh()
+        connection.update_query_size()
 
     def _fail_protocol(self, connection: Connection, error: bytes) -> None:
         """Reply to a protocol error, and disconnect the client."""
@@ -666,15 +666,15 @@ class Hub:
         )
         session.out.append(encode_error(b"ERR " + error))
         session.closing = True
-        self._mark(connection)
+        self._add_pending(connection)
 
     def _check_query_limit(self, connection: Connection) -> None:
         if connection.closed:
             return
-        connection.weigh()
+        connection.update_query_size()
         session = connection.session
         if session.query_size + session.queued_memory > self.limits.query_buffer:
-            self.statistics.query_limit_cuts += 1
+            self.statistics.query_limit_disconnections += 1
             self.engine.log.warning(
                 "Closing client that reached max query buffer length: "
                 f"{session.socket.address.decode(errors='replace')}"
@@ -688,9 +688,9 @@ class Hub:
         for _ in range(16):
             if self.pending:
                 self._send_pending()
-            if self.held:
-                self._execute_held()
-            if not self.pending and not self.held:
+            if self.runnable:
+                self._execute_runnable()
+            if not self.pending and not self.runnable:
                 return
             if self.engine.ended_ns > self._turn_end:
                 return
@@ -701,7 +701,7 @@ class Hub:
         batch = self.pending
         self.pending = []
         for connection in batch:
-            connection.marked = False
+            connection.is_pending = False
             if connection.closed:
                 continue
             session = connection.session
@@ -716,47 +716,47 @@ class Hub:
                     if not self._is_saturated(connection):
                         self._unthrottle(connection)
                 if session.killed or (
-                    session.closing and not connection.unsent and session.is_even
+                    session.closing and not connection.unsent and session.no_pending_replies
                 ):
                     self.drop(connection)
                 elif session.closing:
-                    connection.forget_backlog()
+                    connection.clear_backlog()
                 elif session.blocked is not None or session.is_congested:
                     continue
                 elif connection.backlog:
-                    if not connection.held:
-                        connection.held = True
+                    if not connection.is_runnable:
+                        connection.is_runnable = True
                         if connection.fd in self._preferred:
-                            self.held.appendleft(connection)
+                            self.runnable.appendleft(connection)
                         else:
-                            self.held.append(connection)
+                            self.runnable.append(connection)
                 elif connection.parser.error is not None:
                     self._fail_protocol(connection, connection.parser.error)
-                elif connection.input_ended and session.is_even:
+                elif connection.input_ended and session.no_pending_replies:
                     session.closing = True
                     self.engine.reset_session(session)
                     if not connection.unsent:
                         self.drop(connection)
             except Exception:
-                self._give_up(connection)
+                self._drop_after_bug(connection)
 
-    def _execute_held(self) -> None:
+    def _execute_runnable(self) -> None:
         """Execute the backlogs of clients, one client after the other, until the turn ends."""
-        held = self.held
-        for _ in range(len(held)):
-            connection = held.popleft()
-            connection.held = False
+        runnable = self.runnable
+        for _ in range(len(runnable)):
+            connection = runnable.popleft()
+            connection.is_runnable = False
             if not connection.closed:
                 try:
-                    self._continue(connection)
+                    self._execute_backlog(connection)
                 except Exception:
-                    self._give_up(connection)
-                self._mark(connection)
+                    self._drop_after_bug(connection)
+                self._add_pending(connection)
             # Behind a suspended script the others only queue up, ahead of new requests.
             if self.engine.ended_ns > self._turn_end and not self.engine.suspension.is_active:
                 return
 
-    def _give_up(self, connection: Connection) -> None:
+    def _drop_after_bug(self, connection: Connection) -> None:
         """Disconnect only the client concerned after a bug outside of command handlers."""
         self.engine.statistics.unexpected += 1
         self.engine.log.warning(
@@ -771,13 +771,13 @@ class Hub:
         if connection.output_lost:
             out.clear()
             return
-        if session.is_bulky:
+        if session.has_large_parts:
             self._send_parts(connection)
             return
         data = b"".join(out)
         session.out = []
         size = len(data)
-        if size > LARGE_REPLY and self.engine.output_limits.is_flooded(session, size):
+        if size > LARGE_REPLY and self.engine.output_limits.reaches_hard_limit(session, size):
             self.drop(connection)
             return
         if connection.unsent:
@@ -789,7 +789,7 @@ class Hub:
             except (BlockingIOError, InterruptedError):
                 sent = 0
             except OSError:
-                self._lose_output(connection)
+                self._discard_output(connection)
                 return
             self.statistics.output += sent
             self.statistics.writes += 1
@@ -807,9 +807,9 @@ class Hub:
         session = connection.session
         parts = session.out
         session.out = []
-        session.is_bulky = False
+        session.has_large_parts = False
         size = sum(len(part) for part in parts)
-        if self.engine.output_limits.is_flooded(session, size):
+        if self.engine.output_limits.reaches_hard_limit(session, size):
             self.drop(connection)
             return
         sent = 0
@@ -821,7 +821,7 @@ class Hub:
                 # sent later.
                 parts = [b"".join(parts)]
             except OSError:
-                self._lose_output(connection)
+                self._discard_output(connection)
                 return
             self.statistics.output += sent
             self.statistics.writes += 1
@@ -830,7 +830,7 @@ class Hub:
                     session.on_drained()
                 return
         session.out_size += size - sent
-        if len(parts) > FEW_PARTS:
+        if len(parts) > MAX_SEPARATE_PARTS:
             parts = [b"".join(parts)]
         for part in parts:
             if sent < len(part):
@@ -839,11 +839,11 @@ class Hub:
         self._watch(connection, WRITABLE if connection.input_ended else READABLE | WRITABLE)
         self.check_output_limit(connection)
 
-    def _transmit(self, connection: Connection) -> None:
+    def _send_unsent(self, connection: Connection) -> None:
         """Send more of ``unsent``, because the socket is writable again."""
         unsent = connection.unsent
         session = connection.session
-        budget = WRITE_LIMIT
+        budget = MAX_WRITE_BYTES
         while unsent and budget > 0:
             data = unsent[0]
             try:
@@ -851,7 +851,7 @@ class Hub:
             except (BlockingIOError, InterruptedError):
                 return
             except OSError:
-                self._lose_output(connection)
+                self._discard_output(connection)
                 return
             self.statistics.output += sent
             self.statistics.writes += 1
@@ -865,8 +865,8 @@ class Hub:
         if not unsent:
             self._watch(connection, 0 if connection.input_ended else READABLE)
             if session.is_congested or connection.is_throttled:
-                self._mark(connection)
-            if session.closing and session.is_even:
+                self._add_pending(connection)
+            if session.closing and session.no_pending_replies:
                 self.drop(connection)
             elif session.on_drained is not None and not session.out:
                 session.on_drained()
@@ -889,7 +889,7 @@ class Hub:
         del self.connections[connection.fd]
         if connection.fd < 0:
             self._socketless -= 1
-        self._departed.pop(connection, None)
+        self._half_closed.pop(connection, None)
         self._preferred.pop(connection.fd, None)
         self._watch(connection, 0)
         connection.close_socket()
@@ -903,7 +903,7 @@ class Hub:
         The child shares the poller with the parent, so nothing is unregistered from it.
         """
         for fd in [
-            *(*self._listeners, *self.inlets.descriptors(), *self.guests),
+            *(*self._listeners, *self.read_handlers.descriptors(), *self.event_handlers),
             *self.connections,
         ]:
             if fd >= 0:
@@ -931,8 +931,8 @@ def _discard_unread(connection: Connection) -> None:
     client has not received yet are lost.
     """
     with contextlib.suppress(OSError):
-        for _ in range(DISCARDS):
-            if not connection.wire.receive(WRITE_LIMIT):
+        for _ in range(MAX_DISCARD_READS):
+            if not connection.wire.receive(MAX_WRITE_BYTES):
                 return
 
 

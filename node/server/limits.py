@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class Limits:
+class ConnectionLimits:
     """The limits of connections, copied from the configuration for fast access."""
 
     __slots__ = (
@@ -20,7 +20,7 @@ class Limits:
         self.keep_alive = 300  # seconds
 
 
-class Statistics:
+class NetworkStatistics:
     """Counters of the network since the server's start or CONFIG RESETSTAT."""
 
     __slots__ = (
@@ -32,7 +32,7 @@ class Statistics:
         "output",
         "reads",
         "writes",
-        "query_limit_cuts",
+        "query_limit_disconnections",
     )
 
     def __init__(self) -> None:
@@ -44,4 +44,6 @@ class Statistics:
         self.output = 0  # bytes
         self.reads = 0
         self.writes = 0
-        self.query_limit_cuts = 0  # clients disconnected for exceeding client-query-buffer-limit
+        self.query_limit_disconnections = (
+            0  # clients disconnected for exceeding client-query-buffer-limit
+        )

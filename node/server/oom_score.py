@@ -21,7 +21,7 @@ MASTER: Final = 0
 REPLICA: Final = 1
 CHILD: Final = 2
 
-LOWEST, HIGHEST = -1000, 1000
+MIN_SCORE, MAX_SCORE = -1000, 1000
 
 
 class OomScore:
@@ -35,35 +35,37 @@ class OomScore:
         self,
         config: Config,
         log: Log,
-        place: Callable[[], int],
+        role: Callable[[], int],
         path: Path = Path("/proc/self/oom_score_adj"),
     ) -> None:
         self._config = config
         self._log = log
-        self._place = place
+        self._role = role
         self._path = path
-        self._start = 0  # the score before the first change; relative values are added to it
+        self._initial_score = (
+            0  # the score before the first change; relative values are added to it
+        )
         self._changed = False  # the current score was set by this object
         self.update()
         config.on_change(("oom-score-adj", "oom-score-adj-values"), self._apply)
 
     def update(self) -> None:
         """Set the score of the server's current role."""
-        self.set(self._place())
+        self.set(self._role())
 
-    def set(self, place: int) -> bool:
+    def set(self, role: int) -> bool:
         """Set the score at index ``place``. Log an error and return False if the system refuses."""
         mode = self._config.text("oom-score-adj")
         if mode == "no" and not self._changed:
             return True
         try:
             if not self._changed:
-                self._start = int(self._path.read_text(encoding="ascii"))
-            score = self._start
+                self._initial_score = int(self._path.read_text(encoding="ascii"))
+            score = self._initial_score
             if mode != "no":
-                value = int(self._config.values("oom-score-adj-values")[place])
+                value = int(self._config.values("oom-score-adj-values")[role])
                 score = value if mode == "absolute" else score + value
-            score = min(max(score, LOWEST), HIGHEST)
+            score = min(max(score, MIN_SCORE), MAX_SCORE)
             self._path.write_text(str(score), encoding="ascii")
         except OSError as error:
             self._log.warning(
@@ -75,5 +77,5 @@ class OomScore:
         return True
 
     def _apply(self) -> None:
-        if not self.set(self._place()):
+        if not self.set(self._role()):
             raise ConfigError("Failed to set current oom_score_adj. Check server logs.")

@@ -59,26 +59,26 @@ def detach() -> Callable[[], None]:
     """
     sys.stdout.flush()
     sys.stderr.flush()
-    waiting, telling = os.pipe()
+    read_end, write_end = os.pipe()
     if os.fork():
-        os.close(telling)
-        os._exit(0 if os.read(waiting, 1) else 1)
-    os.close(waiting)
+        os.close(write_end)
+        os._exit(0 if os.read(read_end, 1) else 1)
+    os.close(read_end)
     os.setsid()
     if os.fork():
         os._exit(0)
-    _silence(0, 1)
+    _redirect_to_null(0, 1)
 
     def release() -> None:
         sys.stderr.flush()
-        _silence(2)
-        os.write(telling, b".")
-        os.close(telling)
+        _redirect_to_null(2)
+        os.write(write_end, b".")
+        os.close(write_end)
 
     return release
 
 
-def _silence(*descriptors: int) -> None:
+def _redirect_to_null(*descriptors: int) -> None:
     null = os.open(os.devnull, os.O_RDWR)
     for descriptor in descriptors:
         os.dup2(null, descriptor)
@@ -86,7 +86,7 @@ def _silence(*descriptors: int) -> None:
         os.close(null)
 
 
-class Supervisor:
+class ServiceManager:
     """Reports the server's state to the process's supervisor.
 
     mode          the `supervised` directive: `no`, `auto`, `systemd` or `upstart`
@@ -115,11 +115,11 @@ class Supervisor:
         elif mode == "systemd":
             self._find("NOTIFY_SOCKET", mode, "systemd supervision error: NOTIFY_SOCKET not found!")
 
-    def _find(self, variable: str, kind: str, complaint: str) -> None:
+    def _find(self, variable: str, kind: str, warning: str) -> None:
         if self._environment.get(variable):
             self.kind = kind
         else:
-            self._log.warning(complaint)
+            self._log.warning(warning)
 
     def starting(self) -> None:
         """Report that the server is starting. For upstart, stop until the process is continued."""
@@ -192,7 +192,7 @@ def remove_socket(path: str, log: Log) -> None:
         Path(path).unlink()
 
 
-class Restarts:
+class Restarter:
     """Replaces the process by a new server with the same arguments (DEBUG RESTART).
 
     Must be made before the process leaves the folder in which it was started, since arguments may
@@ -255,7 +255,7 @@ class CrashReports:
         log.raw(WARNING, "=== SENTRIO BUG REPORT END ===\n")
 
 
-def greet(log: Log, configured: bool, program: str) -> None:
+def log_startup(log: Log, configured: bool, program: str) -> None:
     """Log the first lines of a server. `configured` is False if there were no arguments."""
     bits = 64 if sys.maxsize > 2**32 else 32
     log.notice("oO0OoO0OoO0Oo Sentrio is starting oO0OoO0OoO0Oo")
@@ -298,7 +298,7 @@ def warn_about_backlog(log: Log, backlog: int) -> None:
         )
 
 
-def allow_clients(wanted: int, log: Log) -> int:
+def adjust_open_files_limit(wanted: int, log: Log) -> int:
     """Raise the limit of open files for `wanted` clients. Return how many can connect.
 
     Raises TooFewFiles if not even one can.

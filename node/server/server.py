@@ -16,26 +16,26 @@ import trio
 
 from sentrio.node.config import Config, ConfigError
 from sentrio.node.engine.command import Command
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, has_periodic_work
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_periodic_work
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_SHUTDOWN
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.data_type import DataType, TypeRegistry
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import NO_REPLY, Reply
-from sentrio.node.server.handshakes import Handshakes
+from sentrio.node.server.handshakes import TlsHandshakes
 from sentrio.node.server.hub import Hub
 from sentrio.node.server.tls import Tls
 from sentrio.node.structures.collection import Limits
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
-from sentrio.node.system.network import Network, address_missing, family_missing
+from sentrio.node.system.network import Network, is_address_unavailable, is_family_unsupported
 from sentrio.node.system.timer import Timer
 
-FEW_BATCHES: Final = 10
+MAX_IDLE_BATCHES: Final = 10
 """A server with no more batches of requests than this between two ticks counts as idle."""
-ALMOST_SECONDS: Final = 0.02
+MIN_IDLE_WAIT_SECONDS: Final = 0.02
 SHUTDOWN_FAILED: Final = b"ERR Errors trying to SHUTDOWN. Check logs."
 
 
@@ -119,7 +119,7 @@ class Server:
         self.engine = Engine(config, clock, log, keyspace)
         self.hub = Hub(self.engine, network)
         self.tls = Tls(config, log, network)
-        self._handshakes: Handshakes | None = None  # once the server has listened with TLS
+        self._handshakes: TlsHandshakes | None = None  # once the server has listened with TLS
 
         # Listening.
         self.ports: list[int] = []  # the TCP port for clients, if any
@@ -148,7 +148,7 @@ class Server:
         self.shutdown_hooks: list[Callable[[ShutdownRequest], None]] = []
         self.shutdown_delays: list[ShutdownDelay] = []  # asked in order, before these hooks
         self.shutdown_postponed = False  # a shutdown is waiting for replicas
-        self.unfinished = ""  # a temporary file to delete if the process exits at once; "": none
+        self.temp_file = ""  # a temporary file to delete if the process exits at once; "": none
 
         # Periodic work.
         self._timer: Timer | None = None  # set while the server runs
@@ -228,7 +228,7 @@ class Server:
         for connection in self.hub.connections.values():
             connection.parser.bulk_limit = limits.bulk_size
         limits.keep_alive = config.integer("tcp-keepalive")
-        self.hub.poller.wait_busily(config.integer("busy-poll-us"))
+        self.hub.poller.set_busy_poll(config.integer("busy-poll-us"))
         self.engine.output_limits.limit_buffers(list(config.output_buffer_limits().values()))
 
     # Listening.
@@ -272,14 +272,14 @@ class Server:
     def _open_listeners(self) -> tuple[list[socket.socket], list[socket.socket]]:
         """Return the sockets that listen for clients without and with TLS. Raises CannotListen."""
         port = self.config.integer("port")
-        found = self.listen_everywhere(port, "tcp") if port else []
+        found = self.listen_on_port(port, "tcp") if port else []
         self.ports = [port] if found else []
         port = self.config.integer("tls-port")
         router_port = self.config.integer("router-port")
         try:
-            encrypted = self.listen_everywhere(port, "tls") if port else []
+            encrypted = self.listen_on_port(port, "tls") if port else []
             if router_port:
-                routed = self.listen_everywhere(router_port, "router")
+                routed = self.listen_on_port(router_port, "router")
                 (found if self.ports else encrypted).extend(routed)
         except CannotListen:
             for listener in found:
@@ -293,7 +293,7 @@ class Server:
     ) -> None:
         """Accept clients from all ``listeners``, some of which demand TLS."""
         if encrypted and self._handshakes is None:
-            self._handshakes = Handshakes(self.hub, self.tls)
+            self._handshakes = TlsHandshakes(self.hub, self.tls)
         for listener in listeners:
             if listener in encrypted:
                 assert self._handshakes is not None
@@ -301,9 +301,7 @@ class Server:
             else:
                 self.hub.add_listener(listener)
 
-    def listen_everywhere(
-        self, port: int, kind: str, directive: str = "bind"
-    ) -> list[socket.socket]:
+    def listen_on_port(self, port: int, kind: str, directive: str = "bind") -> list[socket.socket]:
         """Return sockets that listen on ``port`` at all addresses of a directive.
 
         ``kind`` describes them in the log. Raises CannotListen.
@@ -322,7 +320,7 @@ class Server:
                     f"Warning: Could not create server {kind.upper()} listening socket "
                     f"{host}:{port}: bind: {reason}"
                 )
-                if family_missing(error) or (optional and address_missing(error)):
+                if is_family_unsupported(error) or (optional and is_address_unavailable(error)):
                     continue
                 for listener in found:
                     listener.close()
@@ -460,7 +458,7 @@ class Server:
                         "information."
                     )
                     raise
-        self.engine.guards.add(STAGE_SHUTDOWN, _put_aside)
+        self.engine.guards.add(STAGE_SHUTDOWN, _drop_request)
         self.stop()
 
     async def _run_ticks(self) -> None:
@@ -488,7 +486,7 @@ class Server:
 
     def reconsider_idling(self) -> None:
         """Return to periodic work ``hz`` times a second if requests were many, or left work."""
-        many = self.hub.statistics.cycles - self._ticked_cycles > FEW_BATCHES
+        many = self.hub.statistics.cycles - self._ticked_cycles > MAX_IDLE_BATCHES
         if many or self.idle_time() * self.config.integer("hz") <= 1.0:
             self.end_idling()
 
@@ -498,25 +496,25 @@ class Server:
             return 0.0
         if self._handshakes is not None and not self._handshakes.idle:
             return 0.0
-        shortest = LONGEST_IDLE_TIME
+        seconds = MAX_IDLE_SECONDS
         for component in self.engine.components:
             if has_periodic_work(component):
-                shortest = min(shortest, component.idle_time())
-                if not shortest:
+                seconds = min(seconds, component.idle_time())
+                if not seconds:
                     break
-        return shortest
+        return seconds
 
     def end_idling(self) -> None:
         """Return to periodic work ``hz`` times a second, because a component has work to do."""
         if self.hub.idling:
             self.hub.idling = False
             assert self._timer is not None
-            self._timer.hasten(1.0 / self.config.integer("hz"))
+            self._timer.reschedule(1.0 / self.config.integer("hz"))
 
     def _tick(self, components: tuple[Component, ...]) -> None:
         engine = self.engine
         cycles = self.hub.statistics.cycles
-        self.quiet = cycles - self._ticked_cycles <= FEW_BATCHES
+        self.quiet = cycles - self._ticked_cycles <= MAX_IDLE_BATCHES
         self._ticked_cycles = cycles
         engine.refresh()
         now = engine.ended_ns
@@ -564,10 +562,10 @@ class Server:
 
 def until_whole_second(wall: float) -> float:
     """Return the seconds until the next whole second, or until the one after a very close one."""
-    return 1.0 - (wall + ALMOST_SECONDS) % 1.0 + ALMOST_SECONDS
+    return 1.0 - (wall + MIN_IDLE_WAIT_SECONDS) % 1.0 + MIN_IDLE_WAIT_SECONDS
 
 
-def _put_aside(session: Session, command: Command, argv: list[bytes]) -> Reply:
+def _drop_request(session: Session, command: Command, argv: list[bytes]) -> Reply:
     return NO_REPLY
 
 
@@ -580,28 +578,28 @@ async def watch_signals(
     """
     # Keep running when the terminal is closed.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    asked = False
+    is_requested = False
     log = server.log
 
     def receive(number: int, frame: FrameType | None) -> None:
         # A signal handler also runs while the server is blocked, by the last snapshot for example.
-        nonlocal asked
-        if asked and number == signal.SIGINT:
+        nonlocal is_requested
+        if is_requested and number == signal.SIGINT:
             log.warning("You insist... exiting now.")
-            if server.unfinished:
+            if server.temp_file:
                 with contextlib.suppress(OSError):
-                    server.files.remove(server.unfinished)
+                    server.files.remove(server.temp_file)
             os._exit(1)
-        asked = True
+        is_requested = True
         if server.loading:
             log.warning("Received shutdown signal during loading, scheduling shutdown.")
         else:
             log.warning(f"Received {signal.Signals(number).name} scheduling shutdown...")
-        assert callable(pass_on)
-        pass_on(number, frame)
+        assert callable(trio_handler)
+        trio_handler(number, frame)
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        pass_on = signal.getsignal(signal.SIGINT)
+        trio_handler = signal.getsignal(signal.SIGINT)
         signal.signal(signal.SIGTERM, receive)
         signal.signal(signal.SIGINT, receive)
         task_status.started()
@@ -611,7 +609,7 @@ async def watch_signals(
             try:
                 await shut_down_when_possible(server, request)
             except ShutdownRefused:
-                asked = False
+                is_requested = False
                 log.warning(
                     f"{name} received but errors trying to shut down the server, check the logs "
                     "for more information"

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 NAME: Final = "sentrio"
 # The least length of a command line, in bytes, that a title can replace.
-ROOM: Final = 64
+MIN_COMMAND_LINE_BYTES: Final = 64
 
 
 class Title:
@@ -78,6 +78,6 @@ def _set_title(title: str) -> None:
 
 def _has_room() -> bool:
     try:
-        return len(Path("/proc/self/cmdline").read_bytes()) >= ROOM
+        return len(Path("/proc/self/cmdline").read_bytes()) >= MIN_COMMAND_LINE_BYTES
     except OSError:
         return False

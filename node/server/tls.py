@@ -45,7 +45,7 @@ class Tls:
         self._config = config
         self._log = log
         config.on_change(DIRECTIVES, self._reload)
-        config.on_change("tls-auth-clients", self._choose_clients)
+        config.on_change("tls-auth-clients", self._apply_client_auth)
 
     @property
     def wanted(self) -> bool:
@@ -80,17 +80,17 @@ class Tls:
         """
         try:
             contexts = self._make()
-        except tls.TlsFault as fault:
-            self._log.warning(str(fault))
+        except tls.TlsConfigError as error:
+            self._log.warning(str(error))
             raise ConfigError(REFUSAL) from None
         self.clients, self.nodes, self.servers = contexts
-        self._choose_clients()
+        self._apply_client_auth()
 
     def admit(self, session: Session, wire: TlsWire) -> None:
         """Note that a client has completed its handshake."""
         session.socket.is_tls = True
         if self._config.text("tls-auth-clients-user") == "CN":
-            name = wire.name_client()
+            name = wire.peer_common_name()
             if name:
                 for notify in self.on_name:
                     notify(session, name.encode())
@@ -103,7 +103,7 @@ class Tls:
         config = self._config
         for name in ("tls-cert-file", "tls-key-file"):
             if not config.text(name):
-                raise tls.TlsFault(f"No {name} configured!")
+                raise tls.TlsConfigError(f"No {name} configured!")
         authority = (config.text("tls-ca-cert-file"), config.text("tls-ca-cert-dir"))
         needs_authority = (
             config.text("tls-auth-clients") != "no"
@@ -111,7 +111,7 @@ class Tls:
             or config.boolean("tls-replication")
         )
         if needs_authority and not any(authority):
-            raise tls.TlsFault(
+            raise tls.TlsConfigError(
                 "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-cluster, "
                 "tls-replication or tls-auth-clients are enabled!"
             )
@@ -135,13 +135,13 @@ class Tls:
             )
             if is_server:
                 try:
-                    tls.keep_sessions(
+                    tls.configure_session_cache(
                         context,
                         config.boolean("tls-session-caching"),
                         config.integer("tls-session-cache-size"),
                         config.integer("tls-session-cache-timeout"),
                     )
-                except tls.TlsFault:
+                except tls.TlsConfigError:
                     # Some builds of Python hide OpenSSL. Its own limits will do, unless others were
                     # asked for.
                     for directive in config.directives():
@@ -159,7 +159,7 @@ class Tls:
         names = (f"{prefix}-cert-file", f"{prefix}-key-file", f"{prefix}-key-file-pass")
         return tls.Certificate(*map(config.text, names))
 
-    def _choose_clients(self) -> None:
+    def _apply_client_auth(self) -> None:
         """Apply `tls-auth-clients` to all connections from now on."""
         if self.clients is not None:
             modes = {"no": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "yes": ssl.CERT_REQUIRED}

@@ -81,7 +81,7 @@ CLASSES: Final = {
 }
 ALL_CLASSES: Final = "g$lshzxetd"
 
-Listeners = dict[Session, None]
+Subscribers = dict[Session, None]
 
 
 def parse_event_classes(letters: str) -> int:
@@ -95,12 +95,12 @@ def parse_event_classes(letters: str) -> int:
 class Pattern:
     """A pattern that clients are subscribed to."""
 
-    __slots__ = ("text", "matches", "listeners")
+    __slots__ = ("text", "matches", "subscribers")
 
     def __init__(self, text: bytes) -> None:
         self.text = text
         self.matches: Callable[[bytes], bool] = glob.compile(text)
-        self.listeners: Listeners = {}
+        self.subscribers: Subscribers = {}
 
 
 class EventPublisher(KeyspaceObserver):
@@ -126,9 +126,9 @@ class PubSub(Component):
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         # Only channels and patterns with subscribers are kept here.
-        self.channels: dict[bytes, Listeners] = {}
+        self.channels: dict[bytes, Subscribers] = {}
         self.patterns: dict[bytes, Pattern] = {}
-        self.shard_channels: dict[bytes, Listeners] = {}
+        self.shard_channels: dict[bytes, Subscribers] = {}
         self._config = server.config
         # Called with a shard channel, a message and how many clients get it.
         self.on_shard_message: list[Callable[[bytes, bytes, int], None]] = []
@@ -168,39 +168,39 @@ class PubSub(Component):
         matching pattern.
         """
         count = 0
-        listeners = self.channels.get(channel)
-        if listeners is not None:
-            count = len(listeners)
-            send_all(listeners, b"3\r\n$7\r\nmessage\r\n", [channel, message])
+        subscribers = self.channels.get(channel)
+        if subscribers is not None:
+            count = len(subscribers)
+            send_all(subscribers, b"3\r\n$7\r\nmessage\r\n", [channel, message])
         if self.patterns:
             for pattern in self.patterns.values():
                 if pattern.matches(channel):
-                    count += len(pattern.listeners)
+                    count += len(pattern.subscribers)
                     send_all(
-                        pattern.listeners,
+                        pattern.subscribers,
                         b"4\r\n$8\r\npmessage\r\n",
                         [pattern.text, channel, message],
                     )
         return count
 
-    def publish_to_each(self, channel: bytes, tell: Callable[[Session], bytes]) -> None:
+    def publish_to_each(self, channel: bytes, make_message: Callable[[Session], bytes]) -> None:
         """Send to each subscriber of ``channel`` the message that ``tell`` returns for it."""
         for session in self.channels.get(channel, ()):
-            send_all({session: None}, b"3\r\n$7\r\nmessage\r\n", [channel, tell(session)])
+            send_all({session: None}, b"3\r\n$7\r\nmessage\r\n", [channel, make_message(session)])
         for pattern in self.patterns.values():
-            for session in pattern.listeners if pattern.matches(channel) else ():
-                texts = [pattern.text, channel, tell(session)]
+            for session in pattern.subscribers if pattern.matches(channel) else ():
+                texts = [pattern.text, channel, make_message(session)]
                 send_all({session: None}, b"4\r\n$8\r\npmessage\r\n", texts)
 
     def publish_shard(self, channel: bytes, message: bytes) -> int:
         """Send ``message`` to the subscribers of a shard channel. Return their number."""
-        listeners = self.shard_channels.get(channel)
-        if listeners is None:
+        subscribers = self.shard_channels.get(channel)
+        if subscribers is None:
             return 0
-        send_all(listeners, b"3\r\n$8\r\nsmessage\r\n", [channel, message])
+        send_all(subscribers, b"3\r\n$8\r\nsmessage\r\n", [channel, message])
         for notify in self.on_shard_message:
-            notify(channel, message, len(listeners))
-        return len(listeners)
+            notify(channel, message, len(subscribers))
+        return len(subscribers)
 
     def _propagate(self, argv: list[bytes]) -> None:
         """Pass a PUBLISH or SPUBLISH on to the replicas, or to the other nodes of a cluster."""
@@ -232,7 +232,7 @@ class PubSub(Component):
             pattern = self.patterns.get(text)
             if pattern is None:
                 pattern = self.patterns[text] = Pattern(text)
-            pattern.listeners[session] = None
+            pattern.subscribers[session] = None
             begin_subscription(session, text)
 
     def unsubscribe_pattern(self, session: Session, text: bytes) -> None:
@@ -240,8 +240,8 @@ class PubSub(Component):
         if text in session.subscriptions.patterns:
             del session.subscriptions.patterns[text]
             pattern = self.patterns[text]
-            del pattern.listeners[session]
-            if not pattern.listeners:
+            del pattern.subscribers[session]
+            if not pattern.subscribers:
                 del self.patterns[text]
             end_subscription(session, text)
 
@@ -462,7 +462,7 @@ class PubSub(Component):
         summary="Returns the number of subscribers of channels.",
         syntax="[channel [channel ...]]",
     )
-    def count_listeners(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def count_subscribers(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return names and numbers alternately."""
         return _count(self.channels, argv)
 
@@ -505,7 +505,7 @@ class PubSub(Component):
         summary="Returns the number of subscribers of shard channels.",
         syntax="[shardchannel [shardchannel ...]]",
     )
-    def count_shard_listeners(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def count_shard_subscribers(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return names and numbers alternately."""
         return _count(self.shard_channels, argv)
 
@@ -522,7 +522,7 @@ class PubSub(Component):
         return [Status(line.encode()) for line in HELP]
 
 
-def send_all(listeners: Listeners, head: bytes, texts: list[bytes]) -> None:
+def send_all(subscribers: Subscribers, head: bytes, texts: list[bytes]) -> None:
     """Send an array (RESP2) or a push (RESP3) to all subscribers in ``listeners``.
 
     ``head`` is the message's encoding after its first byte, up to where the bulk strings ``texts``
@@ -531,7 +531,7 @@ def send_all(listeners: Listeners, head: bytes, texts: list[bytes]) -> None:
     body = head + b"".join([b"$%d\r\n%b\r\n" % (len(text), text) for text in texts])
     array = b"*" + body
     push = b""
-    for session in listeners:
+    for session in subscribers:
         if session.protocol == 2:
             session.send(array)
         else:
@@ -568,14 +568,14 @@ def end_subscription(session: Session, name: bytes) -> None:
         session.set_gate(GATE_SUBSCRIBED, False)
 
 
-def _remove(channels: dict[bytes, Listeners], channel: bytes, session: Session) -> None:
-    listeners = channels[channel]
-    del listeners[session]
-    if not listeners:
+def _remove(channels: dict[bytes, Subscribers], channel: bytes, session: Session) -> None:
+    subscribers = channels[channel]
+    del subscribers[session]
+    if not subscribers:
         del channels[channel]
 
 
-def _list(channels: dict[bytes, Listeners], argv: list[bytes]) -> Reply:
+def _list(channels: dict[bytes, Subscribers], argv: list[bytes]) -> Reply:
     if len(argv) > 3:
         raise subcommand_error(argv)
     if len(argv) == 2:
@@ -584,7 +584,7 @@ def _list(channels: dict[bytes, Listeners], argv: list[bytes]) -> Reply:
     return [channel for channel in channels if matches(channel)]
 
 
-def _count(channels: dict[bytes, Listeners], argv: list[bytes]) -> Reply:
+def _count(channels: dict[bytes, Subscribers], argv: list[bytes]) -> Reply:
     counts: list[Reply] = []
     for channel in argv[2:]:
         counts += (channel, len(channels.get(channel, ())))

@@ -15,7 +15,7 @@ from sentrio.node.engine.command import SKIP_MONITOR, Group, key
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import OVERSIZED, reply_size
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_RESTRICTED, Session
-from sentrio.node.engine.transaction import Queued, Transaction
+from sentrio.node.engine.transaction import QueuedCommand, Transaction
 from sentrio.node.protocol.resp import NULL_ARRAY, OK, Encoded, Error, Reply, ReplyError, encode
 
 if TYPE_CHECKING:
@@ -137,14 +137,14 @@ class Transactions(Component):
             return self.engine.suspension.run(ctx, argv, lambda: self._run_scripts(ctx, queue))
         return self._run(ctx, queue)
 
-    def _run(self, ctx: Session, queue: list[Queued]) -> Reply:
+    def _run(self, ctx: Session, queue: list[QueuedCommand]) -> Reply:
         """Execute queued commands as a unit, and return the list of their replies.
 
         If these exceed the client's limit, the remaining commands run, but nothing more is kept.
         """
         engine = self.engine
         keyspace = engine.keyspace
-        untouching = ctx.gate & GATE_NO_TOUCH
+        no_touch = ctx.gate & GATE_NO_TOUCH
         running = ctx.running
         began = engine.ended_ns
         replies: list[Reply] = []
@@ -155,7 +155,7 @@ class Transactions(Component):
         engine.propagation.begin_unit()
         try:
             for queued in queue:
-                if untouching:
+                if no_touch:
                     keyspace.touching = queued.command.name == b"touch"
                 if ctx.gate & GATE_RESTRICTED:
                     reply = self._check(ctx, queued)
@@ -180,7 +180,7 @@ class Transactions(Component):
         engine.ended_ns = began
         return OVERSIZED if 0 < limit <= size else replies
 
-    def _check(self, ctx: Session, queued: Queued) -> Error | None:
+    def _check(self, ctx: Session, queued: QueuedCommand) -> Error | None:
         """Return an error if the user's rights have changed since the command was queued."""
         engine = self.engine
         denial = engine.users.check(ctx, queued.command, queued.argv, b"multi")
@@ -191,7 +191,7 @@ class Transactions(Component):
         engine.statistics.count_error(text)
         return Error(text)
 
-    def _run_scripts(self, ctx: Session, queue: list[Queued]) -> Reply:
+    def _run_scripts(self, ctx: Session, queue: list[QueuedCommand]) -> Reply:
         """Do the same for commands that may be suspended."""
         replies = self._run(ctx, queue)
         # If they were, the engine does not see all replies together.

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 SHIFT_VARIABLE: Final = "SENTRIO_CLOCK_SHIFT"
 """The environment variable that names the file of a ShiftedClock."""
-LOOK_INTERVAL: Final = 20_000_000
+SHIFT_READ_INTERVAL_NS: Final = 20_000_000
 """Nanoseconds between two reads of that file."""
 
 
@@ -62,13 +62,13 @@ class ShiftedClock:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._shift = 0.0
-        self._look_at = 0
+        self._next_read_ns = 0
 
     def wall(self) -> float:
         """Return the shifted time, in seconds since the Unix epoch."""
         now = time.monotonic_ns()
-        if now >= self._look_at:
-            self._look_at = now + LOOK_INTERVAL
+        if now >= self._next_read_ns:
+            self._next_read_ns = now + SHIFT_READ_INTERVAL_NS
             try:
                 self._shift = float(self._path.read_text())
             except (OSError, ValueError):

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from typing import Final
 
 # The collector examines new container objects when so many have been created and not freed.
-YOUNG_OBJECTS: Final = 250
+YOUNG_THRESHOLD: Final = 250
 NEVER: Final = 1_000_000_000
-MANY_OBJECTS: Final = 100_000  # more than all imports of a command create
+CLI_THRESHOLD: Final = 100_000  # more than all imports of a command create
 
 
 def tune_collector() -> None:
@@ -23,7 +23,7 @@ def tune_collector() -> None:
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(YOUNG_OBJECTS, NEVER, NEVER)
+    gc.set_threshold(YOUNG_THRESHOLD, NEVER, NEVER)
 
 
 def relax_collector() -> None:
@@ -32,12 +32,12 @@ def relax_collector() -> None:
     Its imports create many objects, and hardly any garbage. A third of its processor time would go
     into the search for some, also at the end of the process.
     """
-    gc.set_threshold(MANY_OBJECTS)
+    gc.set_threshold(CLI_THRESHOLD)
     atexit.register(gc.freeze)
 
 
 @contextmanager
-def collector_at_rest() -> Iterator[None]:
+def collector_paused() -> Iterator[None]:
     """Exempt the objects created in this context, nearly all of them data, from collection.
 
     Does nothing unless :func:`tune_collector` has been called.

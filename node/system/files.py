@@ -91,11 +91,11 @@ class Files:
         """Write at least one byte of ``data``. Return the number of bytes written."""
         return os.write(descriptor, data)
 
-    def overwrite(self, descriptor: int, data: bytes, place: int) -> None:
+    def overwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         """Write all of ``data`` at the offset ``place``, over the existing content."""
         while data:
-            done = os.pwrite(descriptor, data, place)
-            place += done
+            done = os.pwrite(descriptor, data, offset)
+            offset += done
             data = data[done:]
 
     def truncate(self, descriptor: int, size: int) -> None:
@@ -121,7 +121,7 @@ class Files:
         """Close the descriptor."""
         os.close(descriptor)
 
-    async def run_aside(self, work: Callable[[int], None], argument: int, /) -> None:
+    async def run_in_thread(self, work: Callable[[int], None], argument: int, /) -> None:
         """Run a slow operation, such as ``fdatasync``, in a thread, while other tasks run.
 
         Cancellation takes effect only when the operation has finished.
@@ -208,32 +208,32 @@ class Files:
 SYSTEM_FILES: Final = Files()
 
 FULL_VARIABLE: Final = "SENTRIO_DISK_FULL"
-"""The environment variable that names the file of `ScarceFiles`."""
+"""The environment variable that names the file of `DiskFullFiles`."""
 
 
-class ScarceFiles(Files):
+class DiskFullFiles(Files):
     """The machine's files, on a disk that is full while another file exists.
 
     Tests use it, since only Linux can limit a running process. Unlike with a limit, the log is
     written.
     """
 
-    __slots__ = ("_sign",)
+    __slots__ = ("_marker",)
 
-    def __init__(self, sign: Path) -> None:
-        self._sign = sign
+    def __init__(self, marker: Path) -> None:
+        self._marker = marker
 
     def write(self, descriptor: int, data: bytes | memoryview) -> int:
         self._check_space(descriptor)
         return super().write(descriptor, data)
 
-    def overwrite(self, descriptor: int, data: bytes, place: int) -> None:
+    def overwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         self._check_space(descriptor)
-        super().overwrite(descriptor, data, place)
+        super().overwrite(descriptor, data, offset)
 
     def is_full(self, descriptor: int) -> bool:
         """Return whether nothing can be written now. Pipes are never full."""
-        return self._sign.exists() and stat.S_ISREG(os.fstat(descriptor).st_mode)
+        return self._marker.exists() and stat.S_ISREG(os.fstat(descriptor).st_mode)
 
     def _check_space(self, descriptor: int) -> None:
         if self.is_full(descriptor):
@@ -243,7 +243,7 @@ class ScarceFiles(Files):
 def choose_files(environment: Mapping[str, str]) -> Files:
     """Return the file system for a process with this environment."""
     name = environment.get(FULL_VARIABLE)
-    return ScarceFiles(Path(name).absolute()) if name else SYSTEM_FILES
+    return DiskFullFiles(Path(name).absolute()) if name else SYSTEM_FILES
 
 
 _REMEDIES: Final = {
@@ -264,20 +264,20 @@ def explain(error: OSError) -> str:
     return f"{reason}; {remedy}" if remedy else reason
 
 
-class Sink:
+class FileWriter:
     """Writes a file sequentially, and flushes it to disk after every ``portion`` bytes.
 
     Flushing in portions spreads the disk's work, instead of one long flush at the end. If
     ``portion`` is 0, only :meth:`finish` flushes. Methods raise OSError, except :meth:`abandon`.
     """
 
-    __slots__ = ("size", "_files", "_descriptor", "_portion", "_unsynced")
+    __slots__ = ("size", "_files", "_descriptor", "_sync_bytes", "_unsynced")
 
-    def __init__(self, files: Files, path: str, portion: int = 0) -> None:
+    def __init__(self, files: Files, path: str, sync_bytes: int = 0) -> None:
         self.size = 0
         self._files = files
         self._descriptor = files.create(path)
-        self._portion = portion
+        self._sync_bytes = sync_bytes
         self._unsynced = 0
 
     def write(self, data: bytes) -> None:
@@ -285,7 +285,7 @@ class Sink:
         self._files.write_all(self._descriptor, data)
         self.size += len(data)
         self._unsynced += len(data)
-        if self._portion and self._unsynced >= self._portion:
+        if self._sync_bytes and self._unsynced >= self._sync_bytes:
             self._files.fdatasync(self._descriptor)
             self._unsynced = 0
 

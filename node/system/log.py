@@ -143,14 +143,14 @@ class Log:
             return -1
 
     def _append(self, text: str) -> None:
-        octets = text.encode("utf-8", "surrogateescape")
+        data = text.encode("utf-8", "surrogateescape")
         try:
             if not self.path:
-                _write_all(self._descriptor, octets)
+                _write_all(self._descriptor, data)
                 return
             descriptor = _open(self.path)
             try:
-                _write_all(descriptor, octets)
+                _write_all(descriptor, data)
             finally:
                 os.close(descriptor)
         except OSError:
@@ -163,7 +163,7 @@ class Log:
             syslog.syslog(priorities[level], text.replace("\0", "\\0"))
 
 
-def say_once(write: Callable[[str], None]) -> Callable[[str], None]:
+def once_per_text(write: Callable[[str], None]) -> Callable[[str], None]:
     """Return a function that passes each text to `write`, but the same text only once."""
     written: set[str] = set()
 
@@ -179,7 +179,7 @@ def _open(path: str) -> int:
     return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
 
 
-def _write_all(descriptor: int, octets: bytes) -> None:
-    rest = memoryview(octets)
+def _write_all(descriptor: int, data: bytes) -> None:
+    rest = memoryview(data)
     while rest:
         rest = rest[os.write(descriptor, rest) :]

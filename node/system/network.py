@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 # The timeout of a connection attempt that will be repeated. The kernel resends a lost SYN after one
 # second, then at growing intervals. A new attempt reaches a server that is back sooner.
-CONNECT_SECONDS: Final = 2.0
+CONNECT_TIMEOUT_SECONDS: Final = 2.0
 # A socket option of Linux 6.15, which Python has no name for: the longest time, in milliseconds,
 # before lost data is sent again. The least value is 1000.
 TCP_RTO_MAX_MS: Final = 44
-SHORTEST_RTO_MAX: Final = 1_000
+MIN_RTO_LIMIT_MS: Final = 1_000
 # How long Linux resends data by default before it closes a connection.
 LIFETIME_MS: Final = 15 * 60 * 1_000
 
@@ -38,7 +38,7 @@ class Connector(Protocol):
     """The part of a network that connects to other servers."""
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
         """Connect to a TCP server, from the local address ``source`` if one is given.
 
@@ -124,7 +124,7 @@ class SystemNetwork:
                     flags=socket.AI_PASSIVE,
                 )
             except ValueError:
-                raise name_unknown() from None
+                raise unknown_host_error() from None
             infos = [(family, address) for family, _, _, _, address in found]  # type: ignore[misc]
         listeners: list[socket.socket] = []
         for family, address in infos:
@@ -163,12 +163,12 @@ class SystemNetwork:
         return listener
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
-        failure: OSError = name_unknown()
+        failure: OSError = unknown_host_error()
         for address in await find_addresses(host):
             try:
-                with trio.fail_after(patience):
+                with trio.fail_after(timeout_seconds):
                     return await trio.open_tcp_stream(
                         address.encode(),  # for the same reason as in `listen`
                         port,
@@ -195,7 +195,7 @@ class SystemNetwork:
         try:
             return socket.create_connection((host, port), timeout)
         except ValueError:
-            raise name_unknown() from None
+            raise unknown_host_error() from None
 
     def wrap_listener(self, listener: socket.socket) -> trio.abc.Listener[Any]:
         return trio.SocketListener(trio.socket.from_stdlib_socket(listener))
@@ -241,16 +241,16 @@ class SecureConnector:
         self._name = name
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
         """Connect and shake hands, each within ``patience``. Raises OSError."""
         context = self._get_context()
-        stream = await self._network.connect(host, port, source, patience)
+        stream = await self._network.connect(host, port, source, timeout_seconds)
         if context is None:
             return stream
         assert isinstance(stream, trio.SocketStream)
         try:
-            with trio.fail_after(patience):
+            with trio.fail_after(timeout_seconds):
                 return await encrypt(stream, context, name=self._name)
         except trio.TooSlowError:
             raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT)) from None
@@ -292,7 +292,7 @@ def find_writer(stream: trio.abc.Stream) -> Callable[[bytes], int]:
     return write
 
 
-def name_unknown() -> OSError:
+def unknown_host_error() -> OSError:
     """Return the resolver's error for an unknown name.
 
     For a text that cannot be a name (empty labels, NUL), Python raises ValueError instead. Such
@@ -323,7 +323,7 @@ async def find_addresses(host: str) -> list[str]:
     try:
         found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except ValueError:
-        raise name_unknown() from None
+        raise unknown_host_error() from None
     return [str(address[0]) for *_, address in found]
 
 
@@ -345,7 +345,7 @@ async def receive_when_ready(stream: trio.abc.Stream, size: int) -> bytes:
             raise trio.BrokenResourceError("the connection is broken") from error
 
 
-def resume_soon(sock: socket.socket) -> None:
+def limit_retransmit_interval(sock: socket.socket) -> None:
     """Limit the retransmission interval of a TCP connection to one second.
 
     By default the interval doubles with every retransmission. After an outage, both ends would wait
@@ -353,7 +353,7 @@ def resume_soon(sock: socket.socket) -> None:
     """
     if sys.platform == "linux":
         with contextlib.suppress(OSError):
-            sock.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, SHORTEST_RTO_MAX)
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, MIN_RTO_LIMIT_MS)
             # Linux also limits the number of retransmissions. At one a second, that would be
             # reached after 15 seconds, so set the lifetime explicitly.
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, LIFETIME_MS)
@@ -366,12 +366,12 @@ def describe_failure(error: OSError) -> str:
     return os.strerror(error.errno)
 
 
-def address_missing(error: OSError) -> bool:
+def is_address_unavailable(error: OSError) -> bool:
     """Return whether the address is not local, which is allowed for one with the prefix ``-``."""
     return not isinstance(error, socket.gaierror) and error.errno == errno.EADDRNOTAVAIL
 
 
-def family_missing(error: OSError) -> bool:
+def is_family_unsupported(error: OSError) -> bool:
     """Return whether the machine does not support the address family, such as IPv6.
 
     That is allowed for any address.

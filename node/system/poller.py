@@ -37,7 +37,7 @@ class Poller(Protocol):
         """
         ...
 
-    def wait_busily(self, microseconds: int) -> None:
+    def set_busy_poll(self, microseconds: int) -> None:
         """Let :meth:`poll` try for so long before it sleeps, while sockets are ready that soon.
 
         Sleeping and waking take longer than a fast client. If the caller works more than it waits,
@@ -63,7 +63,7 @@ if sys.platform == "linux":
             self.close: Callable[[], None] = epoll.close
             self.poll: Callable[[int], list[tuple[int, int]]] = partial(_poll, epoll)
 
-        def wait_busily(self, microseconds: int) -> None:
+        def set_busy_poll(self, microseconds: int) -> None:
             """Do nothing, because Python's own calls take too long."""
 
     def _poll(epoll: select.epoll, timeout: int) -> list[tuple[int, int]]:
@@ -81,7 +81,7 @@ if sys.platform == "linux":
                 self._fast = Epoll(self.fileno())
                 self.poll = self._fast.poll
 
-            def wait_busily(self, microseconds: int) -> None:
+            def set_busy_poll(self, microseconds: int) -> None:
                 self._fast.busy_ns = microseconds * 1000
 
         open_poller = _FastEpoll
@@ -128,7 +128,7 @@ else:
                 ready[event.ident] = ready.get(event.ident, 0) | bit
             return list(ready.items())
 
-        def wait_busily(self, microseconds: int) -> None:
+        def set_busy_poll(self, microseconds: int) -> None:
             """Do nothing: this has not been measured where kqueue is used."""
 
         def close(self) -> None:

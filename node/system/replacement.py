@@ -118,22 +118,22 @@ class Replacement:
     :meth:`install` and :meth:`sync_folder` raise OSError.
     """
 
-    __slots__ = ("descriptor", "_aside", "_content", "_files", "_obstacle", "_path")
+    __slots__ = ("descriptor", "_temp_path", "_content", "_files", "_rename_error", "_path")
 
     def __init__(self, path: str, content: bytes, files: Files, mode: int = 0o644) -> None:
         self.descriptor = -1
         self._content = content
         self._files = files
         self._path = files.resolve(path)
-        self._aside = f"{self._path}.tmp-{os.getpid()}-{os.urandom(4).hex()}"
-        self._obstacle: OSError | None = None
+        self._temp_path = f"{self._path}.tmp-{os.getpid()}-{os.urandom(4).hex()}"
+        self._rename_error: OSError | None = None
         try:
-            self.descriptor = files.create_new(self._aside, mode)
+            self.descriptor = files.create_new(self._temp_path, mode)
             files.inherit(self.descriptor, self._path)
             files.write_all(self.descriptor, content)
             files.fsync(self.descriptor)
         except OSError as error:
-            self._obstacle = error
+            self._rename_error = error
             self.close()
         except BaseException:
             self.close()
@@ -141,31 +141,31 @@ class Replacement:
 
     def install(self, warn: Callable[[str], None] | None = None) -> bool:
         """Replace the file's content. Return True if by a rename, False if in place."""
-        if self._obstacle is None:
+        if self._rename_error is None:
             try:
-                self._files.rename(self._aside, self._path)
+                self._files.rename(self._temp_path, self._path)
             except OSError as error:
-                self._obstacle = error
+                self._rename_error = error
                 self.close()
             else:
-                self._aside = ""
+                self._temp_path = ""
                 return True
         try:
             _write_in_place(self._path, self._content, self._files)
         except FileNotFoundError:
-            raise self._obstacle from None
+            raise self._rename_error from None
         if warn is not None:
             warn(
-                f"{self._path} cannot be replaced by a new file ({explain(self._obstacle)}). It is "
-                "written in place instead, which takes longer."
+                f"{self._path} cannot be replaced by a new file ({explain(self._rename_error)}). "
+                "It is written in place instead, which takes longer."
             )
         return False
 
     def sync_folder(self) -> None:
         """Flush the file's name and length to disk, also if a later replacement has set them."""
-        if self._obstacle is None:
+        if self._rename_error is None:
             self._files.sync_folder(os.path.dirname(self._path))  # noqa: PTH120
-        if self._aside:
+        if self._temp_path:
             # The file may have been written in place, and its new length may not be on disk yet.
             descriptor = self._files.open(self._path)
             try:
@@ -177,9 +177,9 @@ class Replacement:
         """Close the descriptor, and delete the temporary file unless it was installed."""
         if self.descriptor < 0:
             return
-        if self._aside:
+        if self._temp_path:
             with contextlib.suppress(OSError):
-                self._files.remove(self._aside)
+                self._files.remove(self._temp_path)
         with contextlib.suppress(OSError):
             self._files.close(self.descriptor)
         self.descriptor = -1

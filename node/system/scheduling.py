@@ -55,30 +55,30 @@ class Scheduling:
     Threads and child processes inherit the policy that is set when they start, and keep it. A
     policy that the operator has chosen (chrt) is not changed.
 
-    gives_way   True while the policy is ``SCHED_BATCH``, set by this object
+    has_batch_policy   True while the policy is ``SCHED_BATCH``, set by this object
     """
 
-    __slots__ = ("gives_way", "_possible", "_slice_ns")
+    __slots__ = ("has_batch_policy", "_is_permitted", "_slice_ns")
 
     def __init__(self) -> None:
-        self.gives_way = False
-        self._possible = True
+        self.has_batch_policy = False
+        self._is_permitted = True
         self._slice_ns = 0  # the length of time slices under the ordinary policy
 
-    def give_way(self, on: bool) -> None:
+    def set_batch_policy(self, on: bool) -> None:
         """Switch to ``SCHED_BATCH``, or back to the ordinary policy, if permitted."""
-        if on == self.gives_way or not self._possible:
+        if on == self.has_batch_policy or not self._is_permitted:
             return
         before, after = (_ORDINARY, _BATCH) if on else (_BATCH, _ORDINARY)
         now = _read()
         if now is None or now.policy != before:
-            self._possible = False
+            self._is_permitted = False
         else:
             # A process that gives way has slices of the system's length.
             slice_ns = 0 if on else self._slice_ns
-            self._possible = _write(now._replace(policy=after, slice_ns=slice_ns))
+            self._is_permitted = _write(now._replace(policy=after, slice_ns=slice_ns))
             self._slice_ns = now.slice_ns
-        self.gives_way = on and self._possible
+        self.has_batch_policy = on and self._is_permitted
 
 
 def take_short_slices() -> None:
@@ -92,10 +92,10 @@ def _read() -> _Attributes | None:
     """Return the calling thread's attributes, or None if the system does not tell."""
     if _LIBC is None:
         return None
-    told = ctypes.create_string_buffer(_FORMAT.size)
-    if _LIBC.syscall(_GET, 0, told, _FORMAT.size, 0):
+    buffer = ctypes.create_string_buffer(_FORMAT.size)
+    if _LIBC.syscall(_GET, 0, buffer, _FORMAT.size, 0):
         return None
-    return _Attributes(*_FORMAT.unpack(told.raw))
+    return _Attributes(*_FORMAT.unpack(buffer.raw))
 
 
 def _write(attributes: _Attributes) -> bool:

@@ -25,7 +25,7 @@ class Timer(Protocol):
         """
         ...
 
-    def hasten(self, seconds: float) -> None:
+    def reschedule(self, seconds: float) -> None:
         """End the current wait ``seconds`` from now, which must be earlier than it would end."""
         ...
 
@@ -43,7 +43,7 @@ class TrioTimer:
         with self._scope:
             await trio.sleep_forever()
 
-    def hasten(self, seconds: float) -> None:
+    def reschedule(self, seconds: float) -> None:
         self._scope.deadline = trio.current_time() + seconds
 
     def close(self) -> None:
@@ -74,7 +74,7 @@ if sys.platform == "linux":
 
         async def wait(self, seconds: float) -> None:
             if seconds != self._seconds:
-                self.hasten(seconds)
+                self.reschedule(seconds)
             while True:
                 await trio.lowlevel.wait_readable(self._descriptor)
                 try:
@@ -84,7 +84,7 @@ if sys.platform == "linux":
                     continue
                 return
 
-        def hasten(self, seconds: float) -> None:
+        def reschedule(self, seconds: float) -> None:
             self._seconds = seconds
             whole, rest = divmod(int(seconds * 1e9), 1_000_000_000)
             setting = _Setting(whole, rest, whole, rest)

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from sentrio.node.system.tls_wire import TlsWire, describe_fault
+from sentrio.node.system.tls_wire import TlsWire, describe_tls_error
 from sentrio.node.system.wire import DescriptorWire
 
 PROTOCOLS: Final = {
@@ -38,7 +38,7 @@ CACHE_OFF: Final = 0
 CACHE_SERVER: Final = 2
 
 
-class TlsFault(Exception):
+class TlsConfigError(Exception):
     """The configuration of TLS cannot be used. The text is Redis's log line."""
 
 
@@ -67,7 +67,7 @@ def make_context(
     authority_folder: str,
     algorithms: Algorithms,
 ) -> ssl.SSLContext:
-    """Return a context that requires the other side's certificate. Raises TlsFault.
+    """Return a context that requires the other side's certificate. Raises TlsConfigError.
 
     Without authorities, none is trusted.
     """
@@ -80,18 +80,18 @@ def make_context(
         try:
             context.load_verify_locations(authority_file or None, authority_folder or None)
         except OSError as error:
-            raise TlsFault(
-                f"Failed to configure CA certificate(s) file/directory: {describe_fault(error)}"
+            raise TlsConfigError(
+                f"Failed to configure CA certificate(s) file/directory: {describe_tls_error(error)}"
             ) from None
     context.verify_mode = ssl.CERT_REQUIRED
     try:
         context.set_ciphers(algorithms.ciphers or "DEFAULT")
     except ssl.SSLError:
-        raise TlsFault(f"Failed to configure ciphers: {algorithms.ciphers}") from None
+        raise TlsConfigError(f"Failed to configure ciphers: {algorithms.ciphers}") from None
     if algorithms.suites:
         library = _Library(context)
         if not library.call("SSL_CTX_set_ciphersuites", algorithms.suites.encode()):
-            raise TlsFault(f"Failed to configure ciphersuites: {algorithms.suites}")
+            raise TlsConfigError(f"Failed to configure ciphersuites: {algorithms.suites}")
     if algorithms.prefer_ours:
         context.options |= ssl.OP_CIPHER_SERVER_PREFERENCE
     else:
@@ -102,7 +102,7 @@ def make_context(
 def _allow(context: ssl.SSLContext, text: str) -> None:
     wanted = text.lower().split()
     if not wanted or not set(wanted) <= set(PROTOCOLS):
-        raise TlsFault(
+        raise TlsConfigError(
             "Invalid tls-protocols specified. Use a combination of 'TLSv1', 'TLSv1.1', 'TLSv1.2' "
             "and 'TLSv1.3'."
         )
@@ -121,7 +121,7 @@ def _load_certificate(context: ssl.SSLContext, files: Certificate) -> None:
             with open(path, "rb"):  # noqa: PTH123 as cheap as it gets
                 pass
         except OSError as error:
-            raise TlsFault(f"Failed to load {kind}: {path}: {error.strerror}") from None
+            raise TlsConfigError(f"Failed to load {kind}: {path}: {error.strerror}") from None
     try:
         # Without a passphrase, OpenSSL would ask for one at the terminal.
         context.load_cert_chain(files.certificate, files.key, files.passphrase)
@@ -129,7 +129,9 @@ def _load_certificate(context: ssl.SSLContext, files: Certificate) -> None:
         kind, path = "certificate", files.certificate
         if _is_certificate(path):
             kind, path = "private key", files.key
-        raise TlsFault(f"Failed to load {kind}: {path}: {describe_fault(error)}") from None
+        raise TlsConfigError(
+            f"Failed to load {kind}: {path}: {describe_tls_error(error)}"
+        ) from None
 
 
 def _is_certificate(path: str) -> bool:
@@ -141,14 +143,16 @@ def _is_certificate(path: str) -> bool:
 
 
 def load_parameters(context: ssl.SSLContext, path: str) -> None:
-    """Load Diffie-Hellman parameters from a file. Raises TlsFault."""
+    """Load Diffie-Hellman parameters from a file. Raises TlsConfigError."""
     try:
         context.load_dh_params(path)
     except OSError as error:
-        raise TlsFault(f"Failed to load {path}: {describe_fault(error)}") from None
+        raise TlsConfigError(f"Failed to load {path}: {describe_tls_error(error)}") from None
 
 
-def keep_sessions(context: ssl.SSLContext, enabled: bool, size: int, seconds: int) -> None:
+def configure_session_cache(
+    context: ssl.SSLContext, enabled: bool, size: int, seconds: int
+) -> None:
     """Let clients resume sessions, of which a cache holds ``size``. 0: any number."""
     library = _Library(context)
     mode = CACHE_SERVER if enabled else CACHE_OFF
@@ -161,7 +165,7 @@ def keep_sessions(context: ssl.SSLContext, enabled: bool, size: int, seconds: in
 class _Library:
     """The OpenSSL that Python's `ssl` uses, for what Python has no names for.
 
-    Raises TlsFault if it is hidden within Python.
+    Raises TlsConfigError if it is hidden within Python.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
@@ -182,7 +186,7 @@ def _find(name: str) -> Any:
             return getattr(ctypes.CDLL(path), name)
         except (AttributeError, OSError):
             continue
-    raise TlsFault(f"This build of Python hides {name} of its OpenSSL. Use another build.")
+    raise TlsConfigError(f"This build of Python hides {name} of its OpenSSL. Use another build.")
 
 
 class SecureSocket(socket.socket):
@@ -247,7 +251,7 @@ def share(stream: TlsStream) -> SecureSocket:
 def _explain(sock: trio.socket.SocketType, error: OSError) -> Exception:
     if sock.fileno() < 0:
         return trio.ClosedResourceError("this connection was closed")
-    return trio.BrokenResourceError(describe_fault(error))
+    return trio.BrokenResourceError(describe_tls_error(error))
 
 
 async def encrypt(
@@ -260,14 +264,14 @@ async def encrypt(
     sock: Any = stream.socket
     try:
         wire = TlsWire(sock, DescriptorWire(sock.fileno()), context, is_server, name)
-        while not wire.shake_hands():
-            if wire.stuck:
+        while not wire.continue_handshake():
+            if wire.wants_write:
                 await trio.lowlevel.wait_writable(sock)
             else:
                 await trio.lowlevel.wait_readable(sock)
     except ssl.SSLError as error:
         stream.socket.close()
-        raise OSError(f"TLS: {describe_fault(error)}") from None
+        raise OSError(f"TLS: {describe_tls_error(error)}") from None
     except BaseException:
         stream.socket.close()
         raise

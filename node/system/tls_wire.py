@@ -21,12 +21,12 @@ from sentrio.node.system.wire import Wire
 if TYPE_CHECKING:
     from typing_extensions import Buffer
 
-RECORD: Final = 16 * 1024  # the most that TLS encrypts in one piece
+MAX_RECORD_BYTES: Final = 16 * 1024  # the most that TLS encrypts in one piece
 HANDSHAKE_SIZE: Final = 16 * 1024
 # The most that is encrypted before the socket has taken it.
-PORTION: Final = 256 * 1024
+MAX_SEND_BYTES: Final = 256 * 1024
 # The most that TLS itself may want to say between two replies, such as that keys have changed.
-LONGEST_REMARK: Final = 16 * 1024
+MAX_CONTROL_BYTES: Final = 16 * 1024
 
 
 class TlsWire:
@@ -38,7 +38,7 @@ class TlsWire:
 
     __slots__ = (
         "can_fill",
-        "stuck",
+        "wants_write",
         "tls",
         "_sock",
         "_raw_receive",
@@ -49,9 +49,9 @@ class TlsWire:
         "_decrypt",
         "_encrypt",
         "_take",
-        "_rest",
-        "_owed",
-        "_cut",
+        "_unsent",
+        "_unsent_plain_bytes",
+        "_has_partial_record",
     )
 
     def __init__(
@@ -65,7 +65,7 @@ class TlsWire:
         """``raw`` reads and writes the socket. ``name`` is the server's, for a client."""
         self.can_fill = False
         # During the handshake: the socket must take more before the other side can go on.
-        self.stuck = False
+        self.wants_write = False
         self._sock = sock
         self._raw_receive = raw.receive
         self._raw_send = raw.send
@@ -83,12 +83,12 @@ class TlsWire:
         self._take: Callable[[], bytes] = self._outgoing.read
         # Encrypted data that the socket has not taken yet, and how much of the caller's data that
         # is.
-        self._rest = b""
-        self._owed = 0
+        self._unsent = b""
+        self._unsent_plain_bytes = 0
         # The last data ended within a record.
-        self._cut = False
+        self._has_partial_record = False
 
-    def shake_hands(self) -> bool:
+    def continue_handshake(self) -> bool:
         """Continue the handshake as far as possible. Return whether it is complete.
 
         Raises OSError: ssl.SSLError if the sides cannot agree, ConnectionError if the other side
@@ -111,16 +111,16 @@ class TlsWire:
                 self._flush()  # tells the other side why
             raise
         self._flush()
-        return complete and not self.stuck
+        return complete and not self.wants_write
 
     def _flush(self) -> None:
         """Send what TLS has to say during the handshake."""
-        self._rest += self._take()
-        self.stuck = False
-        if self._rest:
+        self._unsent += self._take()
+        self.wants_write = False
+        if self._unsent:
             with contextlib.suppress(BlockingIOError, InterruptedError):
-                self._rest = self._rest[self._raw_send(self._rest) :]
-            self.stuck = len(self._rest) > 0
+                self._unsent = self._unsent[self._raw_send(self._unsent) :]
+            self.wants_write = len(self._unsent) > 0
 
     def receive(self, size: int, /) -> bytes:
         """Read about ``size`` bytes, see :class:`.wire.Wire`."""
@@ -135,78 +135,80 @@ class TlsWire:
         else:
             if not data:
                 return b""
-            if len(data) > RECORD:
+            if len(data) > MAX_RECORD_BYTES:
                 return self._receive_many(data)
             self._put(data)
         try:
-            plain: bytes = self._decrypt(RECORD if self._cut else len(data) or RECORD)
+            plain: bytes = self._decrypt(
+                MAX_RECORD_BYTES if self._has_partial_record else len(data) or MAX_RECORD_BYTES
+            )
         except ssl.SSLWantReadError:
-            self._cut = True
-            raise self._explain_nothing() from None
-        self._cut = False
+            self._has_partial_record = True
+            raise self._no_data_error() from None
+        self._has_partial_record = False
         if incoming.pending and plain:
-            pieces = [plain]
-            self._decrypt_all(pieces)
-            return b"".join(pieces)
+            chunks = [plain]
+            self._decrypt_all(chunks)
+            return b"".join(chunks)
         return plain
 
-    def _explain_nothing(self) -> OSError:
+    def _no_data_error(self) -> OSError:
         """Return what to raise if the data that have arrived complete no request's record."""
-        if self._outgoing.pending > LONGEST_REMARK:
+        if self._outgoing.pending > MAX_CONTROL_BYTES:
             return ConnectionAbortedError("the client changes keys without end")
         return BlockingIOError()
 
     def _receive_many(self, data: bytes) -> bytes:
         """Decrypt more than a record's worth of data."""
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         is_open = True
-        for start in range(0, len(data), RECORD):
-            self._put(data[start : start + RECORD])
-            is_open = self._decrypt_all(pieces)
+        for start in range(0, len(data), MAX_RECORD_BYTES):
+            self._put(data[start : start + MAX_RECORD_BYTES])
+            is_open = self._decrypt_all(chunks)
             if not is_open:
                 break
-        if is_open and not pieces:
-            raise self._explain_nothing()
-        return b"".join(pieces)
+        if is_open and not chunks:
+            raise self._no_data_error()
+        return b"".join(chunks)
 
-    def _decrypt_all(self, pieces: list[bytes]) -> bool:
+    def _decrypt_all(self, chunks: list[bytes]) -> bool:
         """Append all records that have arrived. Return False if the other side sends no more."""
         while self._incoming.pending:
             try:
-                piece = self._decrypt(RECORD)
+                chunk = self._decrypt(MAX_RECORD_BYTES)
             except ssl.SSLWantReadError:
-                self._cut = True
+                self._has_partial_record = True
                 break
-            if not piece:
+            if not chunk:
                 # Make the poller report it again.
                 with contextlib.suppress(OSError):
                     self._sock.shutdown(socket.SHUT_RD)
                 return False
-            self._cut = False
-            pieces.append(piece)
+            self._has_partial_record = False
+            chunks.append(chunk)
         return True
 
     def send(self, data: bytes | memoryview, /) -> int:
         """Write ``data``, see :class:`.wire.Wire`. Return how much of it the socket has taken."""
-        if self._rest:
-            self._rest = self._rest[self._raw_send(self._rest) :]
-            if self._rest:
+        if self._unsent:
+            self._unsent = self._unsent[self._raw_send(self._unsent) :]
+            if self._unsent:
                 raise BlockingIOError
-            if self._owed:
-                owed = self._owed
-                self._owed = 0
-                return owed
+            if self._unsent_plain_bytes:
+                plain_bytes = self._unsent_plain_bytes
+                self._unsent_plain_bytes = 0
+                return plain_bytes
         size = len(data)
-        if size <= RECORD:
+        if size <= MAX_RECORD_BYTES:
             self._encrypt(data)
             encrypted = self._take()
         else:
-            size = min(size, PORTION)
+            size = min(size, MAX_SEND_BYTES)
             view = memoryview(data)
             done = 0
             records: list[bytes] = []
             while done < size:
-                done += self._encrypt(view[done : min(size, done + RECORD)])
+                done += self._encrypt(view[done : min(size, done + MAX_RECORD_BYTES)])
                 records.append(self._take())
             encrypted = b"".join(records)
         try:
@@ -214,12 +216,12 @@ class TlsWire:
         except (BlockingIOError, InterruptedError):
             sent = 0
         if sent < len(encrypted):
-            self._rest = encrypted[sent:]
-            self._owed = size
+            self._unsent = encrypted[sent:]
+            self._unsent_plain_bytes = size
             raise BlockingIOError
         return size
 
-    def fill(self, buffer: Buffer, most: int, /) -> int:
+    def fill(self, buffer: Buffer, size: int, /) -> int:
         raise NotImplementedError  # `receive` may return more than fits
 
     def gather(self, parts: list[bytes], /) -> int:
@@ -231,14 +233,14 @@ class TlsWire:
 
         Without this, it could not tell the end from an attack that cuts the connection.
         """
-        if self._rest:
+        if self._unsent:
             return
         with contextlib.suppress(OSError, ValueError):
             with contextlib.suppress(ssl.SSLWantReadError):
                 self.tls.unwrap()
             self._raw_send(self._take())
 
-    def name_client(self) -> str:
+    def peer_common_name(self) -> str:
         """Return the common name of the other side's certificate, or "" if it has none."""
         certificate: Any = self.tls.getpeercert() or {}
         for entry in certificate.get("subject", ()):
@@ -248,7 +250,7 @@ class TlsWire:
         return ""
 
 
-def describe_fault(error: OSError) -> str:
+def describe_tls_error(error: OSError) -> str:
     """Return OpenSSL's reason without Python's additions, or the system's."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"certificate verify failed: {error.verify_message}"

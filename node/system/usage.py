@@ -28,7 +28,7 @@ _MADV_DONTNEED: Final = 4
 # Options of mallopt, and how much free memory the C heap keeps.
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
-_KEPT: Final = 8 << 20
+_TRIM_THRESHOLD_BYTES: Final = 8 << 20
 
 
 def resident_memory() -> int:
@@ -39,8 +39,8 @@ def resident_memory() -> int:
     try:
         return int(_STATUS.read_bytes().split()[1]) * _PAGE
     except (OSError, IndexError, ValueError):
-        most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return most if sys.platform == "darwin" else most * 1024
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return peak if sys.platform == "darwin" else peak * 1024
 
 
 class ResidentMemory:
@@ -123,8 +123,8 @@ def keep_free_memory() -> None:
     """
     set_option = _libc_function("mallopt")
     if set_option is not None:
-        set_option(_M_TRIM_THRESHOLD, _KEPT)
-        set_option(_M_MMAP_THRESHOLD, _KEPT // 2)
+        set_option(_M_TRIM_THRESHOLD, _TRIM_THRESHOLD_BYTES)
+        set_option(_M_MMAP_THRESHOLD, _TRIM_THRESHOLD_BYTES // 2)
 
 
 def release_memory() -> None:
@@ -137,7 +137,7 @@ def release_memory() -> None:
         trim(0)
 
 
-_TOLD: Final = ("VmPeak", "VmSize", "VmHWM", "VmData", "VmSwap", "RssAnon")
+_STATUS_FIELDS: Final = ("VmPeak", "VmSize", "VmHWM", "VmData", "VmSwap", "RssAnon")
 
 
 def allocator_report() -> str:
@@ -146,15 +146,15 @@ def allocator_report() -> str:
         f"blocks in use (Python objects up to 512 bytes): {sys.getallocatedblocks()}",
         f"objects that the cyclic collector ignores: {gc.get_freeze_count()}",
     ]
-    for generation, figures in enumerate(gc.get_stats()):
+    for generation, stats in enumerate(gc.get_stats()):
         lines.append(
             f"collector, generation {generation}: {gc.get_count()[generation]} pending, "
-            f"{figures['collections']} collections, {figures['collected']} collected"
+            f"{stats['collections']} collections, {stats['collected']} collected"
         )
     lines.append(f"resident memory: {resident_memory()} bytes")
     with contextlib.suppress(OSError):
         status = Path("/proc/self/status").read_text(encoding="ascii").splitlines()
-        lines += [" ".join(line.split()) for line in status if line.startswith(_TOLD)]
+        lines += [" ".join(line.split()) for line in status if line.startswith(_STATUS_FIELDS)]
     return "".join(f"{line}\n" for line in lines)
 
 

@@ -30,7 +30,7 @@ class Wire(Protocol):
         """
         ...
 
-    def fill(self, buffer: Buffer, most: int, /) -> int:
+    def fill(self, buffer: Buffer, size: int, /) -> int:
         """Read up to ``most`` bytes into a buffer, and return how many, like :meth:`receive`."""
         ...
 
@@ -59,7 +59,7 @@ class SocketWire:
     def gather(self, parts: list[bytes], /) -> int:
         return self.send(b"".join(parts))
 
-    def fill(self, buffer: Buffer, most: int, /) -> int:
+    def fill(self, buffer: Buffer, size: int, /) -> int:
         raise NotImplementedError
 
 
@@ -76,7 +76,7 @@ class DescriptorWire:
     def gather(self, parts: list[bytes], /) -> int:
         return self.send(b"".join(parts))
 
-    def fill(self, buffer: Buffer, most: int, /) -> int:
+    def fill(self, buffer: Buffer, size: int, /) -> int:
         raise NotImplementedError
 
 

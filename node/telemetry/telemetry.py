@@ -62,7 +62,7 @@ class Telemetry(Component):
         port = self._config.integer("metrics-port")
         if not port:
             return
-        self._listeners = self._server.listen_everywhere(port, "metrics", "metrics-bind")
+        self._listeners = self._server.listen_on_port(port, "metrics", "metrics-bind")
 
     def _listen_again(self) -> None:
         """Apply CONFIG SET. Raises ConfigError, after which the old values are restored."""

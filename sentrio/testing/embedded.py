@@ -42,7 +42,7 @@ from sentrio.node.server.server import (
     shut_down_when_possible,
 )
 from sentrio.node.system.clock import ShiftedClock
-from sentrio.node.system.files import ScarceFiles
+from sentrio.node.system.files import DiskFullFiles
 from sentrio.node.system.log import ROLE_MASTER, Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.programs import read_configuration, refuse_statement
@@ -257,7 +257,7 @@ class ThreadNetwork(SystemNetwork):
         return super().listen(host, port, backlog)
 
 
-class FolderFiles(ScarceFiles):
+class FolderFiles(DiskFullFiles):
     """Files whose relative paths start in a folder, since the process has another one.
 
     full   the disk is full: all writes fail

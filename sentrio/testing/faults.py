@@ -23,7 +23,7 @@ from typing import Final
 
 from sentrio.cluster.operator.chaos import disk
 from sentrio.cluster.operator.chaos.disk import NotPossible
-from sentrio.node.system.clock import LOOK_INTERVAL, SHIFT_VARIABLE
+from sentrio.node.system.clock import SHIFT_READ_INTERVAL_NS, SHIFT_VARIABLE
 from sentrio.node.system.files import FULL_VARIABLE
 
 __all__ = ["NotPossible", "fill_disk", "free_disk", "is_prepared", "prepare_clock", "shift_clock"]
@@ -101,7 +101,7 @@ def shift_clock(folder: Path, seconds: float, *, wait: bool = True) -> None:
     aside.write_text(f"{seconds:+f}")
     aside.replace(file)
     if wait:
-        time.sleep(LOOK_INTERVAL / 1e9)
+        time.sleep(SHIFT_READ_INTERVAL_NS / 1e9)
 
 
 def _find_libraries() -> Iterator[Path]:

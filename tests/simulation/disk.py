@@ -399,7 +399,7 @@ class DiskFiles(Files):
                 pipe.writers -= 1
             pipe.wake()
 
-    async def run_aside(self, work: Callable[[int], None], argument: int, /) -> None:
+    async def run_in_thread(self, work: Callable[[int], None], argument: int, /) -> None:
         with trio.CancelScope(shield=True):
             await trio.sleep(self._draw.choice([0, 0.001, 0.02, 0.3]) * self._draw.random())
             work(argument)

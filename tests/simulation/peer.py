@@ -22,7 +22,7 @@ from sentrio.cluster.machine.state import (
 )
 from sentrio.cluster.mode.commands.topology import TopologyEncoder
 from sentrio.cluster.mode.config_file import format_state, parse_state
-from sentrio.node.engine.component import LONGEST_IDLE_TIME
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.protocol.client_addresses import UNIFORM
 from tests.simulation.hosts import Host, Wire
 from tests.simulation.timeline import Planned
@@ -134,7 +134,7 @@ class Peer(Host, Driver):
         self.machine.tick(self.now())
         self.settle()
         # Like the server, idle longer if there is nothing to do, until something happens.
-        rest = min(self.machine.idle_time(self.now()) / 1000, LONGEST_IDLE_TIME)
+        rest = min(self.machine.idle_time(self.now()) / 1000, MAX_IDLE_SECONDS)
         self._idling = rest > TICK
         self._plan_tick(max(TICK, rest) * self.draw.uniform(0.95, 1.3))
 

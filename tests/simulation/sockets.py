@@ -172,7 +172,7 @@ class _Poller:
         self._spend()
         return found
 
-    def wait_busily(self, microseconds: int) -> None:
+    def set_busy_poll(self, microseconds: int) -> None:
         """Do nothing: simulated time does not pass while the server polls."""
 
     def _find(self) -> list[tuple[int, int]]:
@@ -317,14 +317,14 @@ class HostNetwork(NodeNetwork):
         raise NotImplementedError
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
         await trio.lowlevel.checkpoint_if_cancelled()  # the process may have been killed
         end = self._network.connect(self._host, host, port)
         answered = trio.Event()
         end.ready = answered.set
         try:
-            with trio.move_on_after(patience):
+            with trio.move_on_after(timeout_seconds):
                 await answered.wait()
             if end.broken:
                 raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.config.settings import Statement
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.words import split_words
-from sentrio.node.system.network import CONNECT_SECONDS
+from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.sentinel.config_file import ConfigReader, format_state
 from sentrio.sentinel.connections import STATELESS_COMMANDS
 from sentrio.sentinel.machine.links import HELLO_CHANNEL
@@ -193,7 +193,7 @@ class Sentinel(Host, Driver):
 
     def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         assert (link, connection_type) not in self._wires
-        wire = self.dial(link.address.ip, link.address.port, CONNECT_SECONDS)
+        wire = self.dial(link.address.ip, link.address.port, CONNECT_TIMEOUT_SECONDS)
         self._wires[link, connection_type] = wire
         self._where[wire] = (link, connection_type)
         self._asked[wire] = deque()

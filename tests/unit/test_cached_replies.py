@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.resp import CachedReply
-from sentrio.node.services.admin.configuration import MOST_REPLIES, Configuration
+from sentrio.node.services.admin.configuration import MAX_CACHED_REPLIES, Configuration
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import OK, QUEUED, Error, Map, Reply
 
@@ -110,10 +110,10 @@ def test_configuration_is_told_as_it_is_now(node: LocalServer) -> None:
 
 def test_questions_about_the_configuration_are_not_all_kept(node: LocalServer) -> None:
     client = node.connect()
-    for i in range(3 * MOST_REPLIES):
+    for i in range(3 * MAX_CACHED_REPLIES):
         assert fields(client, "CONFIG", "GET", "port", f"nothing-{i}") == {b"port": b"6379"}
     replies = find_component(node.engine.components, Configuration)._replies
-    assert 0 < len(replies) <= MOST_REPLIES
+    assert 0 < len(replies) <= MAX_CACHED_REPLIES
 
 
 def test_hello_tells_the_role_of_now(tmp_path: Path) -> None:

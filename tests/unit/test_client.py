@@ -35,7 +35,7 @@ class ScriptedNetwork(SystemNetwork):
         self.sent = trio.testing.MemorySendStream()
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
         received = trio.testing.MemoryReceiveStream()
         received.put_data(next(self._outputs))

@@ -879,9 +879,9 @@ def test_replies_together_reach_the_hard_limit() -> None:
     with LocalServer("--client-output-buffer-limit", "normal 100 0 0") as server:
         session = server.connect().session
         limits = server.server.engine.output_limits
-        assert not limits.is_flooded(session, 16 * 1024)
-        assert limits.is_flooded(session, 16 * 1024 + 1)
+        assert not limits.reaches_hard_limit(session, 16 * 1024)
+        assert limits.reaches_hard_limit(session, 16 * 1024 + 1)
         assert server.connect()("CONFIG", "SET", "client-output-buffer-limit", "normal 20000 0 0")
-        assert not limits.is_flooded(session, 19_999)
+        assert not limits.reaches_hard_limit(session, 19_999)
         session.out_size = 1
-        assert limits.is_flooded(session, 19_999)
+        assert limits.reaches_hard_limit(session, 19_999)

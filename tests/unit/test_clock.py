@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.system.clock import (
-    LOOK_INTERVAL,
+    SHIFT_READ_INTERVAL_NS,
     SHIFT_VARIABLE,
     ShiftedClock,
     SystemClock,
@@ -31,7 +31,7 @@ def test_a_clock_jumps_and_comes_back(tmp_path: Path, monkeypatch: pytest.Monkey
         (tmp_path / "shift").write_text(text)
         # The file is not read for each command.
         assert clock.wall() == before
-        now[0] += LOOK_INTERVAL
+        now[0] += SHIFT_READ_INTERVAL_NS
         assert clock.wall() == wall
 
 

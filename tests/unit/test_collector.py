@@ -9,9 +9,9 @@ import pytest
 
 from sentrio.node.engine.session import Session
 from sentrio.node.system.collector import (
-    MANY_OBJECTS,
-    YOUNG_OBJECTS,
-    collector_at_rest,
+    CLI_THRESHOLD,
+    YOUNG_THRESHOLD,
+    collector_paused,
     relax_collector,
     tune_collector,
 )
@@ -32,9 +32,9 @@ def test_commands_search_for_no_garbage_while_they_import_modules() -> None:
     relax_collector()
     gc.collect()
     before = gc.get_stats()[0]["collections"]
-    kept = [[n] for n in range(MANY_OBJECTS // 2)]
+    kept = [[n] for n in range(CLI_THRESHOLD // 2)]
     assert gc.get_stats()[0]["collections"] == before
-    assert len(kept) == MANY_OBJECTS // 2
+    assert len(kept) == CLI_THRESHOLD // 2
 
 
 @pytest.mark.usefixtures("collector")
@@ -50,10 +50,10 @@ def test_the_collector_only_looks_at_new_objects() -> None:
 
     gc.callbacks.append(look)
     try:
-        kept = [[n] for n in range(100 * YOUNG_OBJECTS)]
+        kept = [[n] for n in range(100 * YOUNG_THRESHOLD)]
     finally:
         gc.callbacks.remove(look)
-    assert len(kept) == 100 * YOUNG_OBJECTS
+    assert len(kept) == 100 * YOUNG_THRESHOLD
     assert len(seen) >= 90
     assert set(seen) == {0}
 
@@ -70,8 +70,8 @@ def test_what_is_loaded_is_not_looked_at_at_all() -> None:
 
     gc.callbacks.append(look)
     try:
-        with collector_at_rest():
-            kept = [[n] for n in range(10 * YOUNG_OBJECTS)]
+        with collector_paused():
+            kept = [[n] for n in range(10 * YOUNG_THRESHOLD)]
         assert not seen
     finally:
         gc.callbacks.remove(look)
@@ -80,7 +80,7 @@ def test_what_is_loaded_is_not_looked_at_at_all() -> None:
 
 
 def test_a_collector_that_is_not_tuned_is_left_alone() -> None:
-    with collector_at_rest():
+    with collector_paused():
         assert gc.isenabled()
 
 

@@ -11,8 +11,8 @@ def wire(*texts: str) -> bytes:
     return b"".join(encode_request(text.encode().split()) for text in texts)
 
 
-def logged(log: CommandLog, *requests: tuple[int, str], together: bool = True) -> None:
-    log.append([(db, text.encode().split()) for db, text in requests], together=together)
+def logged(log: CommandLog, *requests: tuple[int, str], atomic: bool = True) -> None:
+    log.append([(db, text.encode().split()) for db, text in requests], atomic=atomic)
 
 
 def test_a_select_where_the_database_changes() -> None:
@@ -30,7 +30,7 @@ def test_units() -> None:
     parts: list[bytes] = []
     log.attach(parts.append)
     logged(log, (0, "SET a 1"), (0, "SET b 1"))
-    logged(log, (0, "DEL a"), (0, "DEL b"), together=False)
+    logged(log, (0, "DEL a"), (0, "DEL b"), atomic=False)
     assert parts == [
         wire("SELECT 0", "MULTI", "SET a 1", "SET b 1", "EXEC"),
         wire("DEL a", "DEL b"),

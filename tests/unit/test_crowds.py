@@ -101,18 +101,18 @@ async def test_the_stream_of_a_master_is_read_first(
             serving(tmp_path / "log", b"--enable-debug-command", b"yes") as (server, port),
             AsyncExitStack() as stack,
         ):
-            end, inlet = server.network.pair()
+            end, source = server.network.pair()
             statistics = server.engine.statistics
             came: list[int] = []
 
             def attend() -> bool:
                 try:
-                    came.extend(statistics.executed for _ in inlet.recv(100))
+                    came.extend(statistics.executed for _ in source.recv(100))
                 except BlockingIOError:
                     return False
                 return True
 
-            server.hub.inlets.add(inlet.fileno(), attend)
+            server.hub.read_handlers.add(source.fileno(), attend)
             await gather_crowd(stack, server, port, count, seconds)
             for n in range(1, 6):
                 before = statistics.executed
@@ -120,8 +120,8 @@ async def test_the_stream_of_a_master_is_read_first(
                 while len(came) < n:
                     await trio.lowlevel.checkpoint()
                 assert came[-1] - before < MOST_BEFORE
-            server.hub.inlets.remove(inlet.fileno())
-            for sock in (end, inlet):
+            server.hub.read_handlers.remove(source.fileno())
+            for sock in (end, source):
                 sock.close()
 
 
@@ -132,7 +132,7 @@ async def test_a_master_that_never_stops_leaves_the_crowd_its_time(tmp_path: Pat
             serving(tmp_path / "log") as (server, port),
             AsyncExitStack() as stack,
         ):
-            end, inlet = server.network.pair()
+            end, source = server.network.pair()
             end.send(b"!")
             pieces = 0
 
@@ -144,14 +144,14 @@ async def test_a_master_that_never_stops_leaves_the_crowd_its_time(tmp_path: Pat
                 return False
 
             clients = await connect_crowd(stack, server, port)
-            server.hub.inlets.add(inlet.fileno(), attend)
+            server.hub.read_handlers.add(source.fileno(), attend)
             for client in clients:
                 client.sendall(b"PING\r\n")
             while server.engine.statistics.executed < CROWD:
                 await trio.lowlevel.checkpoint()
             assert pieces < CROWD / 3
-            server.hub.inlets.remove(inlet.fileno())
-            for sock in (end, inlet):
+            server.hub.read_handlers.remove(source.fileno())
+            for sock in (end, source):
                 sock.close()
 
 

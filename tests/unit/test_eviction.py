@@ -11,7 +11,12 @@ import trio
 import trio.testing
 
 from sentrio.node.keyspace.database import Database
-from sentrio.node.services.memory.eviction import ENOUGH, IN_VAIN, UNFINISHED, Eviction
+from sentrio.node.services.memory.eviction import (
+    NOTHING_EVICTABLE,
+    UNFINISHED,
+    WITHIN_LIMIT,
+    Eviction,
+)
 from tests.inprocess import LocalClient, LocalServer
 from tests.unit.test_expiration import TickingClock
 from tests.wire import NULL, OK, QUEUED, Error, Reply
@@ -47,7 +52,7 @@ def configure(client: LocalClient, **directives: str | int) -> None:
 
 def limit_to_what_is_used(server: LocalServer, client: LocalClient, more: int = 0) -> None:
     """Set maxmemory so that only ``more`` further bytes fit."""
-    used = server.keyspace.used_memory + server.engine.census.clients_memory
+    used = server.keyspace.used_memory + server.engine.client_stats.clients_memory
     configure(client, maxmemory=used + more)
 
 
@@ -214,7 +219,7 @@ def test_the_few_volatile_keys_of_a_large_database_are_found(server: LocalServer
             pass
         assert db.volatile == left
     component.limit = component.used() - 1
-    assert component.make_room() == IN_VAIN
+    assert component.make_room() == NOTHING_EVICTABLE
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru"])
@@ -391,7 +396,7 @@ def test_tenacity_bounds_the_time(server: LocalServer, tenacity: int, most: int)
     # The command is accepted all the same, since the eviction continues.
     assert client("SET", "k", "v") == OK
     configure(client, maxmemory_eviction_tenacity=100)
-    assert component.make_room() == ENOUGH
+    assert component.make_room() == WITHIN_LIMIT
     assert component.exceeded_since == 0
     assert component.exceeded_ns > 0
 

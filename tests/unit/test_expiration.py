@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from sentrio.node.keyspace.database import Database
-from sentrio.node.services.keys.expiration import FAST_INTERVAL, SLICE_NS, Expiration
+from sentrio.node.services.keys.expiration import FAST_INTERVAL_SECONDS, SLICE_NS, Expiration
 from sentrio.node.system.clock import Clock
 from sentrio.testing import scale_timeout
 from tests.inprocess import FakeClock, LocalServer
@@ -230,7 +230,7 @@ async def test_a_cycle_keeps_to_its_share_of_the_time(
         first = statistics.expired
         assert 0 < first < 40_000
         # Fast slices until the next cycle.
-        await trio.sleep(FAST_INTERVAL * 10)
+        await trio.sleep(FAST_INTERVAL_SECONDS * 10)
         assert first < statistics.expired
         await wait_until_empty(db, 60)
         nursery.cancel_scope.cancel()

@@ -8,9 +8,14 @@ from random import Random
 
 import pytest
 
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, find_component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, find_component
 from sentrio.node.services.diagnostics.hotkeys import HotKeys
-from sentrio.node.services.diagnostics.key_costs import LEAST_CAPACITY, NAMES_LIMIT, KeyCosts, Tally
+from sentrio.node.services.diagnostics.key_costs import (
+    MAX_NAMES_BYTES,
+    MIN_CAPACITY,
+    KeyCosts,
+    TopKeys,
+)
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import NULL_BULK, OK, Error, Map, Reply
 
@@ -134,7 +139,7 @@ def test_fields(node: LocalServer) -> None:
 def test_it_stops_by_itself(node: LocalServer) -> None:
     client = node.connect()
     component = find_component(node.engine.components, HotKeys)
-    assert component.idle_time() == LONGEST_IDLE_TIME
+    assert component.idle_time() == MAX_IDLE_SECONDS
     start(client, "DURATION", 2)
     node.advance(1.5)
     assert get(client)[b"tracking-active"] == 1
@@ -180,7 +185,7 @@ def observe(node: LocalServer, costs: KeyCosts, words: str) -> None:
 
 
 def test_costs_are_shared_by_the_keys(node: LocalServer) -> None:
-    time, size = Tally(10), Tally(10)
+    time, size = TopKeys(10), TopKeys(10)
     costs = KeyCosts(time, size, 1, None, Random(1), None)
     for words in ("GET a", "MGET a b c", "PING", "EVAL x 1 b", "EVAL x 0", "EVAL x y b"):
         observe(node, costs, words)
@@ -190,7 +195,7 @@ def test_costs_are_shared_by_the_keys(node: LocalServer) -> None:
 
 
 def test_samples_and_slots(node: LocalServer) -> None:
-    size = Tally(10)
+    size = TopKeys(10)
     slots = {b"in": 1, b"out": 2}
     costs = KeyCosts(None, size, 4, frozenset([1]), Random(1), slots.__getitem__)
     for _ in range(1000):
@@ -203,33 +208,33 @@ def test_samples_and_slots(node: LocalServer) -> None:
 
 
 def test_tally_is_exact_for_few_keys() -> None:
-    tally = Tally(3)
-    for number in range(LEAST_CAPACITY):
+    top_keys = TopKeys(3)
+    for number in range(MIN_CAPACITY):
         for _ in range(2):
-            tally.add(b"%d" % number, number)
-    assert tally.list_heaviest() == [(b"999", 1998), (b"998", 1996), (b"997", 1994)]
-    assert tally.total == 999 * 1000
+            top_keys.add(b"%d" % number, number)
+    assert top_keys.list_heaviest() == [(b"999", 1998), (b"998", 1996), (b"997", 1994)]
+    assert top_keys.total == 999 * 1000
 
 
 def test_tally_finds_heavy_keys_among_many() -> None:
     """Also one that comes when all others have been there for long."""
-    tally = Tally(3)
+    top_keys = TopKeys(3)
     for number in range(100_000):
-        tally.add(b"%d" % number, 30)
+        top_keys.add(b"%d" % number, 30)
         if number % 100 == 0:
-            tally.add(b"first", 30)
+            top_keys.add(b"first", 30)
         if number % 50 == 0 and number >= 50_000:
-            tally.add(b"late", 40)
-    assert tally.list_heaviest()[:2] == [(b"late", 40_000), (b"first", 30_000)]
+            top_keys.add(b"late", 40)
+    assert top_keys.list_heaviest()[:2] == [(b"late", 40_000), (b"first", 30_000)]
 
 
 def test_tally_is_bounded() -> None:
-    tally = Tally(1)
-    size = NAMES_LIMIT // 20
+    top_keys = TopKeys(1)
+    size = MAX_NAMES_BYTES // 20
     for number in range(200):
-        tally.add(b"%d" % number + b"x" * size, 1 + number % 2)
-    kept = tally._weights
+        top_keys.add(b"%d" % number + b"x" * size, 1 + number % 2)
+    kept = top_keys._weights
     assert len(kept) <= 21
     for number in range(5000):
-        tally.add(b"%d" % number, 1)
-    assert len(kept) <= LEAST_CAPACITY
+        top_keys.add(b"%d" % number, 1)
+    assert len(kept) <= MIN_CAPACITY

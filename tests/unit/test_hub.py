@@ -17,7 +17,7 @@ from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_REPLICA, Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.connection import Connection
-from sentrio.node.server.hub import PATIENCE, READ_SIZE
+from sentrio.node.server.hub import POLL_TIMEOUT_MS, READ_SIZE
 from sentrio.testing import scale_timeout
 from tests.inprocess import LocalServer
 from tests.served import Faulty, receive, serving
@@ -139,7 +139,7 @@ def test_output_of_a_task_is_not_followed_by_a_wait() -> None:
             assert (client.recv(100), max(timeouts)) == (b"portion", 0)
             client.sendall(b"PING\r\n")
             hub.serve()
-            assert (client.recv(100), timeouts[-1]) == (b"+PONG\r\n", PATIENCE)
+            assert (client.recv(100), timeouts[-1]) == (b"+PONG\r\n", POLL_TIMEOUT_MS)
 
 
 async def test_a_half_closed_connection_gets_its_replies(tmp_path: Path) -> None:
@@ -162,12 +162,12 @@ async def test_what_others_read_comes_among_the_requests(tmp_path: Path) -> None
             serving(tmp_path / "log") as (server, port),
             await trio.open_tcp_stream("127.0.0.1", port) as client,
         ):
-            end, inlet = server.network.pair()
-            fd = inlet.fileno()
+            end, source = server.network.pair()
+            fd = source.fileno()
 
             def attend() -> bool:
                 try:
-                    came.append(inlet.recv(100))
+                    came.append(source.recv(100))
                 except BlockingIOError:
                     rested.set()
                     return False
@@ -175,7 +175,7 @@ async def test_what_others_read_comes_among_the_requests(tmp_path: Path) -> None
                     end.send(b"more")
                 return came[-1] in (b"flow", b"more")
 
-            server.hub.inlets.add(fd, attend)
+            server.hub.read_handlers.add(fd, attend)
             for data, expected in ((b"one", [b"one"]), (b"flow", [b"flow", b"more"])):
                 came.clear()
                 rested = trio.Event()
@@ -186,12 +186,12 @@ async def test_what_others_read_comes_among_the_requests(tmp_path: Path) -> None
             end.send(b"again")
             while came[-1] != b"again":
                 await trio.lowlevel.checkpoint()
-            server.hub.inlets.remove(fd)
+            server.hub.read_handlers.remove(fd)
             end.send(b"lost")
             await client.send_all(b"PING\r\n")
             assert await receive(client, 7) == b"+PONG\r\n"
             assert came == [b"flow", b"more", b"again"]
-            for sock in (end, inlet):
+            for sock in (end, source):
                 sock.close()
 
 
@@ -279,7 +279,7 @@ async def test_an_unauthenticated_client_piles_up_no_replies(tmp_path: Path) -> 
                 while True:
                     await stream.send_all(b"PING\r\n" * 1000)
             assert not server.engine.sessions
-            assert server.engine.statistics.output_limit_cuts == 1
+            assert server.engine.statistics.output_limit_disconnections == 1
 
 
 async def test_a_client_with_too_many_requests_waiting_is_cut_off_once(tmp_path: Path) -> None:
@@ -293,7 +293,7 @@ async def test_a_client_with_too_many_requests_waiting_is_cut_off_once(tmp_path:
             with contextlib.suppress(trio.BrokenResourceError):
                 await stream.send_all(encode_request([b"SET", b"key", b"x" * 300_000]) * 5)
                 assert await receive(stream, 1) == b""
-            assert server.hub.statistics.query_limit_cuts == 1
+            assert server.hub.statistics.query_limit_disconnections == 1
     assert log.read_text().count("max query buffer") == 1
 
 
@@ -312,7 +312,7 @@ async def test_queued_commands_count_towards_the_query_limit(tmp_path: Path) -> 
                     break
                 queued += 1
             assert 100 <= queued <= 105
-            assert server.hub.statistics.query_limit_cuts == 1
+            assert server.hub.statistics.query_limit_disconnections == 1
 
 
 async def test_nothing_reaches_a_client_that_has_the_descriptor_of_another(tmp_path: Path) -> None:

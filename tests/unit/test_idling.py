@@ -11,7 +11,7 @@ import trio.testing
 
 from sentrio.cluster.machine.state import FAIL, PFAIL
 from sentrio.cluster.mode.bus import BusLink
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component, has_periodic_work
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_periodic_work
 from sentrio.node.system.timer import TrioTimer
 from tests.inprocess import LocalServer
 from tests.unit.cluster.test_routing import MINE, LocalNode
@@ -44,11 +44,11 @@ def test_every_part_with_periodic_work_has_its_say(tmp_path: Path) -> None:
 )
 def test_what_must_not_wait(server: LocalServer, begin: str, end: str) -> None:
     client = server.connect()
-    assert server.server.idle_time() == LONGEST_IDLE_TIME
+    assert server.server.idle_time() == MAX_IDLE_SECONDS
     client(*begin.split())
     assert server.server.idle_time() == 0
     client(*end.split())
-    assert server.server.idle_time() == LONGEST_IDLE_TIME
+    assert server.server.idle_time() == MAX_IDLE_SECONDS
 
 
 def test_a_node_of_a_cluster_rests_until_its_next_ping(tmp_path: Path) -> None:
@@ -119,4 +119,4 @@ class Counter(Component):
         self.ticks += 1
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS

@@ -41,10 +41,10 @@ def find_outdated(server: LocalServer) -> dict[str, tuple[str | None, str | None
     """
     information = find_component(server.engine.components, Information)
     shown = fields(information.print(["everything"]))
-    cached = information._book
-    information._book = None
+    cached = information._formatter
+    information._formatter = None
     fresh = fields(information.print(["everything"]))
-    information._book = cached
+    information._formatter = cached
     return {
         name: (shown.get(name), fresh.get(name))
         for name in shown.keys() | fresh.keys()
@@ -57,8 +57,8 @@ def refuse_a_client(server: LocalServer) -> None:
 
 
 def cut_clients(server: LocalServer) -> None:
-    server.server.hub.statistics.query_limit_cuts += 1
-    server.server.engine.statistics.output_limit_cuts += 1
+    server.server.hub.statistics.query_limit_disconnections += 1
+    server.server.engine.statistics.output_limit_disconnections += 1
     find_component(server.engine.components, ClientLimits).evicted += 1
 
 

@@ -12,7 +12,12 @@ import pytest
 import trio
 import trio.socket
 
-from sentrio.node.system.network import SHORTEST_RTO_MAX, TCP_RTO_MAX_MS, SystemNetwork, resume_soon
+from sentrio.node.system.network import (
+    MIN_RTO_LIMIT_MS,
+    TCP_RTO_MAX_MS,
+    SystemNetwork,
+    limit_retransmit_interval,
+)
 from sentrio.node.system.wire import SocketWire, open_wire
 from tests.implementations import Implementation
 
@@ -20,17 +25,17 @@ from tests.implementations import Implementation
 def test_a_connection_sends_again_each_second_what_is_lost() -> None:
     with socket.socket() as sock:
         try:
-            assert sock.getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS) > SHORTEST_RTO_MAX
+            assert sock.getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS) > MIN_RTO_LIMIT_MS
         except OSError:
             pytest.skip("takes Linux 6.15")
-        resume_soon(sock)
-        assert sock.getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS) == SHORTEST_RTO_MAX
+        limit_retransmit_interval(sock)
+        assert sock.getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS) == MIN_RTO_LIMIT_MS
 
 
 def test_other_sockets_stay_as_they_are() -> None:
     one, other = socket.socketpair()
     with one, other:
-        resume_soon(one)
+        limit_retransmit_interval(one)
         one.sendall(b"x")
         assert other.recv(1) == b"x"
 
@@ -88,7 +93,7 @@ async def test_to_find_a_name_takes_as_long_as_it_takes() -> None:
     try:
         with listener:
             port = listener.getsockname()[1]
-            await (await network.connect("master.example", port, patience=0.5)).aclose()
+            await (await network.connect("master.example", port, timeout_seconds=0.5)).aclose()
     finally:
         trio.socket.set_custom_hostname_resolver(before)
 
@@ -102,7 +107,7 @@ async def test_a_silent_address_is_given_up() -> None:
         stack.enter_context(listener)
         for _ in range(10):
             try:
-                stream = await network.connect("127.0.0.1", port, patience=0.2)
+                stream = await network.connect("127.0.0.1", port, timeout_seconds=0.2)
             except TimeoutError:
                 return
             await stack.enter_async_context(stream)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from sentrio.node.engine.information import MOMENT_NS, Book, Fields, Section
+from sentrio.node.engine.information import INFO_CACHE_NS, Fields, InfoFormatter, Section
 from tests.inprocess import LocalServer
 from tests.wire import OK, Double, Error, Map, Reply, Verbatim
 
@@ -207,7 +207,7 @@ def test_sections_are_chosen_and_ordered() -> None:
     server = b"# Server\r\nratio:0.50\r\nmore:2\r\n"
     statistics = b"# Commandstats\r\ncmdstat_get:1\r\n"
     other = b"# Other\r\nlate:1\r\n"
-    book = Book(sections)
+    book = InfoFormatter(sections)
     assert book.print([], 0) == b"\r\n".join([server, keyspace, other])
     assert book.print(["default"], 0) == book.print([], 0)
     assert book.print(["all"], 0) == b"\r\n".join([server, statistics, keyspace, other])
@@ -220,14 +220,14 @@ def test_sections_are_chosen_and_ordered() -> None:
 def test_fields_are_in_order_whoever_brings_them() -> None:
     late: Fields = [("total_forks", 2), ("evicted_keys", 3), ("behind it", 4)]
     early: Fields = [("expired_keys", 1)]
-    book = Book([Section("Stats", lambda: late), Section("Stats", lambda: early)])
+    book = InfoFormatter([Section("Stats", lambda: late), Section("Stats", lambda: early)])
     lines = ["# Stats", "expired_keys:1", "evicted_keys:3", "behind it:4", "total_forks:2"]
     assert book.print([], 0).decode().splitlines() == lines
 
 
 def test_fields_may_change_from_one_time_to_the_next() -> None:
     fields: Fields = []
-    book = Book([Section("Other", lambda: fields)])
+    book = InfoFormatter([Section("Other", lambda: fields)])
     assert book.print([], 0) == b"# Other\r\n"
     fields = [("100%", 1)]
     assert book.print([], 0) == b"# Other\r\n100%:1\r\n"
@@ -240,7 +240,9 @@ def test_fields_may_change_from_one_time_to_the_next() -> None:
 def test_what_is_watched_is_never_old() -> None:
     """The other fields may be kept for a millisecond."""
     figures = {"watched": 1, "other": 1}
-    book = Book([Section("Other", lambda: list(figures.items()), watch=lambda: figures["watched"])])
+    book = InfoFormatter(
+        [Section("Other", lambda: list(figures.items()), watch=lambda: figures["watched"])]
+    )
     assert book.print([], 0) == b"# Other\r\nwatched:1\r\nother:1\r\n"
     figures["other"] = 2
     assert book.print([], 0) == b"# Other\r\nwatched:1\r\nother:1\r\n"
@@ -292,7 +294,7 @@ def test_info_is_kept_for_a_moment(make: Make) -> None:
     client("FLUSHALL")
     assert "db0" not in told("keyspace")
     before = told("server")
-    node.clock.ns += MOMENT_NS
+    node.clock.ns += INFO_CACHE_NS
     client.engine.refresh()
     assert told("server") != before
 

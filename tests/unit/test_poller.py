@@ -40,7 +40,7 @@ class Pair:
 @contextmanager
 def watching(busy: float) -> Iterator[Pair]:
     with closing(open_poller()) as poller:
-        poller.wait_busily(round(busy * 1e6))
+        poller.set_busy_poll(round(busy * 1e6))
         pair = Pair(poller)
         with pair.watched, pair.other:
             yield pair

@@ -42,7 +42,7 @@ def test_systemd_is_told(log: Log, tmp_path: Path, abstract: bool) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
         listener.bind("\0" + address[1:] if abstract else address)
         listener.settimeout(scale_timeout(10))
-        supervisor = process.Supervisor("auto", {"NOTIFY_SOCKET": address}, log)
+        supervisor = process.ServiceManager("auto", {"NOTIFY_SOCKET": address}, log)
         assert supervisor.kind == "systemd"
         supervisor.starting()
         supervisor.ready()
@@ -63,7 +63,7 @@ def test_systemd_is_told(log: Log, tmp_path: Path, abstract: bool) -> None:
     ],
 )
 def test_nobody_supervises(log: Log, mode: str, complaint: str | None) -> None:
-    supervisor = process.Supervisor(mode, {}, log)
+    supervisor = process.ServiceManager(mode, {}, log)
     assert supervisor.kind == ""
     supervisor.starting()
     supervisor.ready()
@@ -71,7 +71,7 @@ def test_nobody_supervises(log: Log, mode: str, complaint: str | None) -> None:
 
 
 def test_a_deaf_supervisor_is_logged(log: Log, tmp_path: Path) -> None:
-    supervisor = process.Supervisor("systemd", {"NOTIFY_SOCKET": str(tmp_path / "none")}, log)
+    supervisor = process.ServiceManager("systemd", {"NOTIFY_SOCKET": str(tmp_path / "none")}, log)
     supervisor.ready()
     assert logged(log) == ["# Could not notify systemd: No such file or directory"]
 
@@ -129,7 +129,7 @@ def test_open_files(
     limits = Limits(soft, hard)
     monkeypatch.setattr(resource, "getrlimit", limits.get)
     monkeypatch.setattr(resource, "setrlimit", limits.set)
-    assert process.allow_clients(wanted, log) == possible
+    assert process.adjust_open_files_limit(wanted, log) == possible
     assert limits.pair[0] == after
     text = "\n".join(logged(log))
     assert ("reduced to" in text) == (possible < wanted)
@@ -141,7 +141,7 @@ def test_too_few_open_files(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resource, "getrlimit", limits.get)
     monkeypatch.setattr(resource, "setrlimit", limits.set)
     with pytest.raises(process.TooFewFiles, match="is not enough for the server to start"):
-        process.allow_clients(100, log)
+        process.adjust_open_files_limit(100, log)
 
 
 def test_an_exception_that_ends_the_server_is_logged_with_its_place(log: Log) -> None:

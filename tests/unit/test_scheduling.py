@@ -27,7 +27,7 @@ def test_a_server_has_short_slices_unless_it_gives_way() -> None:
         scheduling = Scheduling()
         seen = []
         for on in (True, False):
-            scheduling.give_way(on)
+            scheduling.set_batch_policy(on)
             seen.append((os.sched_getscheduler(0), read_slice()))
             os.nice(1)  # as an operator might meanwhile
         is_nice = os.getpriority(os.PRIO_PROCESS, 0) == min(nice + 2, 19)

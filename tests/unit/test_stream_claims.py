@@ -107,7 +107,7 @@ def test_blocked_reader_returns_when_an_entry_is_due(
         protocol=protocol,
     )
     assert server.engine.blocking.next_deadline == server.clock.ns + 2_000_000_000
-    assert server.engine.blocking.limited == 0
+    assert server.engine.blocking.deadline_count == 0
     server.advance(1.999)
     assert is_waiting(waiting)
     server.advance(0.001)

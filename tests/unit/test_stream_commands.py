@@ -337,9 +337,9 @@ def test_a_client_that_sends_nothing_more(server: LocalServer, client: LocalClie
     client("XADD", "s", "1", "f", "v")
     client("XGROUP", "CREATE", "s", "g", 0)
     request = b"XREADGROUP GROUP g a BLOCK 0 STREAMS s >".split()
-    server.engine.execute_departed(client.session, request)
+    server.engine.execute_half_closed(client.session, request)
     assert client.read() == [[b"s", [entry(b"1-0")]]]
-    server.engine.execute_departed(client.session, request)
+    server.engine.execute_half_closed(client.session, request)
     assert client.read() == NULL_ARRAY
 
 

@@ -29,7 +29,7 @@ async def test_slow_handshakes_are_ended(tmp_path: Path) -> None:
     words = [word.encode() for word in certificates.directives(port)]
     async with serving(tmp_path / "log", *words) as (server, _):
         assert server._handshakes is not None
-        server._handshakes.patience_ns = 50_000_000
+        server._handshakes.timeout_ns = 50_000_000
         with trio.fail_after(20):
             stream = await trio.open_tcp_stream("127.0.0.1", port)
             await stream.send_all(b"\x16\x03\x01")
@@ -40,7 +40,7 @@ async def test_slow_handshakes_are_ended(tmp_path: Path) -> None:
 
 async def test_python_that_hides_openssl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def hide(name: str) -> None:
-        raise tls.TlsFault(name)
+        raise tls.TlsConfigError(name)
 
     monkeypatch.setattr(tls, "_find", hide)
     certificates = Certificates(tmp_path / "certificates")
@@ -115,7 +115,7 @@ def test_wire_over_a_full_socket(tmp_path: Path) -> None:
     )
     done = [False, False]
     while not all(done):
-        done = [done[0] or server.shake_hands(), done[1] or client.shake_hands()]
+        done = [done[0] or server.continue_handshake(), done[1] or client.continue_handshake()]
     data = bytes(range(256)) * 2000
     unsent = memoryview(data)
     received = b""

@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 
-from sentrio.node.engine.tracker import Tracker
-from sentrio.node.services.tracking.tracked_keys import FEW, TrackedKeys
+from sentrio.node.engine.tracker import TrackingClient
+from sentrio.node.services.tracking.tracked_keys import MAX_TUPLE_READERS, TrackedKeys
 from sentrio.node.services.tracking.tracked_prefixes import TrackedPrefixes
 from tests.inprocess import LocalServer
 
 
-def make_trackers(keys: TrackedKeys, count: int) -> list[Tracker]:
+def make_trackers(keys: TrackedKeys, count: int) -> list[TrackingClient]:
     """Return the trackers of some clients."""
     with LocalServer() as server:
         return [keys.enter(server.connect().session) for _ in range(count)]
@@ -21,13 +21,15 @@ def make_trackers(keys: TrackedKeys, count: int) -> list[Tracker]:
 def sweep(keys: TrackedKeys) -> None:
     """Clear up completely, in small steps."""
     steps = 0
-    while not keys.is_tidy:
+    while not keys.is_swept:
         keys.sweep(3)
         steps += 1
         assert steps < 100_000
 
 
-@pytest.mark.parametrize("count", [1, 2, FEW, FEW + 1, FEW + 2, 100])
+@pytest.mark.parametrize(
+    "count", [1, 2, MAX_TUPLE_READERS, MAX_TUPLE_READERS + 1, MAX_TUPLE_READERS + 2, 100]
+)
 def test_each_reader_is_told_once(count: int) -> None:
     keys = TrackedKeys()
     trackers = make_trackers(keys, count + 5)[5:]
@@ -47,7 +49,7 @@ def test_a_random_history_beside_a_plain_model() -> None:
     random = Random(1)
     keys = TrackedKeys()
     trackers = make_trackers(keys, 30)
-    model: dict[bytes, set[Tracker]] = {}
+    model: dict[bytes, set[TrackingClient]] = {}
     for _ in range(20_000):
         key = b"%d" % random.randrange(500)
         if random.random() < 0.9:
@@ -65,10 +67,14 @@ def test_disconnected_clients_are_swept_out(gone: int) -> None:
     random = Random(gone)
     keys = TrackedKeys()
     trackers = make_trackers(keys, 50)
-    model: dict[bytes, set[Tracker]] = {}
+    model: dict[bytes, set[TrackingClient]] = {}
     for number in range(1000):
         key = b"%d" % number
-        model[key] = set(random.sample(trackers, random.choice([1, 2, FEW, FEW + 1, 40])))
+        model[key] = set(
+            random.sample(
+                trackers, random.choice([1, 2, MAX_TUPLE_READERS, MAX_TUPLE_READERS + 1, 40])
+            )
+        )
         for tracker in model[key]:
             keys.add(key, tracker)
     left = set(trackers[:gone])
@@ -91,7 +97,7 @@ def test_clearing_frees_in_portions() -> None:
     for number in range(1000):
         keys.add(b"%d" % number, tracker)
     keys.clear()
-    assert (len(keys), keys.items, keys.is_tidy) == (0, 0, False)
+    assert (len(keys), keys.items, keys.is_swept) == (0, 0, False)
     keys.add(b"new", tracker)
     sweep(keys)
     assert keys.take(b"new") == [tracker]

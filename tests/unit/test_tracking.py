@@ -265,7 +265,7 @@ def test_the_table_has_a_limit(server: LocalServer) -> None:
     assert len(gone) == len(set(gone)) == 90
     assert server.info("stats")["tracking_total_keys"] == "10"
     server.advance(1)
-    assert server.engine.census.tracked > 10 * 50
+    assert server.engine.client_stats.tracking_memory > 10 * 50
     other("CONFIG", "SET", "tracking-table-max-keys", 4)
     assert len(read_all(client)) == 6
     other("CONFIG", "SET", "tracking-table-max-keys", 0)

@@ -21,7 +21,7 @@ from sentrio.cluster.mode.contacts import (
 from sentrio.cluster.mode.description import describe_node, describe_nodes
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.information import MOMENT_NS
+from sentrio.node.engine.information import INFO_CACHE_NS
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import CachedReply, Map, Reply, ReplyError, Verbatim, encode
 
@@ -215,7 +215,7 @@ class ClusterInquiries(ClusterFamily):
         engine = self.engine
         epochs = state.current_epoch, (state.myself.master or state.myself).config_epoch
         slots = state.up, state.assigned, state.size
-        source = engine.ended_ns // MOMENT_NS, len(state.nodes), epochs, slots
+        source = engine.ended_ns // INFO_CACHE_NS, len(state.nodes), epochs, slots
         return self._info.tell(source, ctx.protocol)
 
     def _encode_info(self, source: object, protocol: int) -> bytes:

@@ -27,11 +27,11 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
     GATE_IMPORT,
-    GATE_OUTSIDE,
+    GATE_NO_KEYSPACE,
     GATE_REPLY,
     GATE_RESTRICTED,
+    REPLY_ERRORS_OBSERVED,
     REPLY_NEVER,
-    REPLY_NOTED,
     Session,
 )
 from sentrio.node.keyspace.key_index import KeyIndex
@@ -140,7 +140,7 @@ class SlotMigration(Component, MigrationDriver):
     def keep_alive(self, now_ns: int) -> None:
         for number, move in self._senders.items():
             # Keys count, too: a source sends no messages among them, and may have many.
-            silence = self.engine.keyspace.now - self.engine.sessions[number].heard
+            silence = self.engine.keyspace.now - self.engine.sessions[number].last_read_ms
             move.last_received_at = max(
                 move.last_received_at, self._cluster.now() - max(silence, 0)
             )
@@ -185,15 +185,15 @@ class SlotMigration(Component, MigrationDriver):
             self._moves.fail(move, "This node has too many clients")
             return
         if wire is not None:
-            connection.farewell = wire.close
+            connection.shutdown_tls = wire.close
         self._serve(connection.session, move)
 
     def _serve(self, session: Session, move: SlotMove) -> None:
         """Let the target's messages, and what it is sent, pass through the hub."""
         session.client_class = CLASS_REPLICA
         session.authenticated = True
-        self.engine.census.recount(session)
-        session.set_gate(GATE_OUTSIDE, True)
+        self.engine.client_stats.recount(session)
+        session.set_gate(GATE_NO_KEYSPACE, True)
         session.set_gate(GATE_REPLY, True)
         session.reply_mode = REPLY_NEVER
         self._hub.prefer(session, True)
@@ -387,7 +387,7 @@ class SlotMigration(Component, MigrationDriver):
         session.set_gate(GATE_IMPORT, True)
         session.set_gate(GATE_REPLY, True)
         session.set_gate(GATE_RESTRICTED, False)
-        session.reply_mode = REPLY_NOTED
+        session.reply_mode = REPLY_ERRORS_OBSERVED
         self._hub.prefer(session, True)
         self._senders[session.id] = move
         self._note_urgency()

@@ -8,7 +8,7 @@ from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_PAUSE
-from sentrio.node.engine.session import GATE_OUTSIDE, Session
+from sentrio.node.engine.session import GATE_NO_KEYSPACE, Session
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
 CHANGES: Final = WRITE | MAY_REPLICATE
@@ -42,7 +42,7 @@ class SlotPause:
         Commands that change all data may as well. So may every script but the read-only forms:
         whatever keys it declares, it can write those of other slots, or call FLUSHALL.
         """
-        if session.gate & GATE_OUTSIDE or session.from_master or session.wake is None:
+        if session.gate & GATE_NO_KEYSPACE or session.from_master or session.wake is None:
             return None
         requests = [(command, argv)]
         flags = command.flags

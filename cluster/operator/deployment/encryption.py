@@ -31,7 +31,7 @@ def open_network(
             authority_folder=cacertdir,
             algorithms=tls.Algorithms(ciphers=ciphers[0], suites=ciphers[1]),
         )
-    except tls.TlsFault as fault:
+    except tls.TlsConfigError as fault:
         raise click.UsageError(f"{fault}") from None
     if insecure:
         context.verify_mode = ssl.CERT_NONE

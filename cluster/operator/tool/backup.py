@@ -19,7 +19,7 @@ from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.replication.payload import Payload, PayloadError
-from sentrio.node.system.files import SYSTEM_FILES, Sink
+from sentrio.node.system.files import SYSTEM_FILES, FileWriter
 from sentrio.node.system.replacement import replace_file
 
 LAYOUT_NAME: Final = "nodes.json"
@@ -124,7 +124,7 @@ async def _fetch(fleet: Fleet, master: Member, path: Path) -> int:
         # Ask for the data without the replication stream. Old servers do not know rdb-only.
         await connection.pipeline([["REPLCONF", "rdb-only", "1"], ["REPLCONF", "capa", "eof"]])
         await connection.send("SYNC")
-        sink = await trio.to_thread.run_sync(Sink, SYSTEM_FILES, aside, PORTION)
+        sink = await trio.to_thread.run_sync(FileWriter, SYSTEM_FILES, aside, PORTION)
         await _receive(connection, sink)
         await trio.to_thread.run_sync(sink.finish)
         await trio.to_thread.run_sync(_publish, aside, path)
@@ -141,7 +141,7 @@ async def _fetch(fleet: Fleet, master: Member, path: Path) -> int:
     return sink.size
 
 
-async def _receive(connection: AsyncConnection, sink: Sink) -> None:
+async def _receive(connection: AsyncConnection, sink: FileWriter) -> None:
     payload = Payload()
     first = last = b""
     while not payload.complete:

@@ -25,13 +25,13 @@ from sentrio.node.config.syntax import encode
 from sentrio.node.engine.arguments import (
     REDACTED,
     arity_error,
-    cut_word,
+    cut_at_nul,
     help_reply,
     integer,
     subcommand_error,
 )
 from sentrio.node.engine.command import Command, Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote_if_needed
@@ -49,10 +49,10 @@ GROUP: Final = Group("server")
 GROUP.container("acl", since="6.0.0", summary="A container for access control commands.")
 
 ADMIN: Final = "admin noscript loading stale"
-EVERYBODY: Final = "noscript loading stale"
-MOST_BITS: Final = 4096
-DEFAULT_BITS: Final = 256
-SHOWN_ENTRIES: Final = 10
+NON_ADMIN: Final = "noscript loading stale"
+MAX_PASSWORD_BITS: Final = 4096
+DEFAULT_PASSWORD_BITS: Final = 256
+DEFAULT_LOG_COUNT: Final = 10
 
 REASONS: Final = {COMMAND: b"command", KEY: b"key", CHANNEL: b"channel", DATABASE: b"database"}
 
@@ -205,7 +205,7 @@ class AccessControl(Component):
 
     def idle_time(self) -> float:
         """Return the longest time, because there is no periodic work."""
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS
 
     # The log.
 
@@ -228,17 +228,21 @@ class AccessControl(Component):
         if reason in self._denied:
             self._denied[reason] += 1
         client = describe(session.caller or session, self._hub)
-        most = self._config.integer("acllog-max-len")
-        self.log.add((reason, context, subject, name), session.now, client, most)
+        max_entries = self._config.integer("acllog-max-len")
+        self.log.add((reason, context, subject, name), session.now, client, max_entries)
 
     # Changes.
 
     def _put(self, users: Sequence[User]) -> None:
         """Add or change users. Disconnect clients with subscriptions that are now forbidden."""
         changed = [self.users.put(user) for user in users]
-        self._connections.classify_all()
+        self._connections.update_all_gates()
         for session in list(self.engine.sessions.values()):
-            if session.user in changed and not session.from_master and _has_excess(session):
+            if (
+                session.user in changed
+                and not session.from_master
+                and _has_forbidden_subscription(session)
+            ):
                 self._disconnect(session)
 
     def _remove(self, user: User) -> None:
@@ -249,7 +253,7 @@ class AccessControl(Component):
                 session.user = self.users.default
                 session.authenticated = False
                 self._disconnect(session)
-        self._connections.classify_all()
+        self._connections.update_all_gates()
 
     def _disconnect(self, session: Session) -> None:
         if session.running is not None:
@@ -278,7 +282,7 @@ class AccessControl(Component):
     @GROUP.command(
         "acl|cat",
         -2,
-        EVERYBODY,
+        NON_ADMIN,
         since="6.0.0",
         complexity="O(1) since the categories and commands are a fixed set.",
         summary="Returns the categories of commands, or the commands of one.",
@@ -293,7 +297,7 @@ class AccessControl(Component):
             return [name.encode() for name in categories]
         category = argv[2].lower().decode("latin-1")
         if category not in categories:
-            raise ReplyError(b"ERR Unknown category '%b'" % cut_word(argv[2]))
+            raise ReplyError(b"ERR Unknown category '%b'" % cut_at_nul(argv[2]))
         return [
             each.name
             for command in self.users.commands.values()
@@ -336,11 +340,11 @@ class AccessControl(Component):
         """Return OK, or what the user lacks."""
         user = self.users.find(argv[2])
         if user is None:
-            raise ReplyError(b"ERR User '%b' not found" % cut_word(argv[2]))
+            raise ReplyError(b"ERR User '%b' not found" % cut_at_nul(argv[2]))
         request = argv[3:]
         command = self.engine.table.find(request)
         if type(command) is not Command:
-            raise ReplyError(b"ERR Command '%b' not found" % cut_word(request[0]))
+            raise ReplyError(b"ERR Command '%b' not found" % cut_at_nul(request[0]))
         if not command.accepts(len(request)):
             raise arity_error(command.name)
         denial = user.check(command, request, ctx.db.index)
@@ -349,7 +353,7 @@ class AccessControl(Component):
     @GROUP.command(
         "acl|genpass",
         -2,
-        EVERYBODY,
+        NON_ADMIN,
         since="6.0.0",
         complexity="O(1)",
         summary="Returns a random password.",
@@ -359,13 +363,13 @@ class AccessControl(Component):
         """Return hexadecimal digits with at least as many random bits as wanted."""
         if len(argv) > 3:
             raise subcommand_error(argv)
-        bits = DEFAULT_BITS
+        bits = DEFAULT_PASSWORD_BITS
         if len(argv) == 3:
             given = integer(argv[2])
-            if not 0 < given <= MOST_BITS:
+            if not 0 < given <= MAX_PASSWORD_BITS:
                 raise ReplyError(
                     b"ERR ACL GENPASS argument must be the number of bits for the output password, "
-                    b"a positive number up to %d" % MOST_BITS
+                    b"a positive number up to %d" % MAX_PASSWORD_BITS
                 )
             bits = given
         digits = -(-bits // 4)
@@ -466,7 +470,7 @@ class AccessControl(Component):
         """Return the newest entries."""
         if len(argv) > 3:
             raise subcommand_error(argv)
-        count = SHOWN_ENTRIES
+        count = DEFAULT_LOG_COUNT
         if len(argv) == 3:
             if argv[2].lower() == b"reset":
                 self.log.entries.clear()
@@ -526,7 +530,7 @@ class AccessControl(Component):
         try:
             self.users.apply(user, rules)
         except SetUserError as error:
-            rule = cut_word(error.rule)
+            rule = cut_at_nul(error.rule)
             if error.reason is None:
                 text = b"ERR Unmatched parenthesis in acl selector starting at '%b'." % rule
             else:
@@ -550,17 +554,17 @@ class AccessControl(Component):
     @GROUP.command(
         "acl|whoami",
         2,
-        EVERYBODY,
+        NON_ADMIN,
         since="6.0.0",
         complexity="O(1)",
         summary="Returns the name of the user of this connection.",
     )
-    def tell_name(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def whoami(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the name."""
         return ctx.user.name
 
 
-def _has_excess(session: Session) -> bool:
+def _has_forbidden_subscription(session: Session) -> bool:
     """Return whether the client has a subscription that its user may not have."""
     allows = session.user.allows_subscription
     return not (

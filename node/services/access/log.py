@@ -11,18 +11,18 @@ from sentrio.node.protocol.resp import Map, Reply
 
 # How long equal events are added to an entry, in milliseconds, and among how many entries it is
 # looked for.
-MERGED_FOR: Final = 60_000
-SEARCHED: Final = 10
+MERGE_WINDOW_MS: Final = 60_000
+MAX_MERGE_CANDIDATES: Final = 10
 
 
-class Entry:
+class AclLogEntry:
     """Events that are equal but for their time and client."""
 
-    __slots__ = ("id", "about", "count", "created", "updated", "client")
+    __slots__ = ("id", "identity", "count", "created", "updated", "client")
 
-    def __init__(self, id: int, about: tuple[bytes, ...], now: int, client: bytes) -> None:
+    def __init__(self, id: int, identity: tuple[bytes, ...], now: int, client: bytes) -> None:
         self.id = id
-        self.about = about  # reason, context, object and user name
+        self.identity = identity  # reason, context, object and user name
         self.count = 1
         self.created = now  # Unix milliseconds
         self.updated = now
@@ -30,7 +30,7 @@ class Entry:
 
     def describe(self, now: int) -> Reply:
         """Return the entry as ACL LOG does."""
-        reason, context, subject, user = self.about
+        reason, context, subject, user = self.identity
         return Map(
             [
                 *(b"count", self.count),
@@ -51,18 +51,18 @@ class AclLog:
     """The entries, the newest first."""
 
     def __init__(self) -> None:
-        self.entries: list[Entry] = []
+        self.entries: list[AclLogEntry] = []
         self._next = 0  # the ID of the next entry
 
-    def add(self, about: tuple[bytes, ...], now: int, client: bytes, most: int) -> None:
+    def add(self, identity: tuple[bytes, ...], now: int, client: bytes, max_entries: int) -> None:
         """Add an event, and keep at most ``most`` entries."""
-        for place, entry in enumerate(self.entries[:SEARCHED]):
-            if entry.about == about and now - entry.updated <= MERGED_FOR:
+        for index, entry in enumerate(self.entries[:MAX_MERGE_CANDIDATES]):
+            if entry.identity == identity and now - entry.updated <= MERGE_WINDOW_MS:
                 entry.count += 1
                 entry.updated = now
                 entry.client = client
-                self.entries.insert(0, self.entries.pop(place))
+                self.entries.insert(0, self.entries.pop(index))
                 return
-        self.entries.insert(0, Entry(self._next, about, now, client))
+        self.entries.insert(0, AclLogEntry(self._next, identity, now, client))
         self._next += 1
-        del self.entries[most:]
+        del self.entries[max_entries:]

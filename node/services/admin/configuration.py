@@ -25,8 +25,8 @@ GROUP.container("config", since="2.0.0", summary="A container for server configu
 
 # Limits of the cache for replies of CONFIG GET: the number of replies, and the bytes of a reply and
 # its request together.
-MOST_REPLIES: Final = 64
-LARGEST_REPLY: Final = 32 * 1024
+MAX_CACHED_REPLIES: Final = 64
+MAX_CACHED_REPLY_BYTES: Final = 32 * 1024
 
 
 HELP: Final = (
@@ -53,9 +53,9 @@ class Configuration(Component):
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._server = server
-        # Replies of CONFIG GET by protocol and patterns, valid while the configuration is `_held`.
+        # Replies of CONFIG GET by protocol and patterns, valid for `_cached_snapshot`.
         self._replies: dict[tuple[int, tuple[bytes, ...]], Encoded] = {}
-        self._held: object = None
+        self._cached_snapshot: object = None
 
     def groups(self) -> Sequence[Group]:
         """Return the group of CONFIG and its subcommands."""
@@ -74,17 +74,17 @@ class Configuration(Component):
     def get(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the names and values of the directives that match the patterns."""
         config = self.engine.config
-        if self._held is not config.snapshot or len(self._replies) >= MOST_REPLIES:
-            self._held = config.snapshot
+        if self._cached_snapshot is not config.snapshot or len(self._replies) >= MAX_CACHED_REPLIES:
+            self._cached_snapshot = config.snapshot
             self._replies = {}
-        asked = (ctx.protocol, tuple(argv[2:]))
-        reply = self._replies.get(asked)
+        cache_key = (ctx.protocol, tuple(argv[2:]))
+        reply = self._replies.get(cache_key)
         if reply is None:
             found = config.get(argv[2:], _compile)
             items = [part for pair in found.items() for part in pair]
             reply = Encoded(encode(Map(items), ctx.protocol))
-            if sum(map(len, argv)) + len(reply.wire) <= LARGEST_REPLY:
-                self._replies[asked] = reply
+            if sum(map(len, argv)) + len(reply.wire) <= MAX_CACHED_REPLY_BYTES:
+                self._replies[cache_key] = reply
         return reply
 
     @GROUP.command(

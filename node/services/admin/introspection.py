@@ -19,7 +19,7 @@ from sentrio.node.engine.command import (
     Command,
     Group,
     KeySpec,
-    plain_range,
+    legacy_range,
 )
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
@@ -89,11 +89,11 @@ class Introspection(Component):
     )
     def describe_all(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return what COMMAND INFO returns, for every command."""
-        known = self._descriptions.get(ctx.protocol)
-        if known is None:
+        cached = self._descriptions.get(ctx.protocol)
+        if cached is None:
             everything = [describe(command) for command in self.engine.table.commands.values()]
-            known = self._descriptions[ctx.protocol] = Encoded(encode(everything, ctx.protocol))
-        return known
+            cached = self._descriptions[ctx.protocol] = Encoded(encode(everything, ctx.protocol))
+        return cached
 
     @GROUP.command(
         "command|count",
@@ -162,8 +162,10 @@ class Introspection(Component):
             return self.describe_all(ctx, argv)
         protocol = ctx.protocol
         found = [
-            encode(None, protocol) if command is None else self._tell(describe, command, protocol)
-            for command in map(self._named, argv[2:])
+            encode(None, protocol)
+            if command is None
+            else self._encode_cached(describe, command, protocol)
+            for command in map(self._find_by_name, argv[2:])
         ]
         return Encoded(b"*%d\r\n%b" % (len(found), b"".join(found)))
 
@@ -181,15 +183,17 @@ class Introspection(Component):
     def docs(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map from names to documentation. Unknown names are omitted."""
         if len(argv) > 2:
-            named = [command for command in map(self._named, argv[2:]) if command is not None]
+            named = [
+                command for command in map(self._find_by_name, argv[2:]) if command is not None
+            ]
             if len(named) == 1:
-                return Encoded(self._tell(self._document_one, named[0], ctx.protocol))
+                return Encoded(self._encode_cached(self._document_one, named[0], ctx.protocol))
             return self._document_all(named)
-        known = self._documents.get(ctx.protocol)
-        if known is None:
+        cached = self._documents.get(ctx.protocol)
+        if cached is None:
             everything = self._document_all(list(self.engine.table.commands.values()))
-            known = self._documents[ctx.protocol] = Encoded(encode(everything, ctx.protocol))
-        return known
+            cached = self._documents[ctx.protocol] = Encoded(encode(everything, ctx.protocol))
+        return cached
 
     @GROUP.command(
         "command|getkeys",
@@ -234,15 +238,17 @@ class Introspection(Component):
         """Return the lines of HELP."""
         return help_reply("command", HELP)
 
-    def _tell(self, make: Callable[[Command], Reply], command: Command, protocol: int) -> bytes:
+    def _encode_cached(
+        self, make: Callable[[Command], Reply], command: Command, protocol: int
+    ) -> bytes:
         """Return what ``make`` returns for a command, encoded and cached."""
-        about = (make, command, protocol)
-        known = self._wires.get(about)
-        if known is None:
-            known = self._wires[about] = encode(make(command), protocol)
-        return known
+        cache_key = (make, command, protocol)
+        cached = self._wires.get(cache_key)
+        if cached is None:
+            cached = self._wires[cache_key] = encode(make(command), protocol)
+        return cached
 
-    def _named(self, name: bytes) -> Command | None:
+    def _find_by_name(self, name: bytes) -> Command | None:
         """Return the command called ``name`` or ``container|name``, or None."""
         container, bar, subcommand = name.lower().partition(b"|")
         command = self.engine.table.commands.get(container)
@@ -309,10 +315,10 @@ class Introspection(Component):
 
     def arguments_of(self, command: Command) -> Sequence[Argument]:
         """Return the declared arguments of ``command``."""
-        known = self._arguments.get(command)
-        if known is None:
-            known = self._arguments[command] = parse(command.spec.syntax, len(command.spec.keys))
-        return known
+        cached = self._arguments.get(command)
+        if cached is None:
+            cached = self._arguments[command] = parse(command.spec.syntax, len(command.spec.keys))
+        return cached
 
 
 def _document_argument(argument: Argument) -> Map:
@@ -350,7 +356,7 @@ def _document_argument(argument: Argument) -> Map:
 def describe(command: Command) -> Reply:
     """Return the ten elements of COMMAND INFO's reply for a command."""
     spec = command.spec
-    first, last, step, _ = plain_range(spec.keys)
+    first, last, step, _ = legacy_range(spec.keys)
     flags = command.flags & ~HIDDEN_FLAGS
     subcommands: Reply = SetReply([])
     if command.subcommands:

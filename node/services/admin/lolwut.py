@@ -9,8 +9,8 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-WIDEST: Final = 1000
-HIGHEST: Final = 1000
+MAX_WIDTH: Final = 1000
+MAX_HEIGHT: Final = 1000
 
 _SLOPES: Final = "\u2571\u2572"
 _SKY: Final = "   \u00b7        .       +          "

@@ -14,7 +14,7 @@ from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Verbatim
 from sentrio.node.server.server import SHUTDOWN_FAILED, ShutdownRefused, ShutdownRequest
-from sentrio.node.services.admin.lolwut import HIGHEST, WIDEST, draw_hills, draw_maze
+from sentrio.node.services.admin.lolwut import MAX_HEIGHT, MAX_WIDTH, draw_hills, draw_maze
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
 if TYPE_CHECKING:
@@ -125,4 +125,4 @@ def _size(given: list[int], width: int, height: int) -> tuple[int, int]:
         width = given[0]
     if len(given) > 1:
         height = given[1]
-    return min(max(width, 1), WIDEST), min(max(height, 1), HIGHEST)
+    return min(max(width, 1), MAX_WIDTH), min(max(height, 1), MAX_HEIGHT)

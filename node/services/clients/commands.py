@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_word, integer, subcommand_error
+from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import (
@@ -21,14 +21,14 @@ from sentrio.node.engine.session import (
 )
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status, Verbatim
-from sentrio.node.services.clients.connection import BAD_NAME, is_plain, name_client
+from sentrio.node.services.clients.connection import BAD_NAME, is_valid_name, set_client_name
 from sentrio.node.services.clients.description import describe, describe_all
 from sentrio.node.services.clients.filters import (
     KILL_HISTORY,
     KILL_SYNTAX,
     LIST_HISTORY,
     LIST_SYNTAX,
-    Selection,
+    ClientFilter,
     has_address,
     is_malformed,
 )
@@ -191,7 +191,7 @@ class Clients(Component):
             is_id = argv[2].upper() == b"ID" and len(argv) > 3
             raise ReplyError(b"ERR Invalid client ID" if is_id else SYNTAX_ERROR)
         else:
-            chosen = Selection(ctx, argv, False, self.knows_user).choose(sessions.values())
+            chosen = ClientFilter(ctx, argv, False, self.knows_user).choose(sessions.values())
         return Verbatim(describe_all(chosen, self.hub, ctx, argv))
 
     # Settings that a client makes for its own connection.
@@ -219,9 +219,9 @@ class Clients(Component):
     )
     def set_name(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Set the connection's name. An empty name removes it."""
-        if not is_plain(argv[2]):
+        if not is_valid_name(argv[2]):
             raise ReplyError(b"ERR " + BAD_NAME)
-        name_client(self.hub, ctx, argv[2])
+        set_client_name(self.hub, ctx, argv[2])
         return OK
 
     @GROUP.command(
@@ -237,8 +237,8 @@ class Clients(Component):
         """Set the library's name or version. An empty value removes it."""
         attribute = argv[2].lower()
         if attribute not in (b"lib-name", b"lib-ver"):
-            raise ReplyError(b"ERR Unrecognized option '%b'" % cut_word(argv[2]))
-        if not is_plain(argv[3]):
+            raise ReplyError(b"ERR Unrecognized option '%b'" % cut_at_nul(argv[2]))
+        if not is_valid_name(argv[3]):
             raise ReplyError(
                 b"ERR %b cannot contain spaces, newlines or special characters." % argv[2]
             )
@@ -349,7 +349,7 @@ class Clients(Component):
                 raise ReplyError(b"ERR No such client")
             self._kill(ctx, found)
             return OK
-        found = Selection(ctx, argv, True, self.knows_user).choose(sessions)
+        found = ClientFilter(ctx, argv, True, self.knows_user).choose(sessions)
         self._kill(ctx, found)
         return len(found)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, cut_word, integer
+from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, cut_at_nul, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -76,7 +76,7 @@ DENIED: Final = (
 )
 
 
-def is_plain(text: bytes) -> bool:
+def is_valid_name(text: bytes) -> bool:
     """Return whether ``text`` is a valid name: graphic ASCII, no spaces (validateClientAttr)."""
     return not text.translate(None, GRAPHIC)
 
@@ -102,7 +102,7 @@ def is_local(session: Session) -> bool:
     return session.socket.is_unix or session.socket.address.startswith((b"127.", b"[::1]:"))
 
 
-def name_client(hub: Hub, session: Session, name: bytes) -> None:
+def set_client_name(hub: Hub, session: Session, name: bytes) -> None:
     """Set the client's name, or remove it (empty).
 
     The hub serves sentinels first under high load, because a sentinel considers a slow server down.
@@ -121,7 +121,7 @@ class Connections(Component):
     def __init__(self, server: Server, mode: str, get_role: Callable[[], bytes]) -> None:
         super().__init__(server.engine)
         self._hub = server.hub
-        self._hub.accept_checks.append(self.greet)
+        self._hub.accept_checks.append(self.check_new_client)
         self._mode = mode.encode()
         self._get_role = get_role
         self._users = server.engine.users
@@ -146,11 +146,11 @@ class Connections(Component):
 
     def _set_password(self) -> None:
         self._users.default.set_password(self.engine.config.raw_bytes("requirepass"))
-        self.classify_all()
+        self.update_all_gates()
 
     # Authentication.
 
-    def greet(self, connection: Connection) -> bool:
+    def check_new_client(self, connection: Connection) -> bool:
         """Check a new client before its first request. Return False to reject it."""
         session = connection.session
         default = self._users.default
@@ -158,10 +158,10 @@ class Connections(Component):
             session.out.append(encode_error(DENIED))
             return False
         session.authenticated = default.is_open
-        self._classify(session, connection)
+        self._update_gates(session, connection)
         return True
 
-    def classify_all(self) -> None:
+    def update_all_gates(self) -> None:
         """Check all clients again, after users have changed.
 
         Authenticated clients stay authenticated. All others need a password from now on, or no
@@ -174,11 +174,11 @@ class Connections(Component):
         connection = self._hub.connections.get(session.socket.fd)
         if connection is not None and connection.session is not session:
             connection = None
-        self._classify(session, connection)
+        self._update_gates(session, connection)
 
-    def _classify(self, session: Session, connection: Connection | None) -> None:
+    def _update_gates(self, session: Session, connection: Connection | None) -> None:
         """Restrict the client if it must authenticate, or if its user lacks any rights."""
-        if session.obeys:
+        if session.must_obey:
             return
         unauthenticated = not session.authenticated and not self._users.default.is_open
         session.set_gate(GATE_UNAUTHENTICATED, unauthenticated)
@@ -186,7 +186,7 @@ class Connections(Component):
         if connection is not None:
             connection.parser.unauthenticated = unauthenticated
 
-    def forget_user(self, session: Session) -> None:
+    def reset_user(self, session: Session) -> None:
         """Make the client the default user, who is authenticated if there is no password."""
         session.user = self._users.default
         session.authenticated = session.user.is_open
@@ -268,27 +268,27 @@ class Connections(Component):
                 args.redact(2)
             elif option == b"setname" and args.remaining():
                 name = args.take()
-                if not is_plain(name):
+                if not is_valid_name(name):
                     raise ReplyError(b"ERR " + BAD_NAME)
             elif option == b"proxy":
                 is_proxy = True
             else:
-                shown = cut_word(args.previous())
+                shown = cut_at_nul(args.previous())
                 raise ReplyError(b"ERR Syntax error in HELLO option '%b'" % shown)
         if credentials is not None:
             self.authenticate(ctx, *credentials, argv[0])
         if not ctx.authenticated and not self._users.default.is_open:
             raise ReplyError(HELLO_FIRST)
         if name is not None:
-            name_client(self._hub, ctx, name)
+            set_client_name(self._hub, ctx, name)
         if is_proxy:
             ctx.is_proxy = True
             ctx.set_gate(GATE_STOPPED, False)
         ctx.protocol = protocol
-        about = (protocol, self._mode, self._get_role(), self._zone)
-        greeting = self._greetings.get(about)
+        cache_key = (protocol, self._mode, self._get_role(), self._zone)
+        greeting = self._greetings.get(cache_key)
         if greeting is None:
-            greeting = self._greetings[about] = _make_greeting(*about)
+            greeting = self._greetings[cache_key] = _make_greeting(*cache_key)
         return Encoded(b"%b:%d\r\n%b" % (greeting[0], ctx.id, greeting[1]))
 
     @GROUP.command(
@@ -354,10 +354,10 @@ class Connections(Component):
         engine.reset_session(ctx)
         ctx.db = engine.keyspace.databases[0]
         ctx.protocol = 2
-        name_client(self._hub, ctx, b"")
+        set_client_name(self._hub, ctx, b"")
         ctx.asking = ctx.modes.read_only = ctx.modes.no_evict = ctx.is_proxy = False
         ctx.set_gate(GATE_NO_TOUCH | GATE_STOPPED, False)
         ctx.reply_mode = REPLY_ON
         ctx.set_gate(GATE_REPLY, False)
-        self.forget_user(ctx)
+        self.reset_user(ctx)
         return RESET

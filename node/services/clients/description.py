@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from sentrio.node.server.hub import Hub
 
 
-PIECE_MEMORY: Final = 48
+CHUNK_OVERHEAD_BYTES: Final = 48
 """The overhead in bytes of a piece of a reply that waits, or of an argument."""
 
 
-def kind_of(session: Session) -> int:
+def client_class_of(session: Session) -> int:
     """Return the client's class for CLIENT LIST, CLIENT KILL and output limits (getClientType)."""
     if session.client_class == CLASS_REPLICA and session.monitor:
         return CLASS_NORMAL
@@ -42,11 +42,11 @@ def describe(session: Session, hub: Hub, argv: list[bytes] | None = None) -> byt
     return out.getvalue()
 
 
-def describe_all(sessions: list[Session], hub: Hub, asker: Session, argv: list[bytes]) -> bytes:
+def describe_all(sessions: list[Session], hub: Hub, caller: Session, argv: list[bytes]) -> bytes:
     """Return lines of CLIENT LIST. ``argv`` is the running command of ``asker``."""
     out = BytesWriter()
     for session in sessions:
-        _write(out, session, hub, argv if session is asker else None)
+        _write(out, session, hub, argv if session is caller else None)
         out.write(b"\n")
     return out.getvalue()
 
@@ -68,25 +68,25 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
             running_memory += len(word)
     query: i64 = 0
     parsed: i64 = 0
-    pieces: i64 = 0
-    kept: i64 = 0  # what the pieces take beyond the bytes that are still to be sent
+    chunks: i64 = 0
+    overhead: i64 = 0  # what the pieces take beyond the bytes that are still to be sent
     memory: i64 = 0
     events = b" events="
     if connection is not None and connection.session is session:
-        connection.weigh()
+        connection.update_query_size()
         parser = connection.parser
         query = parser.unparsed + connection.backlog_size
         arguments = parser.arguments
         if arguments:
             parsed = sum(map(len, arguments))
-            memory = len(arguments) * PIECE_MEMORY
-        pieces = len(connection.unsent)
-        if pieces:
-            kept = pieces * PIECE_MEMORY
+            memory = len(arguments) * CHUNK_OVERHEAD_BYTES
+        chunks = len(connection.unsent)
+        if chunks:
+            overhead = chunks * CHUNK_OVERHEAD_BYTES
             first = connection.unsent[0]
             if isinstance(first, memoryview):
-                kept += len(cast(bytes, first.obj)) - len(first)
-        events = b" events=rw" if pieces else b" events=r"
+                overhead += len(cast(bytes, first.obj)) - len(first)
+        events = b" events=rw" if chunks else b" events=r"
     replied: i64 = 0
     for wire in session.out:
         replied += len(wire)
@@ -107,7 +107,7 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     out.write(b" idle=")
     write_number(out, now - active)
     out.write(b" flags=")
-    out.write(describe_state(session))
+    out.write(describe_flags(session))
     out.write(b" db=")
     write_number(out, session.db.index)
     out.write(b" sub=")
@@ -128,12 +128,12 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     out.write(b" rbs=0 rbp=0 obl=")
     write_number(out, replied)
     out.write(b" oll=")
-    write_number(out, pieces)
+    write_number(out, chunks)
     out.write(b" omem=")
-    write_number(out, session.out_size + kept)
+    write_number(out, session.out_size + overhead)
     out.write(b" tot-mem=")
     memory += session.memory
-    write_number(out, memory + running_memory + replied + kept)
+    write_number(out, memory + running_memory + replied + overhead)
     out.write(events)
     out.write(b" cmd=")
     out.write(b"NULL" if session.last_command is None else session.last_command.name)
@@ -149,7 +149,7 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     out.write(session.info.library_version)
 
 
-def describe_state(session: Session) -> bytes:
+def describe_flags(session: Session) -> bytes:
     """Return the flags of CLIENT LIST."""
     flags = b""
     if session.client_class == CLASS_REPLICA or session.monitor:

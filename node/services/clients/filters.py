@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_word, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, integer
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_PUBSUB, CLASS_REPLICA, Session
 from sentrio.node.protocol.resp import ReplyError
-from sentrio.node.services.clients.description import describe_state, kind_of
+from sentrio.node.services.clients.description import client_class_of, describe_flags
 
 Filter = Callable[[Session], bool]
 
@@ -28,7 +28,7 @@ CAPABILITIES: Final = b"r"
 NEGATED: Final = b"NOT-"
 
 _TYPES: Final = "<NORMAL | MASTER | REPLICA | PUBSUB>"
-_LATER: Final = (
+_VALKEY_9_OPTIONS: Final = (
     *("[NAME name]", "[IDLE idle:integer]", "[FLAGS flags]", "[LIB-NAME lib-name]"),
     *("[LIB-VER lib-ver]", "[DB db]", "[CAPA capa]", "[IP ip]"),
     f"[NOT-TYPE {_TYPES}]",
@@ -36,7 +36,7 @@ _LATER: Final = (
     *("[NOT-LADDR ip:port]", "[NOT-NAME name]", "[NOT-FLAGS flags]", "[NOT-LIB-NAME lib-name]"),
     *("[NOT-LIB-VER lib-ver]", "[NOT-DB db]", "[NOT-CAPA capa]", "[NOT-IP ip]"),
 )
-_SINCE_9: Final = tuple(f"{option}@9.0.0" for option in _LATER)
+_SINCE_9: Final = tuple(f"{option}@9.0.0" for option in _VALKEY_9_OPTIONS)
 LIST_SYNTAX: Final = " ".join(
     (
         f"[TYPE {_TYPES}]@5.0.0",
@@ -66,16 +66,16 @@ KILL_HISTORY: Final = (
 )
 
 
-class Selection:
+class ClientFilter:
     """The filters of a request."""
 
-    __slots__ = ("_filters", "_session", "_spare_me", "_knows_user")
+    __slots__ = ("_filters", "_session", "_skip_me", "_knows_user")
 
     def __init__(
         self,
         session: Session,
         argv: list[bytes],
-        kills: bool,
+        is_kill: bool,
         knows_user: Callable[[bytes], bool],
     ) -> None:
         """Read the options from ``argv[2]`` on, in the request of ``session``.
@@ -84,7 +84,7 @@ class Selection:
         """
         self._filters: dict[bytes, Filter] = {}
         self._session = session
-        self._spare_me = kills
+        self._skip_me = is_kill
         self._knows_user = knows_user
         ids: dict[bytes, list[int]] = {}
         args = ArgumentCursor(argv, 2)
@@ -97,18 +97,18 @@ class Selection:
                 found = args.take_integers()
                 if not found or min(found) < 1:
                     raise ReplyError(b"ERR client-id should be greater than 0")
-                if not kills or plain != option:
+                if not is_kill or plain != option:
                     found += ids.get(option, [])
                 ids[option] = found
-                fits: Filter = partial(_has_id, frozenset(found))
+                matches: Filter = partial(_has_id, frozenset(found))
             elif option == b"SKIPME":
-                self._spare_me = args.take_choice({b"yes": True, b"no": False})
+                self._skip_me = args.take_choice({b"yes": True, b"no": False})
                 continue
             elif plain == option or plain in _NEGATABLE:
-                fits = self._read(plain, option, args.take())
+                matches = self._read(plain, option, args.take())
             else:
                 raise ReplyError(SYNTAX_ERROR)
-            self._filters[option] = fits if plain == option else partial(_misfits, fits)
+            self._filters[option] = matches if plain == option else partial(_negate, matches)
 
     def _read(self, option: bytes, shown: bytes, value: bytes) -> Filter:
         """Return the filter of an option without NOT-. ``shown`` is how the request spells it."""
@@ -116,7 +116,7 @@ class Selection:
             return parse_kind(value)
         if option == b"USER":
             if not self._knows_user(value):
-                raise ReplyError(b"ERR No such user '%b'" % cut_word(value))
+                raise ReplyError(b"ERR No such user '%b'" % cut_at_nul(value))
             return partial(_has_user, value)
         if option in (b"MAXAGE", b"IDLE"):
             seconds = _read_number(option.lower(), value)
@@ -134,22 +134,22 @@ class Selection:
                 what = b"flags" if option == b"FLAGS" else b"capa"
                 where = b"provided" if shown == option else shown
                 raise ReplyError(
-                    b"ERR Unknown %b found in the %b filter: %b" % (what, where, cut_word(value))
+                    b"ERR Unknown %b found in the %b filter: %b" % (what, where, cut_at_nul(value))
                 )
             return partial(_has_flags if option == b"FLAGS" else _has_capabilities, value)
-        fits = _TEXTS.get(option)
-        if fits is None:
+        matches = _TEXT_FILTERS.get(option)
+        if matches is None:
             raise ReplyError(SYNTAX_ERROR)
-        return partial(fits, value)
+        return partial(matches, value)
 
     def choose(self, sessions: Iterable[Session]) -> list[Session]:
         """Return the sessions that pass all filters."""
         filters = list(self._filters.values())
-        spared = self._session if self._spare_me else None
+        skipped = self._session if self._skip_me else None
         return [
             session
             for session in sessions
-            if session is not spared and all(fits(session) for fits in filters)
+            if session is not skipped and all(matches(session) for matches in filters)
         ]
 
 
@@ -176,7 +176,7 @@ def parse_kind(name: bytes) -> Filter:
         return _is_master
     kind = _KINDS.get(word)
     if kind is None:
-        raise ReplyError(b"ERR Unknown client type '%b'" % cut_word(name))
+        raise ReplyError(b"ERR Unknown client type '%b'" % cut_at_nul(name))
     return partial(_is_of_kind, kind)
 
 
@@ -188,8 +188,8 @@ def _read_number(name: bytes, value: bytes) -> int:
     return integer(value, b"ERR %b is not an integer or out of range" % name)
 
 
-def _misfits(fits: Filter, session: Session) -> bool:
-    return not fits(session)
+def _negate(matches: Filter, session: Session) -> bool:
+    return not matches(session)
 
 
 def _has_id(wanted: frozenset[int], session: Session) -> bool:
@@ -201,7 +201,7 @@ def _is_master(session: Session) -> bool:
 
 
 def _is_of_kind(wanted: int, session: Session) -> bool:
-    return kind_of(session) == wanted and not session.from_master
+    return client_class_of(session) == wanted and not session.from_master
 
 
 def _has_user(wanted: bytes, session: Session) -> bool:
@@ -221,7 +221,7 @@ def _uses_database(number: int, session: Session) -> bool:
 
 
 def _has_flags(wanted: bytes, session: Session) -> bool:
-    return not wanted.strip(describe_state(session))
+    return not wanted.strip(describe_flags(session))
 
 
 def _has_capabilities(wanted: bytes, session: Session) -> bool:
@@ -258,7 +258,7 @@ _KINDS: Final = {
     b"slave": CLASS_REPLICA,
     b"pubsub": CLASS_PUBSUB,
 }
-_TEXTS: Final[dict[bytes, Callable[[bytes, Session], bool]]] = {
+_TEXT_FILTERS: Final[dict[bytes, Callable[[bytes, Session], bool]]] = {
     b"ADDR": has_address,
     b"LADDR": _has_local_address,
     b"NAME": _has_name,
@@ -266,5 +266,5 @@ _TEXTS: Final[dict[bytes, Callable[[bytes, Session], bool]]] = {
     b"LIB-VER": _has_library_version,
     b"IP": _has_ip,
 }
-_NEGATABLE: Final = frozenset((b"TYPE", b"USER", b"DB", b"FLAGS", b"CAPA", *_TEXTS))
+_NEGATABLE: Final = frozenset((b"TYPE", b"USER", b"DB", b"FLAGS", b"CAPA", *_TEXT_FILTERS))
 _OPTIONS: Final = _NEGATABLE | {b"SKIPME", b"MAXAGE", b"IDLE"}

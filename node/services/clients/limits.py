@@ -12,24 +12,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.census import CLIENT
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.client_stats import CLIENT
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.session import CLASS_REPLICA, GATE_OUTSIDE, GATE_SUBSCRIBED, Session
+from sentrio.node.engine.session import CLASS_REPLICA, GATE_NO_KEYSPACE, GATE_SUBSCRIBED, Session
 from sentrio.node.server.barriers import BARRIER_CLIENT_MEMORY
 from sentrio.node.server.connection import Connection
-from sentrio.node.services.clients.description import describe, kind_of
+from sentrio.node.services.clients.description import client_class_of, describe
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 # The lowest effective `maxmemory-clients` in bytes. Less would leave no room for any client.
-LEAST_LIMIT: Final = 128 * 1024
+MIN_LIMIT_BYTES: Final = 128 * 1024
 # With more connections than this, the server is not considered idle, and none is searched for
 # unsent output.
-IDLE_CONNECTIONS: Final = 100
+MAX_IDLE_CONNECTIONS: Final = 100
 # The least number of clients checked in a tick.
-LEAST_SWEEP: Final = 5
+MIN_CLIENTS_PER_TICK: Final = 5
 
 
 class ClientLimits(Component):
@@ -39,12 +39,12 @@ class ClientLimits(Component):
         super().__init__(server.engine)
         self._hub = server.hub
         self._config = server.config
-        self._census = server.engine.census
+        self._client_stats = server.engine.client_stats
         self.timeout = 0  # seconds, 0: none
         self._sweep: list[Connection] = []  # still to be checked in this second
-        self._share = LEAST_SWEEP  # connections to check in each tick
+        self._clients_per_tick = MIN_CLIENTS_PER_TICK  # connections to check in each tick
         self.limit = 0  # bytes, 0: none
-        self._stuck = False  # usage exceeds the limit, but no client may be evicted
+        self._nothing_evictable = False  # usage exceeds the limit, but no client may be evicted
         self.evicted = 0
         self.engine.output_limits.on_eviction.append(self._report_eviction)
         self._config.on_change(("timeout", "maxmemory-clients", "maxmemory"), self._configure)
@@ -64,7 +64,7 @@ class ClientLimits(Component):
         limit = self._config.integer("maxmemory-clients")
         if limit < 0:
             limit = self._config.integer("maxmemory") * -limit // 100
-        limit = max(limit, LEAST_LIMIT) if limit else 0
+        limit = max(limit, MIN_LIMIT_BYTES) if limit else 0
         if limit:
             self._hub.barriers.add(BARRIER_CLIENT_MEMORY, self.account_batch)
         else:
@@ -80,16 +80,16 @@ class ClientLimits(Component):
         if not self._sweep:
             self._sweep = list(self._hub.connections.values())
             ticks = self._config.integer("hz")
-            self._share = max(LEAST_SWEEP, -(-len(self._sweep) // ticks))
-        self._census.begin_second(now_ns // 1_000_000_000)
+            self._clients_per_tick = max(MIN_CLIENTS_PER_TICK, -(-len(self._sweep) // ticks))
+        self._client_stats.begin_second(now_ns // 1_000_000_000)
         now = self.engine.keyspace.now / 1000
-        for connection in self._sweep[-self._share :]:
+        for connection in self._sweep[-self._clients_per_tick :]:
             if not connection.closed:
-                self._look_at(connection, now)
-        del self._sweep[-self._share :]
+                self._check(connection, now)
+        del self._sweep[-self._clients_per_tick :]
         if self.limit:
-            self._stuck = False
-            if self._census.evictable_memory >= self.limit:
+            self._nothing_evictable = False
+            if self._client_stats.evictable_memory >= self.limit:
                 self._evict()
 
     def keep_alive(self, now_ns: int) -> None:
@@ -100,39 +100,39 @@ class ClientLimits(Component):
         busy = (
             self.timeout != 0
             or self.limit != 0
-            or len(connections) > IDLE_CONNECTIONS
+            or len(connections) > MAX_IDLE_CONNECTIONS
             or any(connection.unsent for connection in connections.values())
         )
-        return 0.0 if busy else LONGEST_IDLE_TIME
+        return 0.0 if busy else MAX_IDLE_SECONDS
 
-    def _look_at(self, connection: Connection, now: float) -> None:
+    def _check(self, connection: Connection, now: float) -> None:
         session = connection.session
-        if self.timeout and now - session.active / 1000 > self.timeout and is_idle(session):
+        if self.timeout and now - session.active / 1000 > self.timeout and can_time_out(session):
             self.engine.log.verbose("Closing idle client")
             self._hub.drop(connection)
             return
         if connection.unsent:
             self._hub.check_output_limit(connection)
-        self._census.recount(session)
+        self._client_stats.recount(session)
 
     # Memory.
 
     def account_batch(self) -> None:
         """Measure the memory of this batch's clients, before their replies are sent."""
         for connection in self._hub.pending:
-            self._census.recount(connection.session)
-        if self._census.evictable_memory >= self.limit and not self._stuck:
+            self._client_stats.recount(connection.session)
+        if self._client_stats.evictable_memory >= self.limit and not self._nothing_evictable:
             self._evict()
 
     def _evict(self) -> None:
         """Disconnect the largest clients until the rest are below the limit."""
-        census = self._census
-        census.recount_some(len(self.engine.sessions))
-        if census.evictable_memory < self.limit:
+        client_stats = self._client_stats
+        client_stats.recount_some(len(self.engine.sessions))
+        if client_stats.evictable_memory < self.limit:
             return
         connections = sorted(self._hub.connections.values(), key=_size_of, reverse=True)
         for connection in connections:
-            if census.evictable_memory < self.limit:
+            if client_stats.evictable_memory < self.limit:
                 return
             session = connection.session
             if session.modes.no_evict or session.account.counted_as != CLIENT:
@@ -140,20 +140,20 @@ class ClientLimits(Component):
             self._report_eviction(session)
             self._hub.drop(connection)
         # Only clients that must not be evicted are left. Do not try again before the next tick.
-        self._stuck = census.evictable_memory >= self.limit
+        self._nothing_evictable = client_stats.evictable_memory >= self.limit
 
     def _report_eviction(self, session: Session) -> None:
-        about = describe(session, self._hub).decode("latin-1")
-        self.engine.log.notice(f"Evicting client: {about}")
+        description = describe(session, self._hub).decode("latin-1")
+        self.engine.log.notice(f"Evicting client: {description}")
         self.evicted += 1
 
 
-def is_idle(session: Session) -> bool:
+def can_time_out(session: Session) -> bool:
     """Return whether `timeout` applies: not if blocked, subscribed, a monitor or a server."""
     return (
         session.blocked is None
-        and not session.gate & (GATE_SUBSCRIBED | GATE_OUTSIDE)
-        and kind_of(session) != CLASS_REPLICA
+        and not session.gate & (GATE_SUBSCRIBED | GATE_NO_KEYSPACE)
+        and client_class_of(session) != CLASS_REPLICA
         and not session.from_master
     )
 

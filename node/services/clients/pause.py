@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_PAUSE
-from sentrio.node.engine.session import GATE_OUTSIDE, Session
+from sentrio.node.engine.session import GATE_NO_KEYSPACE, Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
@@ -71,9 +71,9 @@ class Pause(Component):
             self.engine.guards.add(STAGE_PAUSE, self.guard)
         self._combine()
         # The rest of a transaction still writes, so it must delete the expired keys that it meets.
-        self.engine.propagation.call_after_unit(self._hold_still)
+        self.engine.propagation.call_after_unit(self._update_expiry)
 
-    def _hold_still(self) -> None:
+    def _update_expiry(self) -> None:
         self.engine.keyspace.inhibit_expiry(CLIENTS_PAUSED, self.mode != PAUSE_NONE)
 
     def end(self, purpose: int = BY_CLIENT) -> None:
@@ -81,7 +81,7 @@ class Pause(Component):
         if self.engine.suspension.defer_if_active(self.end, purpose):
             return
         if self._pauses.pop(purpose, None) is not None:
-            self._relax()
+            self._apply_remaining()
 
     def holds(self, purpose: int) -> bool:
         """Return whether there is a pause for this purpose."""
@@ -91,13 +91,13 @@ class Pause(Component):
         self.mode = max((mode for mode, _ in self._pauses.values()), default=PAUSE_NONE)
         self.until = min((until for _, until in self._pauses.values()), default=0)
 
-    def _relax(self) -> None:
+    def _apply_remaining(self) -> None:
         """Apply the remaining pauses after one has ended."""
         mode = self.mode
         self._combine()
         if self.mode == PAUSE_NONE:
             self.engine.guards.remove(self.guard)
-            self._hold_still()
+            self._update_expiry()
         if self.mode < mode:
             self.engine.blocking.resume_postponed()
 
@@ -105,14 +105,14 @@ class Pause(Component):
         """End the pauses whose time is over."""
         now = self.engine.keyspace.now
         self._pauses = {what: pause for what, pause in self._pauses.items() if pause[1] > now}
-        self._relax()
+        self._apply_remaining()
 
     def tick(self, now_ns: int) -> None:
         if self.mode != PAUSE_NONE and self.engine.keyspace.now >= self.until:
             self._end_expired()
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME if self.mode == PAUSE_NONE else 0.0
+        return MAX_IDLE_SECONDS if self.mode == PAUSE_NONE else 0.0
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone commands that are paused. Replicas and monitors are never paused."""
@@ -120,7 +120,7 @@ class Pause(Component):
             self._end_expired()
             if self.mode == PAUSE_NONE:
                 return None
-        if session.gate & GATE_OUTSIDE or session.wake is None:
+        if session.gate & GATE_NO_KEYSPACE or session.wake is None:
             return None
         if self.mode == PAUSE_WRITE and not self._may_write(session, command, argv):
             return None

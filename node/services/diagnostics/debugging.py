@@ -20,7 +20,7 @@ from sentrio.node.config.syntax import decode, parse_memory
 from sentrio.node.engine.arguments import (
     NO_SUCH_KEY,
     NOT_POSITIVE,
-    cut_word,
+    cut_at_nul,
     help_reply,
     integer,
     positive_integer,
@@ -154,7 +154,7 @@ NO_RESTART: Final = b"ERR failed to restart the server. Check server logs."
 # The random strings of STRINGMATCH-TEST, and how many there are.
 FUZZ_BYTES: Final = b"ab*?[]^-\\\x00\xff"
 FUZZ_ROUNDS: Final = 2000
-LARGEST_THRESHOLD: Final = 0xFFFFFFFF - (1 << 20)
+MAX_PACKED_THRESHOLD_BYTES: Final = 0xFFFFFFFF - (1 << 20)
 
 _FLOAT: Final = re.compile(rb"\s*([+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)")
 _INTEGER: Final = re.compile(rb"\s*([+-]?[0-9]+)")
@@ -214,8 +214,8 @@ class Debugging(Component):
     def add(
         self,
         name: bytes,
-        least: int,
-        most: int,
+        minimum: int,
+        maximum: int,
         handler: Subcommand,
         lines: Sequence[str] = (),
     ) -> None:
@@ -223,7 +223,7 @@ class Debugging(Component):
 
         ``lines`` are added to HELP.
         """
-        self._subcommands[name] = (least, most, handler)
+        self._subcommands[name] = (minimum, maximum, handler)
         self._help_lines += lines
 
     def _protect(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -321,7 +321,7 @@ class Debugging(Component):
 
     def _packed_threshold(self, ctx: Session, argv: list[bytes]) -> Reply:
         size = parse_memory(decode(argv[2]))
-        if size is None or not 0 <= size <= LARGEST_THRESHOLD:
+        if size is None or not 0 <= size <= MAX_PACKED_THRESHOLD_BYTES:
             raise ReplyError(
                 b"ERR argument must be a memory value bigger than 1 and smaller than 4gb"
             )
@@ -418,7 +418,7 @@ class Debugging(Component):
 
     def _populate(self, ctx: Session, argv: list[bytes]) -> Reply:
         count = positive_integer(argv[2], NOT_POSITIVE)
-        prefix = cut_word(argv[3]) if len(argv) > 3 else b"key"
+        prefix = cut_at_nul(argv[3]) if len(argv) > 3 else b"key"
         size = positive_integer(argv[4], NOT_POSITIVE) if len(argv) > 4 else 0
         db = ctx.db
         for number in range(count):

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import INT_MAX, SYNTAX_ERROR, bounded_integer, help_reply
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS, find_ranges
-from sentrio.node.services.diagnostics.key_costs import KeyCosts, Tally
+from sentrio.node.services.diagnostics.key_costs import KeyCosts, TopKeys
 from sentrio.node.system.usage import process_times
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ GROUP: Final = Group("server")
 GROUP.container("hotkeys", since="8.6.0", summary="A container for commands that find hot keys.")
 
 METRICS: Final = (b"CPU", b"NET")
-MOST_KEYS: Final = 64
-LONGEST_DURATION: Final = 1_000_000  # seconds
+MAX_KEYS: Final = 64
+MAX_DURATION_SECONDS: Final = 1_000_000  # seconds
 
 HELP: Final = (
     "START METRICS <count> [CPU] [NET] [COUNT <k>] [DURATION <seconds>] [SAMPLE <ratio>]",
@@ -48,7 +48,7 @@ HELP: Final = (
 )
 
 
-class Request:
+class HotKeysOptions:
     """The arguments of HOTKEYS START."""
 
     __slots__ = ("metrics", "count", "seconds", "ratio", "slots")
@@ -96,9 +96,9 @@ class HotKeys(Component):
 
     def idle_time(self) -> float:
         if not self._active or not self._end_ns:
-            return LONGEST_IDLE_TIME
+            return MAX_IDLE_SECONDS
         remaining = (self._end_ns - self.engine.clock.monotonic_ns()) / 1e9
-        return min(max(remaining, 0.0), LONGEST_IDLE_TIME)
+        return min(max(remaining, 0.0), MAX_IDLE_SECONDS)
 
     def _stop(self) -> None:
         assert self._costs is not None
@@ -127,8 +127,8 @@ class HotKeys(Component):
             raise ReplyError(b"ERR hotkey tracking session already in progress")
         request = self._parse(argv)
         self._costs = KeyCosts(
-            Tally(request.count) if b"CPU" in request.metrics else None,
-            Tally(request.count) if b"NET" in request.metrics else None,
+            TopKeys(request.count) if b"CPU" in request.metrics else None,
+            TopKeys(request.count) if b"NET" in request.metrics else None,
             request.ratio,
             None if request.slots is None else frozenset(request.slots),
             self.engine.keyspace.random,
@@ -143,14 +143,14 @@ class HotKeys(Component):
         self.engine.meter.observe(self._costs.observe, True)
         return OK
 
-    def _parse(self, argv: list[bytes]) -> Request:
+    def _parse(self, argv: list[bytes]) -> HotKeysOptions:
         """Return the arguments of START. Raises ReplyError."""
         if len(argv) < 4 or argv[2].upper() != b"METRICS":
             raise ReplyError(b"ERR METRICS parameter is required")
-        request = Request()
-        most = len(METRICS)
-        error = b"ERR METRICS count must be > 0 and <= %d" % most
-        end = 4 + bounded_integer(argv[3], 1, most, error=error)
+        request = HotKeysOptions()
+        max_metrics = len(METRICS)
+        error = b"ERR METRICS count must be > 0 and <= %d" % max_metrics
+        end = 4 + bounded_integer(argv[3], 1, max_metrics, error=error)
         for word in argv[4:end]:
             metric = word.upper()
             if metric in request.metrics:
@@ -166,11 +166,11 @@ class HotKeys(Component):
             option = args.take_keyword()
             value = args.take()
             if option == b"count":
-                error = b"ERR COUNT must be between 1 and %d" % MOST_KEYS
-                request.count = bounded_integer(value, 1, MOST_KEYS, error=error)
+                error = b"ERR COUNT must be between 1 and %d" % MAX_KEYS
+                request.count = bounded_integer(value, 1, MAX_KEYS, error=error)
             elif option == b"duration":
-                error = b"ERR DURATION must be between 1 and %d" % LONGEST_DURATION
-                request.seconds = bounded_integer(value, 1, LONGEST_DURATION, error=error)
+                error = b"ERR DURATION must be between 1 and %d" % MAX_DURATION_SECONDS
+                request.seconds = bounded_integer(value, 1, MAX_DURATION_SECONDS, error=error)
             elif option == b"sample":
                 error = b"ERR SAMPLE ratio must be positive"
                 request.ratio = bounded_integer(value, 1, INT_MAX, error=error)
@@ -297,6 +297,6 @@ class HotKeys(Component):
         return help_reply("hotkeys", HELP)
 
 
-def _list(tally: Tally) -> list[Reply]:
+def _list(top_keys: TopKeys) -> list[Reply]:
     """Return the heaviest keys, each followed by its weight."""
-    return [part for pair in tally.list_heaviest() for part in pair]
+    return [part for pair in top_keys.list_heaviest() for part in pair]

@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
-from sentrio.node.engine.information import MOMENT_NS, Book, Section
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.information import INFO_CACHE_NS, InfoFormatter, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, Verbatim
-from sentrio.node.server.limits import Statistics
-from sentrio.node.services.diagnostics.figures import CoreFigures
+from sentrio.node.server.limits import NetworkStatistics
+from sentrio.node.services.diagnostics.core_stats import CoreStats
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -57,40 +57,40 @@ class Information(Component):
     ) -> None:
         super().__init__(server.engine)
         self._hub = server.hub
-        self.figures = CoreFigures(server, mode, count_replicated)
+        self.stats = CoreStats(server, mode, count_replicated)
         # The sections that a sentinel offers, in lower case. None: all sections of all components.
         self.offered = offered
-        self._book: Book | None = None
-        self._kept: CachedInfo | None = None
+        self._formatter: InfoFormatter | None = None
+        self._cached: CachedInfo | None = None
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     def sections(self) -> Sequence[Section]:
-        figures = self.figures
+        stats = self.stats
         return (
-            Section("Server", figures.collect_server, watch=figures.watch_server),
-            Section("Clients", figures.collect_clients, watch=figures.watch_clients),
-            Section("Stats", figures.collect_counts),
-            Section("Stats", figures.collect_rates, watch=figures.watch_rates),
-            Section("CPU", figures.collect_processor, watch=int),
+            Section("Server", stats.collect_server, watch=stats.watch_server),
+            Section("Clients", stats.collect_clients, watch=stats.watch_clients),
+            Section("Stats", stats.collect_counts),
+            Section("Stats", stats.collect_rates, watch=stats.watch_rates),
+            Section("CPU", stats.collect_processor, watch=int),
             Section("Modules", list, watch=int),
-            Section("Commandstats", figures.collect_commands, default=False),
-            Section("Errorstats", figures.collect_errors),
-            Section("Latencystats", figures.collect_latencies, default=False),
-            Section("Cluster", figures.collect_cluster),
-            Section("Keyspace", figures.collect_keyspace),
+            Section("Commandstats", stats.collect_commands, default=False),
+            Section("Errorstats", stats.collect_errors),
+            Section("Latencystats", stats.collect_latencies, default=False),
+            Section("Cluster", stats.collect_cluster),
+            Section("Keyspace", stats.collect_keyspace),
         )
 
     def tick(self, now_ns: int) -> None:
-        self.figures.sample(now_ns)
+        self.stats.sample(now_ns)
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS
 
     def reset_statistics(self) -> None:
-        self._hub.statistics = Statistics()
-        self.figures.begin_rates()
+        self._hub.statistics = NetworkStatistics()
+        self.stats.begin_rates()
 
     @GROUP.command(
         "info",
@@ -111,25 +111,25 @@ class Information(Component):
     def info(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the text of the requested sections; unknown sections are ignored."""
         engine = self.engine
-        kept = self._kept
+        cached = self._cached
         executed = engine.statistics.executed
         state = self._state()
         if (
-            kept is not None
-            and executed == kept.executed
-            and argv == kept.wanted
-            and engine.ended_ns < kept.until_ns
-            and state == kept.state
+            cached is not None
+            and executed == cached.executed
+            and argv == cached.wanted
+            and engine.ended_ns < cached.until_ns
+            and state == cached.state
         ):
-            text = kept.text
-            kept.executed += 1
+            text = cached.text
+            cached.executed += 1
         else:
             wanted = [name.lower().decode("latin-1") for name in argv[1:]]
             if "module_list" in wanted:
                 wanted.append("modules")
             text = self.print(wanted)
-            until_ns = engine.ended_ns + MOMENT_NS
-            self._kept = CachedInfo(argv, text, executed + 1, state, until_ns)
+            until_ns = engine.ended_ns + INFO_CACHE_NS
+            self._cached = CachedInfo(argv, text, executed + 1, state, until_ns)
         # Redis's sentinel replies with a plain bulk string.
         return Verbatim(text) if self.offered is None else text
 
@@ -148,11 +148,11 @@ class Information(Component):
 
     def print(self, wanted: Sequence[str]) -> bytes:
         """Return the text of INFO for the named sections (lower case)."""
-        if self._book is None:
+        if self._formatter is None:
             sections = [
                 section for component in self.engine.components for section in component.sections()
             ]
             if self.offered is not None:
                 sections = [each for each in sections if each.name.lower() in self.offered]
-            self._book = Book(sections)
-        return self._book.print(wanted, self.engine.ended_ns // MOMENT_NS)
+            self._formatter = InfoFormatter(sections)
+        return self._formatter.print(wanted, self.engine.ended_ns // INFO_CACHE_NS)

@@ -13,20 +13,20 @@ from sentrio.node.engine.command import BLOCKING, MOVABLEKEYS, Command
 from sentrio.node.engine.session import Session
 
 # A tally distinguishes at least so many keys, and so many times the wanted number.
-LEAST_CAPACITY: Final = 1000
+MIN_CAPACITY: Final = 1000
 CAPACITY_FACTOR: Final = 50
 # Its keys may take this many bytes. Then it keeps fewer, but always this many times the wanted
 # number.
-NAMES_LIMIT: Final = 16 * 1024 * 1024
+MAX_NAMES_BYTES: Final = 16 * 1024 * 1024
 KEPT_FACTOR: Final = 10
 
 # Where the keys of a command are.
-FIRST: Final = 1  # the first argument is the only key
-NOWHERE: Final = 0
-ANYWHERE: Final = -1
+FIRST_KEY_ONLY: Final = 1  # the first argument is the only key
+NO_KEYS: Final = 0
+ANY_KEYS: Final = -1
 
 
-class Tally:
+class TopKeys:
     """Finds the heaviest of any number of keys, in bounded memory.
 
     Weights are exact until there are more keys than ``capacity``. Then the lighter half is
@@ -36,17 +36,25 @@ class Tally:
     weight is always found.
     """
 
-    __slots__ = ("total", "_wanted", "_capacity", "_weights", "_heads", "_head", "_names")
+    __slots__ = (
+        "total",
+        "_wanted",
+        "_capacity",
+        "_weights",
+        "_errors",
+        "_max_error",
+        "_names_bytes",
+    )
 
     def __init__(self, wanted: int) -> None:
         self.total = 0  # the weight of all keys
         self._wanted = wanted
-        self._capacity = max(LEAST_CAPACITY, CAPACITY_FACTOR * wanted)
+        self._capacity = max(MIN_CAPACITY, CAPACITY_FACTOR * wanted)
         self._weights: dict[bytes, int] = {}
         # The weight that a key may have had before, by key. Missing: 0.
-        self._heads: dict[bytes, int] = {}
-        self._head = 0  # that of new keys
-        self._names = 0  # bytes of all keys
+        self._errors: dict[bytes, int] = {}
+        self._max_error = 0  # that of new keys
+        self._names_bytes = 0  # bytes of all keys
 
     def add(self, key: bytes, weight: int) -> None:
         """Add to the key's weight."""
@@ -59,25 +67,25 @@ class Tally:
             return
         count = len(self._weights)
         if count >= self._capacity:
-            self._forget(self._capacity // 2)
-        elif self._names > NAMES_LIMIT and count > KEPT_FACTOR * self._wanted:
-            self._forget(KEPT_FACTOR * self._wanted)
+            self._prune(self._capacity // 2)
+        elif self._names_bytes > MAX_NAMES_BYTES and count > KEPT_FACTOR * self._wanted:
+            self._prune(KEPT_FACTOR * self._wanted)
         self._weights[key] = weight
-        self._names += len(key)
-        if self._head:
-            self._heads[key] = self._head
+        self._names_bytes += len(key)
+        if self._max_error:
+            self._errors[key] = self._max_error
 
-    def _forget(self, kept: int) -> None:
+    def _prune(self, kept: int) -> None:
         """Forget all but the ``kept`` heaviest keys."""
         ranked = sorted(self._weights, key=self._rank, reverse=True)
-        self._head = max(self._head, self._rank(ranked[kept]))
+        self._max_error = max(self._max_error, self._rank(ranked[kept]))
         for key in ranked[kept:]:
             del self._weights[key]
-            self._heads.pop(key, None)
-            self._names -= len(key)
+            self._errors.pop(key, None)
+            self._names_bytes -= len(key)
 
     def _rank(self, key: bytes) -> int:
-        return self._weights[key] + self._heads.get(key, 0)
+        return self._weights[key] + self._errors.get(key, 0)
 
     def list_heaviest(self) -> list[tuple[bytes, int]]:
         """Return the heaviest keys and their weights, in order."""
@@ -85,7 +93,7 @@ class Tally:
         return [(key, self._weights[key]) for key in ranked[: self._wanted]]
 
 
-class Sum:
+class CostTotal:
     """Microseconds and bytes of some commands."""
 
     __slots__ = ("time", "bytes")
@@ -110,13 +118,13 @@ class KeyCosts:
 
     __slots__ = (
         *("time", "bytes", "ratio", "slots", "everything", "selected", "sampled"),
-        *("_random", "_find_slot", "_places"),
+        *("_random", "_find_slot", "_layouts"),
     )
 
     def __init__(
         self,
-        time: Tally | None,
-        bytes: Tally | None,
+        time: TopKeys | None,
+        bytes: TopKeys | None,
         ratio: int,
         slots: frozenset[int] | None,
         random: Random,
@@ -126,19 +134,19 @@ class KeyCosts:
         self.bytes = bytes
         self.ratio = ratio
         self.slots = slots
-        self.everything = Sum()  # commands with keys
-        self.selected = Sum()  # those with keys in the selected slots
-        self.sampled = Sum()  # those of them that were sampled
+        self.everything = CostTotal()  # commands with keys
+        self.selected = CostTotal()  # those with keys in the selected slots
+        self.sampled = CostTotal()  # those of them that were sampled
         self._random = random
         self._find_slot = find_slot
-        self._places: dict[Command, int] = {}  # cache of find_place()
+        self._layouts: dict[Command, int] = {}  # cache of find_key_layout()
 
     def observe(
         self,
         session: Session,
         command: Command,
         argv: list[bytes],
-        taken: int,
+        duration_ns: int,
         request: int,
         reply: int,
     ) -> None:
@@ -152,12 +160,12 @@ class KeyCosts:
             return
         if session.caller is not None and not session.caller.in_exec:
             return
-        place = self._places.get(command, -2)
-        if place == -2:
-            place = self._places[command] = find_place(command)
-        if place == NOWHERE:
+        layout = self._layouts.get(command, -2)
+        if layout == -2:
+            layout = self._layouts[command] = find_key_layout(command)
+        if layout == NO_KEYS:
             return
-        if place == FIRST:
+        if layout == FIRST_KEY_ONLY:
             keys = [argv[1]]
         else:
             try:
@@ -166,7 +174,7 @@ class KeyCosts:
                 return
             if not keys:
                 return
-        time = taken // 1000
+        time = duration_ns // 1000
         size = request + reply
         self.everything.add(time, size)
         if self.slots is not None and self._find_slot is not None:
@@ -185,15 +193,15 @@ class KeyCosts:
                 self.bytes.add(key, size // count)
 
 
-def find_place(command: Command) -> int:
+def find_key_layout(command: Command) -> int:
     """Return where the keys of a command are."""
     spec = command.spec
     if spec.key_finder is None:
         keys = [keys for keys in spec.keys if "not_key" not in keys.flags]
         if not keys:
-            return NOWHERE
+            return NO_KEYS
         only = keys[0]
         if len(keys) == 1 and not command.flags & MOVABLEKEYS:
             if only.index == 1 and only.last == 0 and only.keyword is None and only.keynum is None:
-                return FIRST
-    return ANYWHERE
+                return FIRST_KEY_ONLY
+    return ANY_KEYS

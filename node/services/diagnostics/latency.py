@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import cut_word, help_reply
+from sentrio.node.engine.arguments import cut_at_nul, help_reply
 from sentrio.node.engine.command import FAST, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 GROUP: Final = Group("server")
 GROUP.container("latency", since="2.8.13", summary="A container for latency diagnostics commands.")
 
-SAMPLES: Final = 160
+MAX_SAMPLES: Final = 160
 ADMIN: Final = "admin noscript loading stale"
 TIPS: Final = (
     "nondeterministic_output",
@@ -68,7 +68,7 @@ ADVICE: Final[dict[bytes, str]] = {
 }
 
 
-class Event:
+class LatencyEvent:
     """The samples of a class of events, oldest first: (Unix seconds, milliseconds).
 
     ``worst`` is the longest duration ever seen, in milliseconds.
@@ -77,7 +77,7 @@ class Event:
     __slots__ = ("samples", "worst")
 
     def __init__(self) -> None:
-        self.samples: deque[tuple[int, int]] = deque(maxlen=SAMPLES)
+        self.samples: deque[tuple[int, int]] = deque(maxlen=MAX_SAMPLES)
         self.worst = 0
 
     def add(self, now: int, milliseconds: int) -> None:
@@ -95,7 +95,7 @@ class Latency(Component):
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._config = server.config
-        self.events: dict[bytes, Event] = {}
+        self.events: dict[bytes, LatencyEvent] = {}
         self._threshold = 0  # milliseconds, 0: monitoring is disabled
         server.engine.observers.stalls.append(self.add)
         server.config.on_change("latency-monitor-threshold", self._configure)
@@ -111,15 +111,15 @@ class Latency(Component):
         return (GROUP,)
 
     def _add_command(
-        self, session: Session, command: Command, argv: list[bytes], taken: int, reply: Reply
+        self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
     ) -> None:
-        self.add(b"fast-command" if command.flags & FAST else b"command", taken)
+        self.add(b"fast-command" if command.flags & FAST else b"command", duration_ns)
 
-    def add(self, name: bytes, taken: int) -> None:
+    def add(self, name: bytes, duration_ns: int) -> None:
         """Record a spike of the class ``name`` if ``taken`` nanoseconds reach the threshold."""
-        milliseconds = taken // 1_000_000
+        milliseconds = duration_ns // 1_000_000
         if self._threshold and milliseconds >= self._threshold:
-            event = self.events.setdefault(name, Event())
+            event = self.events.setdefault(name, LatencyEvent())
             event.add(int(self.engine.clock.wall()), milliseconds)
 
     @GROUP.command(
@@ -182,7 +182,7 @@ class Latency(Component):
         """Return the samples as columns, each labelled with its age."""
         event = self.events.get(argv[2])
         if event is None:
-            name = cut_word(argv[2])
+            name = cut_at_nul(argv[2])
             raise ReplyError(b"ERR No samples available for event '%b'" % name)
         now = int(self.engine.clock.wall())
         values = [milliseconds for _, milliseconds in event.samples]
@@ -282,7 +282,7 @@ class Latency(Component):
         return help_reply("latency", HELP)
 
 
-def describe(name: bytes, event: Event) -> str:
+def describe(name: bytes, event: LatencyEvent) -> str:
     """Return a line about a class of events: the number of spikes, their duration and frequency."""
     times = [time for time, _ in event.samples]
     values = [milliseconds for _, milliseconds in event.samples]

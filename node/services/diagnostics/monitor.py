@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import ADMIN, SKIP_MONITOR, Command, Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.session import GATE_OUTSIDE, GATE_REPLY, REPLY_OFF, Session
+from sentrio.node.engine.session import GATE_NO_KEYSPACE, GATE_REPLY, REPLY_OFF, Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class Monitor(Component):
         """Turn the client into an ordinary one again."""
         if session.monitor:
             session.monitor = False
-            session.set_gate(GATE_OUTSIDE, False)
+            session.set_gate(GATE_NO_KEYSPACE, False)
             del self.sessions[session]
             if not self.sessions:
                 self.engine.observers.commands.remove(self.observe)
@@ -105,5 +105,5 @@ class Monitor(Component):
             self.engine.observers.commands.append(self.observe)
         self.sessions[ctx] = None
         ctx.monitor = True
-        ctx.set_gate(GATE_OUTSIDE, True)
+        ctx.set_gate(GATE_NO_KEYSPACE, True)
         return OK

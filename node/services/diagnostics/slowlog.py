@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import bounded_integer, help_reply, subcommand_error
 from sentrio.node.engine.command import SKIP_SLOWLOG, Command, Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.meter import LEAST_REPLY, LEAST_REQUEST, NEVER
+from sentrio.node.engine.meter import MIN_LARGE_REPLY_BYTES, MIN_LARGE_REQUEST_BYTES, NO_LIMIT
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 
@@ -57,7 +57,7 @@ TYPED_HELP: Final = (
 )
 
 
-class Entry:
+class SlowLogEntry:
     """A logged command.
 
     ``time`` is in Unix seconds. ``value`` is a duration in microseconds, or a size in bytes.
@@ -76,15 +76,15 @@ class Entry:
         self.name = name
 
 
-class Log:
+class ThresholdLog:
     """The entries of one type, newest first."""
 
-    __slots__ = ("entries", "least", "most", "max_arguments", "max_bytes", "_next_id")
+    __slots__ = ("entries", "threshold", "max_entries", "max_arguments", "max_bytes", "_next_id")
 
     def __init__(self) -> None:
-        self.entries: deque[Entry] = deque()
-        self.least = -1  # the lowest value that is logged; negative: none is
-        self.most = 0  # entries
+        self.entries: deque[SlowLogEntry] = deque()
+        self.threshold = -1  # the lowest value that is logged; negative: none is
+        self.max_entries = 0  # entries
         self.max_arguments = 0  # of an entry
         self.max_bytes = 0  # of an argument
         self._next_id = 0
@@ -94,13 +94,13 @@ class Log:
 
         Too many entries stay until then, as in Redis.
         """
-        if self.least < 0 or not self.most:
+        if self.threshold < 0 or not self.max_entries:
             return
-        if value >= self.least:
+        if value >= self.threshold:
             client = session.caller or session
             arguments = shorten(argv, self.max_arguments, self.max_bytes)
             self.entries.appendleft(
-                Entry(
+                SlowLogEntry(
                     self._next_id,
                     int(now),
                     value,
@@ -110,7 +110,7 @@ class Log:
                 )
             )
             self._next_id += 1
-        while len(self.entries) > self.most:
+        while len(self.entries) > self.max_entries:
             self.entries.pop()
 
     def show(self, count: int) -> Reply:
@@ -127,9 +127,9 @@ class SlowLog(Component):
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._config = server.config
-        self.slow = Log()
-        self.requests = Log()
-        self.replies = Log()
+        self.slow = ThresholdLog()
+        self.requests = ThresholdLog()
+        self.replies = ThresholdLog()
         server.config.on_change(DIRECTIVES, self._configure)
         self.engine.meter.on_large_request.append(self._add_large_request)
         self.engine.meter.on_large_reply.append(self._add_large_reply)
@@ -139,49 +139,49 @@ class SlowLog(Component):
         config = self._config
         engine = self.engine
         meter = engine.meter
-        self.slow.least = config.integer("slowlog-log-slower-than")
-        self.slow.most = config.integer("slowlog-max-len")
-        self.requests.least = config.integer("commandlog-request-larger-than")
-        self.requests.most = config.integer("commandlog-large-request-max-len")
-        self.replies.least = config.integer("commandlog-reply-larger-than")
-        self.replies.most = config.integer("commandlog-large-reply-max-len")
+        self.slow.threshold = config.integer("slowlog-log-slower-than")
+        self.slow.max_entries = config.integer("slowlog-max-len")
+        self.requests.threshold = config.integer("commandlog-request-larger-than")
+        self.requests.max_entries = config.integer("commandlog-large-request-max-len")
+        self.replies.threshold = config.integer("commandlog-reply-larger-than")
+        self.replies.max_entries = config.integer("commandlog-large-reply-max-len")
         for log in (self.slow, self.requests, self.replies):
             log.max_arguments = config.integer("slowlog-entry-max-argc")
             log.max_bytes = config.integer("slowlog-entry-max-string-len")
         engine.observers.observe_slow(
-            self._add_slow, None if self.slow.least < 0 else self.slow.least * 1000
+            self._add_slow, None if self.slow.threshold < 0 else self.slow.threshold * 1000
         )
         # Only low limits require to measure every command.
-        measures_requests = 0 <= self.requests.least < LEAST_REQUEST
-        measures_replies = 0 <= self.replies.least < LEAST_REPLY
+        measures_requests = 0 <= self.requests.threshold < MIN_LARGE_REQUEST_BYTES
+        measures_replies = 0 <= self.replies.threshold < MIN_LARGE_REPLY_BYTES
         meter.observe(self._add_request, measures_requests)
         meter.observe(self._add_reply, measures_replies)
-        meter.large_request = meter.large_reply = NEVER
-        if self.requests.least >= 0 and not measures_requests:
-            meter.large_request = self.requests.least - 1
-        if self.replies.least >= 0 and not measures_replies:
-            meter.large_reply = self.replies.least - 1
+        meter.large_request = meter.large_reply = NO_LIMIT
+        if self.requests.threshold >= 0 and not measures_requests:
+            meter.large_request = self.requests.threshold - 1
+        if self.replies.threshold >= 0 and not measures_replies:
+            meter.large_reply = self.replies.threshold - 1
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     def _add(
-        self, log: Log, session: Session, command: Command, argv: list[bytes], value: int
+        self, log: ThresholdLog, session: Session, command: Command, argv: list[bytes], value: int
     ) -> None:
         if not command.flags & SKIP_SLOWLOG:
             log.add(session, argv, value, self.engine.clock.wall())
 
     def _add_slow(
-        self, session: Session, command: Command, argv: list[bytes], taken: int, reply: Reply
+        self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
     ) -> None:
-        self._add(self.slow, session, command, argv, taken // 1000)
+        self._add(self.slow, session, command, argv, duration_ns // 1000)
 
     def _add_request(
         self,
         session: Session,
         command: Command,
         argv: list[bytes],
-        taken: int,
+        duration_ns: int,
         request: int,
         reply: int,
     ) -> None:
@@ -192,7 +192,7 @@ class SlowLog(Component):
         session: Session,
         command: Command,
         argv: list[bytes],
-        taken: int,
+        duration_ns: int,
         request: int,
         reply: int,
     ) -> None:
@@ -327,7 +327,7 @@ class SlowLog(Component):
         """Return the lines of HELP."""
         return help_reply("commandlog", TYPED_HELP)
 
-    def _find(self, name: bytes) -> Log:
+    def _find(self, name: bytes) -> ThresholdLog:
         """Return the log of a type. Raises ReplyError."""
         logs = {b"slow": self.slow, b"large-request": self.requests, b"large-reply": self.replies}
         log = logs.get(name.lower())

@@ -16,7 +16,7 @@ from sentrio.node.engine.arguments import (
     bounded_integer,
     find_untouched,
     help_reply,
-    most_items,
+    max_reply_items,
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -104,7 +104,7 @@ def touch(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the type of the value at a key.",
     syntax="key",
 )
-def tell_type(ctx: Session, argv: list[bytes]) -> Reply:
+def type_command(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_untouched(ctx.db, argv[1])
     return _NONE if value is None else ctx.db.keyspace.types.of(value).type_reply
 
@@ -302,11 +302,11 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
     match = None if argv[1] == b"*" else pattern.compile(argv[1])
-    most = most_items(ctx)
+    max_keys = max_reply_items(ctx)
     found: list[bytes] = []
     db = ctx.db
     slot = 0
-    while slot < db.table.size and len(found) < most:
+    while slot < db.table.size and len(found) < max_keys:
         slot, names = db.table.keys(slot, KEYS_PER_BATCH)
         found += [
             name
@@ -361,7 +361,7 @@ def choose_keys(db: Database, found: list[bytes], options: ScanOptions) -> list[
     summary="Returns a random key of the database.",
     tips=["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
 )
-def draw_key(ctx: Session, argv: list[bytes]) -> Reply:
+def random_key_command(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     tries = 100
     while True:
@@ -520,7 +520,7 @@ def _inspect(ctx: Session, name: bytes) -> Value | None:
     syntax="key",
     tips=["nondeterministic_output"],
 )
-def tell_encoding(ctx: Session, argv: list[bytes]) -> Reply:
+def object_encoding(ctx: Session, argv: list[bytes]) -> Reply:
     value = _inspect(ctx, argv[2])
     if value is None:
         return None
@@ -538,7 +538,7 @@ def tell_encoding(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key",
     tips=["nondeterministic_output"],
 )
-def tell_frequency(ctx: Session, argv: list[bytes]) -> Reply:
+def object_freq(ctx: Session, argv: list[bytes]) -> Reply:
     if _inspect(ctx, argv[2]) is None:
         return None
     keyspace = ctx.engine.keyspace
@@ -562,7 +562,7 @@ def tell_frequency(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key",
     tips=["nondeterministic_output"],
 )
-def tell_idle_time(ctx: Session, argv: list[bytes]) -> Reply:
+def object_idletime(ctx: Session, argv: list[bytes]) -> Reply:
     if _inspect(ctx, argv[2]) is None:
         return None
     keyspace = ctx.engine.keyspace
@@ -586,7 +586,7 @@ def tell_idle_time(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key",
     tips=["nondeterministic_output"],
 )
-def tell_reference_count(ctx: Session, argv: list[bytes]) -> Reply:
+def object_refcount(ctx: Session, argv: list[bytes]) -> Reply:
     value = _inspect(ctx, argv[2])
     if value is None:
         return None
@@ -616,7 +616,7 @@ def _shares_integers(ctx: Session) -> bool:
     complexity="O(1)",
     summary="Lists the subcommands of OBJECT.",
 )
-def tell_help(ctx: Session, argv: list[bytes]) -> Reply:
+def object_help(ctx: Session, argv: list[bytes]) -> Reply:
     return help_reply(
         "object",
         (

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.database import Database
 from sentrio.node.server.waiting import wait_for_script
@@ -25,15 +25,15 @@ if TYPE_CHECKING:
 
 SLICE_NS: Final = 700_000
 # Seconds between two fast slices: twice their length (ACTIVE_EXPIRE_CYCLE_FAST_DURATION).
-FAST_INTERVAL: Final = 0.0014
+FAST_INTERVAL_SECONDS: Final = 0.0014
 # The share of expired keys that INFO rounds to 0.
-FADED: Final = 0.00005
+NEGLIGIBLE_STALE_RATIO: Final = 0.00005
 # Keys examined between two readings of the clock.
-PORTION: Final = 8
+KEYS_PER_CLOCK_READ: Final = 8
 # The number of sampled keys whose average TTL fully replaces the old average (Redis: 50 times 20).
-AVERAGED: Final = 1000
+TTL_AVERAGE_SAMPLES: Final = 1000
 # Keys to examine before the share of expired keys is considered known.
-SAMPLE: Final = 400
+MIN_SAMPLES: Final = 400
 
 
 class Expiration(Component):
@@ -49,7 +49,7 @@ class Expiration(Component):
         self.acceptable = 0.1
         self.stale = 0.0
         # Random keys examined in this cycle, and how many of them had expired.
-        self._looked = 0
+        self._sampled = 0
         self._expired = 0
         self._due = trio.Event()
         server.config.on_change(
@@ -85,11 +85,13 @@ class Expiration(Component):
         # Keys with an expiry time, including those of a writable replica.
         databases = self.engine.keyspace.databases
         busy = any(map(_may_expire, databases))
-        return 0.0 if busy else LONGEST_IDLE_TIME
+        return 0.0 if busy else MAX_IDLE_SECONDS
 
     def _is_wanted(self) -> bool:
         """Return whether anything can expire, or a statistic has yet to decay to 0."""
-        return self.stale > FADED or any(map(_may_expire, self.engine.keyspace.databases))
+        return self.stale > NEGLIGIBLE_STALE_RATIO or any(
+            map(_may_expire, self.engine.keyspace.databases)
+        )
 
     async def run(self) -> None:
         """Run the cycles."""
@@ -111,7 +113,7 @@ class Expiration(Component):
         keyspace = self.engine.keyspace
         databases = keyspace.databases
         clock = self.engine.clock
-        self._looked = self._expired = 0
+        self._sampled = self._expired = 0
         spent = 0
         unfinished: Database | None = None
         for _ in databases:
@@ -131,7 +133,7 @@ class Expiration(Component):
                 unfinished = db
                 break
         keyspace.statistics.expire_cycle_cpu_ns += spent
-        self.stale = self.stale * 0.95 + self._expired / max(1, self._looked) * 0.05
+        self.stale = self.stale * 0.95 + self._expired / max(1, self._sampled) * 0.05
         return unfinished
 
     async def _run_fast(self, db: Database) -> None:
@@ -139,7 +141,7 @@ class Expiration(Component):
         until = trio.current_time() + self._interval
         more = True
         while more and trio.current_time() < until:
-            await trio.sleep(FAST_INTERVAL)
+            await trio.sleep(FAST_INTERVAL_SECONDS)
             await wait_for_script(self.engine)
             more = self._work(db)
         await trio.sleep_until(until)
@@ -182,48 +184,48 @@ class Expiration(Component):
         random = db.keyspace.random.random
         # Alternate between keys in order, which misses none, and random keys, which show the share
         # of expired ones regardless of their order.
-        drawing = False
-        drawn = expired = 0
-        left = 0  # total TTL in milliseconds of the random keys that are not expired
+        is_random = False
+        sampled = expired = 0
+        total_ttl_ms = 0  # total TTL in milliseconds of the random keys that are not expired
         cursor = db.expire_cursor
-        for looked in range(1, 2 * table.volatile + 1):
+        for examined in range(1, 2 * table.volatile + 1):
             volatile = table.volatile
             if not volatile:
                 break
-            if drawing:
-                place = int(random() * volatile)
-                drawn += 1
+            if is_random:
+                position = int(random() * volatile)
+                sampled += 1
             else:
                 # Walk downwards, since the last entry takes the place of a deleted one.
                 if not 0 < cursor <= volatile:
                     cursor = volatile
                 cursor -= 1
-                place = cursor
-            key, deadline, _ = table.timed(place)
+                position = cursor
+            key, deadline, _ = table.timed(position)
             assert deadline is not None
             if deadline <= now:
                 if db.conceals(key):
                     continue
                 db.expire(key)
-                expired += drawing
-            elif drawing:
-                left += deadline - now
-            drawing = not drawing
+                expired += is_random
+            elif is_random:
+                total_ttl_ms += deadline - now
+            is_random = not is_random
             # Read the clock often: freeing a large collection takes long, and so does returning an
             # arena of memory to the operating system.
-            if looked % PORTION == 0:
-                if looked >= SAMPLE and expired <= drawn * acceptable:
+            if examined % KEYS_PER_CLOCK_READ == 0:
+                if examined >= MIN_SAMPLES and expired <= sampled * acceptable:
                     break
                 if clock.monotonic_ns() > until:
                     break
         db.expire_cursor = cursor
-        if drawn > expired:
-            ttl = left // (drawn - expired)
-            weight = min(1.0, drawn / AVERAGED)
+        if sampled > expired:
+            ttl = total_ttl_ms // (sampled - expired)
+            weight = min(1.0, sampled / TTL_AVERAGE_SAMPLES)
             db.average_ttl += int((ttl - db.average_ttl) * weight) if db.average_ttl else ttl
-        self._looked += drawn
+        self._sampled += sampled
         self._expired += expired
-        return db.volatile > 0 and expired > drawn * acceptable
+        return db.volatile > 0 and expired > sampled * acceptable
 
 
 def _may_expire(db: Database) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import cut_word, find_untouched, integer
+from sentrio.node.engine.arguments import cut_at_nul, find_untouched, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.options import expiry_error
@@ -35,7 +35,7 @@ def _parse_conditions(argv: list[bytes]) -> int:
     args = ArgumentCursor(argv, 3)
     flags = args.take_flags(_CONDITIONS)
     if args.remaining():
-        raise ReplyError(b"ERR Unsupported option %b" % cut_word(args.take()))
+        raise ReplyError(b"ERR Unsupported option %b" % cut_at_nul(args.take()))
     if flags & NX and flags & (XX | GT | LT):
         raise ReplyError(b"ERR NX and XX, GT or LT options at the same time are not compatible")
     if flags & GT and flags & LT:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE, cut_word
+from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE, cut_at_nul
 from sentrio.node.engine.command import Group, key, keys_unknown
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED, reply_size
@@ -30,7 +30,7 @@ _OUTER_KEYS_NOTE: Final = "The keys of BY and GET depend on the elements of the 
 _STORE_NOTE: Final = "The key of STORE, which may be anywhere among the options"
 
 
-class Reference:
+class SortPattern:
     """A pattern of BY or GET, which refers to a value for each element.
 
     ``#`` refers to the element itself. Otherwise the element replaces the first ``*``, which gives
@@ -67,7 +67,7 @@ class Reference:
         return bytes(value) if type(value) is bytearray else None
 
 
-class Options:
+class SortOptions:
     """The options of a SORT.
 
     ``unsorted`` is true if any BY has no ``*``, even if another BY does.
@@ -80,14 +80,14 @@ class Options:
         self.alpha = False
         self.offset = 0
         self.count = -1
-        self.by: Reference | None = None
+        self.by: SortPattern | None = None
         self.unsorted = False
-        self.get: list[Reference] = []
+        self.get: list[SortPattern] = []
         self.store: bytes | None = None
 
 
-def _parse(ctx: Session, argv: list[bytes], *, stores: bool) -> Options:
-    options = Options()
+def _parse(ctx: Session, argv: list[bytes], *, stores: bool) -> SortOptions:
+    options = SortOptions()
     args = ArgumentCursor(argv, 2)
     while args.remaining():
         option = args.take_keyword()
@@ -100,12 +100,12 @@ def _parse(ctx: Session, argv: list[bytes], *, stores: bool) -> Options:
         elif option == b"store" and stores:
             options.store = args.take()
         elif option == b"by":
-            options.by = Reference(args.take())
+            options.by = SortPattern(args.take())
             options.unsorted = options.unsorted or options.by.constant
             if not options.by.constant and not _may_follow(ctx, argv):
                 raise ReplyError(DENIED % b"BY")
         elif option == b"get":
-            options.get.append(Reference(args.take()))
+            options.get.append(SortPattern(args.take()))
             if not _may_follow(ctx, argv):
                 raise ReplyError(DENIED % b"GET")
         else:
@@ -124,14 +124,14 @@ def _parse_weight(text: bytes) -> float:
     """Return the number that strtod reads from the whole text; an empty text is zero."""
     number = parse_float(text)
     if number is None:
-        text = cut_word(text)
+        text = cut_at_nul(text)
         number = parse_float(text.lstrip(LEADING_SPACE)) if text else 0.0
         if number is None:
             raise ReplyError(b"ERR One or more scores can't be converted into double")
     return number
 
 
-def _in_order(db: Database, elements: Sequence[bytes], options: Options) -> list[bytes]:
+def _in_order(db: Database, elements: Sequence[bytes], options: SortOptions) -> list[bytes]:
     """Return the elements, sorted according to the options."""
     by = options.by
     descending = options.descending
@@ -157,7 +157,7 @@ def _in_order(db: Database, elements: Sequence[bytes], options: Options) -> list
     ]
 
 
-def _select(ctx: Session, name: bytes, options: Options) -> list[bytes]:
+def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
     """Return the elements that the options select, in order."""
     db = ctx.db
     value = db.find(name)
@@ -201,7 +201,7 @@ def _select(ctx: Session, name: bytes, options: Options) -> list[bytes]:
     return _in_order(db, elements, options)[start:stop]
 
 
-def _look_up(ctx: Session, elements: list[bytes], options: Options) -> Reply:
+def _look_up(ctx: Session, elements: list[bytes], options: SortOptions) -> Reply:
     """Return the values of all GET patterns for each element, or OVERSIZED."""
     limit = ctx.engine.output_limits.find_reply_limit(ctx)
     values: list[Reply] = []

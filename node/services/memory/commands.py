@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, find_untouched, help_reply, integer
 from sentrio.node.engine.command import Group, key
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
-from sentrio.node.engine.information import MOMENT_NS, Section
+from sentrio.node.engine.information import INFO_CACHE_NS, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.key_table import ENTRY_MEMORY, TIMED_MEMORY, entry_memory
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.protocol.resp import OK, CachedReply, Map, Reply, ReplyError, Verbatim, encode
-from sentrio.node.services.diagnostics.figures import MemoryFigures, ScriptUsage
+from sentrio.node.services.diagnostics.core_stats import MemoryStats, ScriptUsage
 from sentrio.node.structures.collection import Packable
 from sentrio.node.system.usage import (
     allocator_report,
@@ -39,7 +39,7 @@ TIPS: Final = (
 )
 
 # MEMORY DOCTOR makes no diagnosis below this many bytes.
-SMALL: Final = 5 * 1024 * 1024
+MIN_DOCTOR_BYTES: Final = 5 * 1024 * 1024
 
 HELP: Final = (
     "DOCTOR",
@@ -62,20 +62,20 @@ class Memory(Component):
     def __init__(self, server: Server, measure_scripts: Callable[[], ScriptUsage]) -> None:
         super().__init__(server.engine)
         self._config = server.config
-        self.figures = MemoryFigures(server.engine, server.config, measure_scripts)
-        self._kept = CachedReply(self._encode_stats)
+        self.memory_stats = MemoryStats(server.engine, server.config, measure_scripts)
+        self._cached_stats = CachedReply(self._encode_stats)
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     def sections(self) -> Sequence[Section]:
-        return (Section("Memory", self.figures.collect, watch=self.figures.watch),)
+        return (Section("Memory", self.memory_stats.collect, watch=self.memory_stats.watch),)
 
     def tick(self, now_ns: int) -> None:
-        self.figures.note_peak()
+        self.memory_stats.note_peak()
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS
 
     @GROUP.command(
         "memory|usage",
@@ -115,25 +115,25 @@ class Memory(Component):
     def stats(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map of figures, which has a nested map for each database with keys."""
         engine = self.engine
-        source = engine.ended_ns // MOMENT_NS, engine.keyspace.count, self.figures.watch()
-        return self._kept.tell(source, ctx.protocol)
+        source = engine.ended_ns // INFO_CACHE_NS, engine.keyspace.count, self.memory_stats.watch()
+        return self._cached_stats.tell(source, ctx.protocol)
 
     def _encode_stats(self, source: object, protocol: int) -> bytes:
         keyspace = self.engine.keyspace
-        now = self.figures
-        now.measure()
-        used, resident = now.used, now.resident
-        scripts = now.measure_scripts()
+        stats = self.memory_stats
+        stats.measure()
+        used, resident = stats.used, stats.resident
+        scripts = stats.measure_scripts()
         keys = keyspace.count
         items: list[Reply] = [
-            *(b"peak.allocated", now.peak),
+            *(b"peak.allocated", stats.peak),
             *(b"total.allocated", used),
             *(b"startup.allocated", 0),
-            *(b"replication.backlog", now.kept),
-            *(b"clients.slaves", now.replicas),
-            *(b"clients.normal", now.clients),
-            *(b"cluster.links", now.links),
-            *(b"aof.buffer", now.waiting),
+            *(b"replication.backlog", stats.backlog),
+            *(b"clients.slaves", stats.replicas),
+            *(b"clients.normal", stats.clients),
+            *(b"cluster.links", stats.links),
+            *(b"aof.buffer", stats.aof_buffer),
             *(b"lua.caches", scripts.texts),
             *(b"functions.caches", scripts.libraries[1]),
         ]
@@ -146,12 +146,12 @@ class Memory(Component):
                 ]
                 items += (b"db.%d" % db.index, Map(tables))
         items += (
-            *(b"overhead.total", now.overhead),
+            *(b"overhead.total", stats.overhead),
             *(b"keys.count", keys),
             *(b"keys.bytes-per-key", used // keys if keys else 0),
-            *(b"dataset.bytes", now.dataset),
-            *(b"dataset.percentage", now.dataset * 100 / max(1, used)),
-            *(b"peak.percentage", used * 100 / max(1, now.peak)),
+            *(b"dataset.bytes", stats.dataset),
+            *(b"dataset.percentage", stats.dataset * 100 / max(1, used)),
+            *(b"peak.percentage", used * 100 / max(1, stats.peak)),
             *(b"allocator.allocated", used),
             *(b"allocator.active", resident),
             *(b"allocator.resident", resident),
@@ -177,20 +177,20 @@ class Memory(Component):
     )
     def doctor(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a diagnosis as text."""
-        now = self.figures
-        now.measure()
-        if now.used < SMALL:
+        stats = self.memory_stats
+        stats.measure()
+        if stats.used < MIN_DOCTOR_BYTES:
             return Verbatim(
                 b"This server holds too little data for a diagnosis: less than 5 megabytes.\n"
             )
-        found = self._findings(now)
+        found = self._findings(stats)
         if not found:
             return Verbatim(b"No problems with memory usage found.\n")
         return Verbatim("".join(f"- {finding}\n" for finding in found).encode())
 
-    def _findings(self, now: MemoryFigures) -> list[str]:
+    def _findings(self, stats: MemoryStats) -> list[str]:
         found: list[str] = []
-        used, peak, resident, clients = now.used, now.peak, now.resident, now.clients
+        used, peak, resident, clients = stats.used, stats.peak, stats.resident, stats.clients
         limit = self._config.integer("maxmemory")
         sessions = len(self.engine.sessions)
         trash = self.engine.keyspace.trash.memory
@@ -215,7 +215,7 @@ class Memory(Component):
             found.append(
                 f"{human_size(trash)} of deleted data is still being freed in the background."
             )
-        if not limit and used > now.total * 0.6:
+        if not limit and used > stats.total * 0.6:
             found.append(
                 "The data use more than 60% of the machine's memory and maxmemory is not set. "
                 "The system may swap or kill the process. Set maxmemory."

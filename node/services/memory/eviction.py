@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.engine.command import DENYOOM, Command
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_MEMORY
 from sentrio.node.engine.information import Fields, Section
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 POOL_SIZE: Final = 16
 # The limit for `maxmemory-samples`. More samples would take longer without a better choice.
-MOST_SAMPLES: Final = 1000
+MAX_SAMPLES: Final = 1000
 # Samples in a row without a candidate, after which there is taken to be none. All keys that the
 # policy may evict can be in slots that are being imported.
 MAX_MISSES: Final = 1000
@@ -45,15 +45,15 @@ OOM: Final = b"OOM command not allowed when used memory > 'maxmemory'."
 
 
 # Results of `make_room`.
-ENOUGH: Final = 0  # usage is within the limit
+WITHIN_LIMIT: Final = 0  # usage is within the limit
 UNFINISHED: Final = 1  # usage exceeds the limit, and more keys can be evicted
-IN_VAIN: Final = 2  # usage exceeds the limit, and the policy finds no key
+NOTHING_EVICTABLE: Final = 2  # usage exceeds the limit, and the policy finds no key
 
 
 def buffers_memory(engine: Engine) -> int:
     """Return the bytes besides the data that count towards maxmemory, after a partial census."""
-    engine.census.recount_some(CLIENTS_PER_TICK)
-    return engine.census.clients_memory + engine.command_log.measure_backlog()[0]
+    engine.client_stats.recount_some(CLIENTS_PER_TICK)
+    return engine.client_stats.clients_memory + engine.command_log.measure_backlog()[0]
 
 
 class Candidate:
@@ -116,7 +116,7 @@ class Eviction(Component):
             self._policy = policy
             self._volatile = policy.startswith("volatile")
             self._pool.clear()
-        self._samples = min(config.integer("maxmemory-samples"), MOST_SAMPLES)
+        self._samples = min(config.integer("maxmemory-samples"), MAX_SAMPLES)
         keyspace.evict_command = b"UNLINK" if config.boolean("lazyfree-lazy-eviction") else b"DEL"
         keyspace.use_policy(policy)
         keyspace.lfu_log_factor = config.integer("lfu-log-factor")
@@ -175,7 +175,7 @@ class Eviction(Component):
             self._work.set()
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS
 
     async def run(self) -> None:
         """Continue evictions that commands had no time to finish, in portions."""
@@ -201,13 +201,13 @@ class Eviction(Component):
                 self._end_excess()
             self.engine.is_full = False
             return None
-        if keyspace.expiry_inhibitors and self._is_still():
+        if keyspace.expiry_inhibitors and self._is_suspended():
             return None
         result = self.make_room()
-        self.engine.is_full = result == IN_VAIN
+        self.engine.is_full = result == NOTHING_EVICTABLE
         if result == UNFINISHED:
             self._work.set()
-        elif result == IN_VAIN:
+        elif result == NOTHING_EVICTABLE:
             # Redis 7.0 refuses to queue any command. That includes a sentinel's REPLICAOF.
             is_exec = session.transaction is not None and command.name == b"exec"
             if (session.queued_flags if is_exec else command.flags) & DENYOOM:
@@ -217,19 +217,19 @@ class Eviction(Component):
     def make_room(self) -> int:
         """Evict keys until usage is within the limit, no key can be evicted, or time is up.
 
-        Returns ENOUGH, IN_VAIN or UNFINISHED.
+        Returns ENOUGH, NOTHING_EVICTABLE or UNFINISHED.
         """
         keyspace = self.engine.keyspace
-        if keyspace.expiry_inhibitors and self._is_still():
-            return ENOUGH
-        result = IN_VAIN if self._policy == "noeviction" else self._evict()
-        if result == ENOUGH:
+        if keyspace.expiry_inhibitors and self._is_suspended():
+            return WITHIN_LIMIT
+        result = NOTHING_EVICTABLE if self._policy == "noeviction" else self._evict()
+        if result == WITHIN_LIMIT:
             self._end_excess()
         elif not self.exceeded_since:
             self.exceeded_since = self.engine.clock.monotonic_ns()
         return result
 
-    def _is_still(self) -> bool:
+    def _is_suspended(self) -> bool:
         """Return whether eviction is suspended, as on replicas with `replica-ignore-maxmemory`."""
         return self.engine.keyspace.expiry_inhibitors != REPLICA_ROLE or self._config.boolean(
             "replica-ignore-maxmemory"
@@ -247,11 +247,11 @@ class Eviction(Component):
         start = clock.monotonic_ns()
         until = start + self._time_limit
         evicted = 0
-        result = ENOUGH
+        result = WITHIN_LIMIT
         while self.used() > self.limit:
             found = self._choose()
             if found is None:
-                result = UNFINISHED if self._can_go_on() else IN_VAIN
+                result = UNFINISHED if self._should_retry() else NOTHING_EVICTABLE
                 break
             self._misses = 0
             db, key = found
@@ -268,7 +268,7 @@ class Eviction(Component):
 
     # The choice of keys.
 
-    def _can_go_on(self) -> bool:
+    def _should_retry(self) -> bool:
         """Note that a sample had no candidate. Return whether another one may have."""
         for db in self.engine.keyspace.databases:
             if len(db) and (db.volatile or not self._volatile):

@@ -21,18 +21,18 @@ SLICE_NS: Final = 700_000
 # arenas of one mebibyte, each when its last object is freed. The last few of many objects that were
 # allocated together are often each the last one of an arena, and then take as long to free as
 # hundreds of others.
-LEAST_PORTION: Final = 4
-LARGEST_PORTION: Final = 256
-LONG_PORTION_NS: Final = 150_000
+MIN_BATCH_SIZE: Final = 4
+MAX_BATCH_SIZE: Final = 256
+SLOW_BATCH_NS: Final = 150_000
 
 
-class Reclamation(Component):
+class LazyFree(Component):
     """The task that empties the trash."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._full = trio.Event()
-        self._portion = LARGEST_PORTION  # elements, adapted to the time that they take
+        self._batch_size = MAX_BATCH_SIZE  # elements, adapted to the time that they take
         self.engine.keyspace.trash.on_filled.append(self._wake)
 
     def _wake(self) -> None:
@@ -53,15 +53,15 @@ class Reclamation(Component):
         clock = self.engine.clock
         now = clock.monotonic_ns()
         until = now + SLICE_NS
-        portion = self._portion
+        batch_size = self._batch_size
         while now < until:
             started = now
-            if keyspace.trash.drain(portion):
-                portion = LARGEST_PORTION
+            if keyspace.trash.drain(batch_size):
+                batch_size = MAX_BATCH_SIZE
                 break
             now = clock.monotonic_ns()
-            if now - started > LONG_PORTION_NS:
-                portion = max(LEAST_PORTION, portion // 2)
-            elif portion < LARGEST_PORTION:
-                portion += LEAST_PORTION
-        self._portion = portion
+            if now - started > SLOW_BATCH_NS:
+                batch_size = max(MIN_BATCH_SIZE, batch_size // 2)
+            elif batch_size < MAX_BATCH_SIZE:
+                batch_size += MIN_BATCH_SIZE
+        self._batch_size = batch_size

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import GATE_CACHING, GATE_PUSHED, GATE_READS, Session
@@ -22,7 +22,7 @@ from sentrio.node.engine.tracker import (
     TRACK_OPTOUT,
     TRACK_PREFIXES,
     TRACK_READ,
-    Tracker,
+    TrackingClient,
 )
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError, SetReply
 from sentrio.node.server.barriers import BARRIER_INVALIDATIONS
@@ -36,7 +36,7 @@ GROUP: Final = Group("connection")
 
 # Periodic work takes this long at most, and looks at the clock after so many keys.
 SLICE_NS: Final = 500_000
-PORTION: Final = 256
+KEYS_PER_CLOCK_READ: Final = 256
 
 NO_CLIENT: Final = b"ERR The client ID you want redirect to does not exist"
 TWO_CLIENTS: Final = b"ERR A client can only redirect to a single other client"
@@ -57,7 +57,7 @@ NOT_TRACKING: Final = (
 NOT_VALID: Final = b"ERR CLIENT CACHING %b is only valid when tracking is enabled in %b mode."
 
 
-class Options:
+class TrackingOptions:
     """The options of CLIENT TRACKING, parsed but not yet compared with the client's state."""
 
     __slots__ = ("redirect", "is_bcast", "is_optin", "is_optout", "is_noloop", "prefixes")
@@ -164,7 +164,7 @@ class Tracking(Component):
         if session.tracker is not None:
             self._stop(session, session.tracker)
 
-    def _start(self, session: Session, options: Options) -> None:
+    def _start(self, session: Session, options: TrackingOptions) -> None:
         """Begin to track keys, or change the options."""
         tracker = session.tracker
         if tracker is None:
@@ -190,7 +190,7 @@ class Tracking(Component):
                 self.invalidations.prefixes.follow(text, tracker)
             self._hub.barriers.add(BARRIER_INVALIDATIONS, self.invalidations.broadcast)
 
-    def _stop(self, session: Session, tracker: Tracker) -> None:
+    def _stop(self, session: Session, tracker: TrackingClient) -> None:
         """End tracking.
 
         What the client has read is remembered as long as it is connected, in case that it tracks
@@ -208,16 +208,16 @@ class Tracking(Component):
     def tick(self, now_ns: int) -> None:
         invalidations = self.invalidations
         invalidations.evict()
-        self.engine.census.tracked = invalidations.keys.memory
+        self.engine.client_stats.tracking_memory = invalidations.keys.memory
         if not len(invalidations.prefixes):
             self._hub.barriers.remove(BARRIER_INVALIDATIONS)
         clock = self.engine.clock
         until = clock.monotonic_ns() + SLICE_NS
-        while invalidations.rounds or not invalidations.keys.is_tidy:
+        while invalidations.rounds or not invalidations.keys.is_swept:
             if invalidations.rounds:
-                invalidations.review(PORTION)
+                invalidations.review(KEYS_PER_CLOCK_READ)
             else:
-                invalidations.keys.sweep(PORTION)
+                invalidations.keys.sweep(KEYS_PER_CLOCK_READ)
             if clock.monotonic_ns() >= until:
                 return
 
@@ -225,8 +225,8 @@ class Tracking(Component):
         invalidations = self.invalidations
         keys = invalidations.keys
         is_full = 0 < invalidations.limit < len(keys)
-        busy = is_full or invalidations.rounds or not keys.is_tidy
-        return 0.0 if busy else LONGEST_IDLE_TIME
+        busy = is_full or invalidations.rounds or not keys.is_swept
+        return 0.0 if busy else MAX_IDLE_SECONDS
 
     # Commands.
 
@@ -244,7 +244,7 @@ class Tracking(Component):
     )
     def track(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Begin to track keys with the given options (ON), or end it (OFF)."""
-        options = Options(argv, self.engine.sessions)
+        options = TrackingOptions(argv, self.engine.sessions)
         word = argv[2].upper()
         if word == b"OFF":
             self.session_reset(ctx)

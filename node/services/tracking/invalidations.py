@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.command import Command, plain_range
+from sentrio.node.engine.command import Command, legacy_range
 from sentrio.node.engine.session import GATE_SUBSCRIBED, Session
-from sentrio.node.engine.tracker import TRACK_NOTHING, TRACK_PREFIXES, Tracker
+from sentrio.node.engine.tracker import TRACK_NOTHING, TRACK_PREFIXES, TrackingClient
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.services.tracking.tracked_keys import TrackedKeys
@@ -30,7 +30,7 @@ FIRST: Final = 1  # the first argument is the only key
 SPECIFIED: Final = 2  # by the command's key specifications
 
 # The most keys that are removed at once because there are too many.
-MOST_EVICTED: Final = 100
+MAX_EVICTED_KEYS: Final = 100
 
 PUSH: Final = b">2\r\n$10\r\ninvalidate\r\n"
 MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n"
@@ -54,7 +54,7 @@ class Invalidations(KeyspaceObserver):
         super().__init__(observes_keys=True)
         self.keys = TrackedKeys()
         self.prefixes = TrackedPrefixes()
-        self.active: dict[Tracker, None] = {}
+        self.active: dict[TrackingClient, None] = {}
         self.limit = 0
         self.rounds = 0
         self._engine = engine
@@ -86,10 +86,10 @@ class Invalidations(KeyspaceObserver):
 
     def evict(self) -> None:
         """Forget random keys if there are too many, and tell their readers, as if they changed."""
-        for _ in range(MOST_EVICTED):
+        for _ in range(MAX_EVICTED_KEYS):
             if not self.limit or len(self.keys) <= self.limit:
                 return
-            self._tell_readers(self.keys.draw(self._engine.keyspace.random), True)
+            self._invalidate(self.keys.draw(self._engine.keyspace.random), True)
 
     # What changes.
 
@@ -103,7 +103,7 @@ class Invalidations(KeyspaceObserver):
         """Tell all clients that any key may have changed."""
         self.keys.clear()
         for tracker in list(self.active):
-            self._tell(tracker, None)
+            self._send(tracker, None)
 
     def key_changed(self, db: Database, key: bytes) -> None:
         """Tell the clients concerned that a key has changed."""
@@ -113,7 +113,7 @@ class Invalidations(KeyspaceObserver):
             if first is not None:
                 _wake(first)
         if len(self.keys):
-            self._tell_readers(key, False)
+            self._invalidate(key, False)
 
     def note_lost_slots(self) -> None:
         """Let :meth:`review` find the keys in slots that have moved to another shard.
@@ -130,11 +130,11 @@ class Invalidations(KeyspaceObserver):
         cluster = self._engine.cluster
         for key in keys:
             if cluster is not None and cluster.is_foreign(key):
-                self._tell_readers(key, True)
+                self._invalidate(key, True)
         if not self._cursor:
             self.rounds -= 1
 
-    def _tell_readers(self, key: bytes, always: bool) -> None:
+    def _invalidate(self, key: bytes, always: bool) -> None:
         """Tell the clients that have read ``key``. ``always``: even one that changes it itself."""
         readers = self.keys.take(key)
         if readers is None:
@@ -145,7 +145,7 @@ class Invalidations(KeyspaceObserver):
             if session is None or tracker.mode in (TRACK_NOTHING, TRACK_PREFIXES):
                 continue
             if always or not tracker.noloop or session.running is None:
-                self._tell(tracker, content)
+                self._send(tracker, content)
 
     def broadcast(self) -> None:
         """Tell the followers of prefixes which keys have changed in this batch."""
@@ -157,13 +157,13 @@ class Invalidations(KeyspaceObserver):
             writers = set(changed.values())
             for tracker in list(prefix.followers):
                 if not tracker.noloop or tracker not in writers:
-                    self._tell(tracker, content)
+                    self._send(tracker, content)
                     continue
                 others = [key for key in keys if changed[key] is not tracker]
                 if others:
-                    self._tell(tracker, _encode_keys(others))
+                    self._send(tracker, _encode_keys(others))
 
-    def _tell(self, tracker: Tracker, content: bytes | None) -> None:
+    def _send(self, tracker: TrackingClient, content: bytes | None) -> None:
         """Send a client the encoded list of changed keys, or None: all have changed."""
         session = tracker.session
         if session is None:
@@ -190,7 +190,7 @@ def _find_kind(command: Command) -> int:
     spec = command.spec
     if spec.group == "scripting":
         return NONE
-    if spec.key_finder is None and plain_range(spec.keys) == (1, 1, 1, False):
+    if spec.key_finder is None and legacy_range(spec.keys) == (1, 1, 1, False):
         return FIRST
     return SPECIFIED if spec.keys else NONE
 

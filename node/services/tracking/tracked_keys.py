@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.tracker import Tracker
+from sentrio.node.engine.tracker import TrackingClient
 from sentrio.node.structures.table import Table
 
 if TYPE_CHECKING:
@@ -21,32 +21,32 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
 # The most readers that are stored as a tuple.
-FEW: Final = 8
+MAX_TUPLE_READERS: Final = 8
 # The memory of a key besides its text, and of a reader, in bytes.
 KEY_MEMORY: Final = 40
 READER_MEMORY: Final = 8
 
-Readers = Tracker | tuple[Tracker, ...] | bytearray
+Readers = TrackingClient | tuple[TrackingClient, ...] | bytearray
 
 
 class TrackedKeys:
     """The readers of each key. ``items`` is the number of all pairs of a key and a reader."""
 
     __slots__ = (
-        *("items", "_table", "_texts", "_trackers", "_free"),
-        *("_gone", "_leaving", "_cursor", "_old"),
+        *("items", "_table", "_key_bytes", "_trackers", "_free"),
+        *("_disconnected", "_sweeping", "_cursor", "_discarded"),
     )
 
     def __init__(self) -> None:
         self.items = 0
         self._table: Table[Readers] = Table()
-        self._texts = 0  # bytes of the keys themselves
-        self._trackers: list[Tracker] = []  # by number
+        self._key_bytes = 0  # bytes of the keys themselves
+        self._trackers: list[TrackingClient] = []  # by number
         self._free: list[int] = []  # numbers that can be used again
-        self._gone: list[Tracker] = []  # disconnected since the current sweep began
-        self._leaving: list[Tracker] = []  # those that the current sweep removes
+        self._disconnected: list[TrackingClient] = []  # disconnected since the current sweep began
+        self._sweeping: list[TrackingClient] = []  # those that the current sweep removes
         self._cursor = 0  # where the sweep continues; 0: there is none
-        self._old: list[Table[Readers]] = []  # discarded tables, which are freed in portions
+        self._discarded: list[Table[Readers]] = []  # discarded tables, which are freed in portions
 
     def __len__(self) -> int:
         """Return the number of keys."""
@@ -55,41 +55,41 @@ class TrackedKeys:
     @property
     def memory(self) -> int:
         """The bytes that the table occupies, approximately."""
-        return self._table.room + self._texts + self.items * READER_MEMORY
+        return self._table.room + self._key_bytes + self.items * READER_MEMORY
 
     # Clients.
 
-    def enter(self, session: Session) -> Tracker:
+    def enter(self, session: Session) -> TrackingClient:
         """Return a new tracker for a client."""
         if self._free:
             number = self._free.pop()
-            tracker = self._trackers[number] = Tracker(session, number)
+            tracker = self._trackers[number] = TrackingClient(session, number)
             return tracker
-        tracker = Tracker(session, len(self._trackers))
+        tracker = TrackingClient(session, len(self._trackers))
         self._trackers.append(tracker)
         return tracker
 
-    def leave(self, tracker: Tracker) -> None:
+    def leave(self, tracker: TrackingClient) -> None:
         """Forget a client that has disconnected, as soon as it has been swept from the table."""
         tracker.session = None
-        self._gone.append(tracker)
+        self._disconnected.append(tracker)
 
     # Keys.
 
-    def add(self, key: bytes, tracker: Tracker) -> None:
+    def add(self, key: bytes, tracker: TrackingClient) -> None:
         """Note that a client has read a key."""
         found = self._table.get(key)
         if found is None:
             self._table[key] = tracker
-            self._texts += len(key) + KEY_MEMORY
-        elif isinstance(found, Tracker):
+            self._key_bytes += len(key) + KEY_MEMORY
+        elif isinstance(found, TrackingClient):
             if found is tracker:
                 return
             self._table[key] = (found, tracker)
         elif isinstance(found, tuple):
             if tracker in found:
                 return
-            if len(found) < FEW:
+            if len(found) < MAX_TUPLE_READERS:
                 self._table[key] = (*found, tracker)
             else:
                 self._table[key] = _make_bitmap([*found, tracker])
@@ -103,14 +103,14 @@ class TrackedKeys:
             found[at] |= bit
         self.items += 1
 
-    def take(self, key: bytes) -> list[Tracker] | None:
+    def take(self, key: bytes) -> list[TrackingClient] | None:
         """Remove a key. Return its readers, some of which may have disconnected, or None."""
         found = self._table.pop(key)
         if found is None:
             return None
         readers = self._list(found)
         self.items -= len(readers)
-        self._texts -= len(key) + KEY_MEMORY
+        self._key_bytes -= len(key) + KEY_MEMORY
         return readers
 
     def draw(self, random: Random) -> bytes:
@@ -124,23 +124,23 @@ class TrackedKeys:
     def clear(self) -> None:
         """Remove all keys. Their memory is freed by :meth:`sweep`."""
         if self._table.count:
-            self._old.append(self._table)
+            self._discarded.append(self._table)
             self._table = Table()
             self.items = 0
-            self._texts = 0
+            self._key_bytes = 0
         # Nothing refers to trackers now.
-        self._release(self._leaving)
-        self._release(self._gone)
-        self._leaving = []
-        self._gone = []
+        self._release(self._sweeping)
+        self._release(self._disconnected)
+        self._sweeping = []
+        self._disconnected = []
         self._cursor = 0
 
-    def _list(self, found: Readers) -> list[Tracker]:
-        if isinstance(found, Tracker):
+    def _list(self, found: Readers) -> list[TrackingClient]:
+        if isinstance(found, TrackingClient):
             return [found]
         if isinstance(found, tuple):
             return list(found)
-        readers: list[Tracker] = []
+        readers: list[TrackingClient] = []
         number = 0
         for byte in bytes(found):
             if byte:
@@ -151,28 +151,28 @@ class TrackedKeys:
     # Clearing up.
 
     @property
-    def is_tidy(self) -> bool:
+    def is_swept(self) -> bool:
         """True if :meth:`sweep` has nothing to do."""
-        return not (self._old or self._leaving or self._gone)
+        return not (self._discarded or self._sweeping or self._disconnected)
 
     def sweep(self, count: int) -> None:
         """Free about ``count`` keys that were removed, or remove disconnected clients from them."""
-        if self._old:
-            self._old[-1].drain(count)
-            if not self._old[-1].count:
-                self._old.pop()
+        if self._discarded:
+            self._discarded[-1].drain(count)
+            if not self._discarded[-1].count:
+                self._discarded.pop()
             return
-        if not self._leaving:
-            self._leaving = self._gone
-            self._gone = []
-            if not self._leaving:
+        if not self._sweeping:
+            self._sweeping = self._disconnected
+            self._disconnected = []
+            if not self._sweeping:
                 return
         self._cursor, keys = self._table.scan(self._cursor, count)
         for key in keys:
             self._strip(key)
         if not self._cursor:
-            self._release(self._leaving)
-            self._leaving = []
+            self._release(self._sweeping)
+            self._sweeping = []
 
     def _strip(self, key: bytes) -> None:
         """Remove the clients that the sweep is about from a key's readers."""
@@ -184,20 +184,20 @@ class TrackedKeys:
         self.items -= len(before) - len(readers)
         if not readers:
             del self._table[key]
-            self._texts -= len(key) + KEY_MEMORY
+            self._key_bytes -= len(key) + KEY_MEMORY
         elif len(readers) == 1:
             self._table[key] = readers[0]
-        elif len(readers) <= FEW:
+        elif len(readers) <= MAX_TUPLE_READERS:
             self._table[key] = tuple(readers)
         else:
             self._table[key] = _make_bitmap(readers)
 
-    def _release(self, trackers: list[Tracker]) -> None:
+    def _release(self, trackers: list[TrackingClient]) -> None:
         for tracker in trackers:
             self._free.append(tracker.number)
 
 
-def _make_bitmap(readers: list[Tracker]) -> bytearray:
+def _make_bitmap(readers: list[TrackingClient]) -> bytearray:
     bitmap = bytearray((max([tracker.number for tracker in readers]) >> 3) + 1)
     for tracker in readers:
         bitmap[tracker.number >> 3] |= 1 << (tracker.number & 7)

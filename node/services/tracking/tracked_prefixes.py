@@ -6,7 +6,7 @@ cost of a change does not grow with the number of clients, nor with the number o
 
 from __future__ import annotations
 
-from sentrio.node.engine.tracker import Tracker
+from sentrio.node.engine.tracker import TrackingClient
 
 
 class Prefix:
@@ -20,8 +20,8 @@ class Prefix:
 
     def __init__(self, text: bytes) -> None:
         self.text = text
-        self.followers: dict[Tracker, None] = {}
-        self.changed: dict[bytes, Tracker | None] = {}
+        self.followers: dict[TrackingClient, None] = {}
+        self.changed: dict[bytes, TrackingClient | None] = {}
 
 
 class TrackedPrefixes:
@@ -39,7 +39,7 @@ class TrackedPrefixes:
         """Return the number of prefixes."""
         return len(self._prefixes)
 
-    def follow(self, text: bytes, tracker: Tracker) -> None:
+    def follow(self, text: bytes, tracker: TrackingClient) -> None:
         """Let a client follow a prefix."""
         prefix = self._prefixes.get(text)
         if prefix is None:
@@ -48,7 +48,7 @@ class TrackedPrefixes:
             self._lengths = sorted(self._counts)
         prefix.followers[tracker] = None
 
-    def unfollow(self, text: bytes, tracker: Tracker) -> None:
+    def unfollow(self, text: bytes, tracker: TrackingClient) -> None:
         """Let a client no longer follow a prefix."""
         prefix = self._prefixes[text]
         del prefix.followers[tracker]
@@ -59,7 +59,7 @@ class TrackedPrefixes:
                 del self._counts[len(text)]
                 self._lengths = sorted(self._counts)
 
-    def note(self, key: bytes, writer: Tracker | None) -> Prefix | None:
+    def note(self, key: bytes, writer: TrackingClient | None) -> Prefix | None:
         """Note that a key has changed. Return a prefix if it is the first with changed keys."""
         first: Prefix | None = None
         size = len(key)

@@ -15,7 +15,7 @@ from sentrio.node.engine.arguments import (
     arity_error,
     bounded_integer,
     command_name,
-    cut_word,
+    cut_at_nul,
     find_typed,
     find_typed_for_write,
     integer,
@@ -142,7 +142,7 @@ class _Options:
                 else:
                     self.deadline = _read_time(ctx, args.take(NO_TIME), EXPIRY_UNITS[option])
             else:
-                raise ReplyError(b"ERR unknown argument: %b" % cut_word(args.previous()))
+                raise ReplyError(b"ERR unknown argument: %b" % cut_at_nul(args.previous()))
         if not self.words:
             raise ReplyError(NO_FIELDS)
         if clashes:

@@ -138,7 +138,7 @@ def blmovem(ctx: Session, argv: list[bytes]) -> Reply:
     if elements is None:
         # With EXACTLY, the source may exist and be too short.
         return ctx.engine.blocking.wait_for_keys(
-            ctx, argv, [batch.source], List, timeout, NULL_ARRAY, follows=batch.exact
+            ctx, argv, [batch.source], List, timeout, NULL_ARRAY, wakes_on_replace=batch.exact
         )
     order = b"OBO" if batch.one_by_one else b"BULK"
     ctx.propagate(b"LMOVEM", *argv[1:5], b"EXACTLY", b"%d" % len(elements), order)

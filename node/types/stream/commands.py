@@ -199,7 +199,7 @@ class _Trimming:
                 raise ReplyError(SYNTAX_ERROR)
         if self.at < len(argv) and argv[self.at] != b"*":
             self._parse_id(argv[self.at])
-            if self.producer and not ctx.obeys:
+            if self.producer and not ctx.must_obey:
                 raise ReplyError(
                     b"ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
                 )
@@ -240,7 +240,7 @@ class _Trimming:
             )
         if not adds and not self.where:
             raise ReplyError(b"ERR syntax error, XTRIM must be called with a trimming strategy")
-        if ctx.obeys:
+        if ctx.must_obey:
             # The threshold is how far the master has come, with whatever limit.
             self.limit = 0
         elif self.limit >= 0:
@@ -362,7 +362,7 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
         if trimming.where:
             trimmed = trimming.trim(stream)
         if trimming.producer:
-            now = 0 if ctx.obeys else ctx.now
+            now = 0 if ctx.must_obey else ctx.now
             stream.remember(trimming.producer, trimming.mark, identifier, now)
             db.reindex(name, stream)
     if value is None:
@@ -389,7 +389,7 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
                 logged[at] = text
         if logged is not argv:
             ctx.propagate(*logged)
-        if trimming is not None and trimming.producer and not had_producers and not ctx.obeys:
+        if trimming is not None and trimming.producer and not had_producers and not ctx.must_obey:
             log_producer_limits(ctx, name, stream)
             if identifier in stream:  # a reader whose limits were others has just forgotten it
                 ctx.propagate(b"XIDMPRECORD", name, trimming.producer, trimming.mark, text)
@@ -413,7 +413,7 @@ def _find_addition(ctx: Session, stream: Stream, trimming: _Trimming, words: lis
     if not trimming.mark:
         trimming.mark = derive_mark(words)
     producers = stream.get_producers()
-    if not ctx.obeys:
+    if not ctx.must_obey:
         known = producers.find(trimming.producer, trimming.mark, ctx.now)
         return -1 if known is None else known
     # The master has decided, and its ID tells how, whatever this server remembers or has forgotten.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from sentrio.node.engine.component import LONGEST_IDLE_TIME, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.keyspace.database import CLIENTS_PAUSED, LOADING_DATA
 from sentrio.node.types.stream.producer_index import ProducerIndex
 from sentrio.node.types.stream.value import Stream
@@ -37,4 +37,4 @@ class ProducerCleanup(Component):
                     return
 
     def idle_time(self) -> float:
-        return LONGEST_IDLE_TIME
+        return MAX_IDLE_SECONDS

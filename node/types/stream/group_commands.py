@@ -9,7 +9,7 @@ from sentrio.node.engine.arguments import (
     SYNTAX_ERROR,
     WRONG_TYPE,
     bounded_integer,
-    cut_word,
+    cut_at_nul,
     find_typed,
     find_typed_for_write,
     help_reply,
@@ -65,7 +65,7 @@ def check_group(value: Value | None, name: bytes, group: bytes) -> tuple[Stream,
     elif value is not None:
         raise ReplyError(WRONG_TYPE)
     raise ReplyError(
-        b"NOGROUP No such key '%b' or consumer group '%b'" % (cut_word(name), cut_word(group))
+        b"NOGROUP No such key '%b' or consumer group '%b'" % (cut_at_nul(name), cut_at_nul(group))
     )
 
 
@@ -88,7 +88,7 @@ def _find_group(argv: list[bytes], value: Stream) -> ConsumerGroup:
     if group is None:
         raise ReplyError(
             b"NOGROUP No such consumer group '%b' for key name '%b'"
-            % (cut_word(argv[3]), cut_word(argv[2]))
+            % (cut_at_nul(argv[3]), cut_at_nul(argv[2]))
         )
     return group
 
@@ -152,7 +152,7 @@ def xgroup_create(ctx: Session, argv: list[bytes]) -> Reply:
 def _limit_read(ctx: Session, argv: list[bytes], value: Stream) -> None:
     """Lower a group's ENTRIESREAD to the number of entries ever added, lest its lag be negative."""
     group = value.groups[argv[3]]
-    if group.read > value.added and not ctx.obeys:
+    if group.read > value.added and not ctx.must_obey:
         group.read = value.added
         ctx.propagate(*argv)
         log_position(ctx, argv[2], argv[3], group)  # older servers do not lower it
@@ -341,7 +341,9 @@ class _Release:
             elif option == b"force":
                 self.force = True
             else:
-                raise ReplyError(b"ERR Unrecognized XNACK option '%b'" % cut_word(args.previous()))
+                raise ReplyError(
+                    b"ERR Unrecognized XNACK option '%b'" % cut_at_nul(args.previous())
+                )
         if not words:
             raise ReplyError(b"ERR syntax error, expected IDS keyword")
         self.ids = [stream_id(word) for word in words]
@@ -495,8 +497,10 @@ class _Claim:
             elif option == b"lastid" and args.remaining():
                 self.last = stream_id(args.take())
             else:
-                raise ReplyError(b"ERR Unrecognized XCLAIM option '%b'" % cut_word(args.previous()))
-        if self.time < 0 or (self.time > now and not ctx.obeys):
+                raise ReplyError(
+                    b"ERR Unrecognized XCLAIM option '%b'" % cut_at_nul(args.previous())
+                )
+        if self.time < 0 or (self.time > now and not ctx.must_obey):
             # A client's clock may differ a little from ours, which is no error.
             self.time = now
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from sentrio.node.engine.arguments import (
     NO_SUCH_KEY,
-    cut_word,
+    cut_at_nul,
     find_typed,
     help_reply,
     integer,
@@ -208,7 +208,7 @@ def xinfo_consumers(ctx: Session, argv: list[bytes]) -> Reply:
     if group is None:
         raise ReplyError(
             b"NOGROUP No such consumer group '%b' for key name '%b'"
-            % (cut_word(argv[3]), cut_word(argv[2]))
+            % (cut_at_nul(argv[3]), cut_at_nul(argv[2]))
         )
     now = ctx.now
     return [

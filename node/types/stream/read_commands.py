@@ -12,7 +12,7 @@ from typing import Final
 
 from librt.strings import BytesWriter
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_word, find_typed, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, find_typed, integer
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED
@@ -316,7 +316,7 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
         if value is None or order.group not in value.groups:
             raise ReplyError(
                 b"NOGROUP No such key '%b' or consumer group '%b' in XREADGROUP with GROUP option"
-                % (cut_word(name), cut_word(order.group))
+                % (cut_at_nul(name), cut_at_nul(order.group))
             )
         streams.append(value)
         starts.append(_find_start(argv[at]))

@@ -71,7 +71,7 @@ def check_length(ctx: Session, length: int) -> None:
     """Refuse a string longer than proto-max-bulk-len, unless the command is replayed."""
     if (
         length > SMALLEST_BULK_LIMIT
-        and not ctx.obeys
+        and not ctx.must_obey
         and length > ctx.engine.config.integer("proto-max-bulk-len")
     ):
         raise ReplyError(TOO_LONG)

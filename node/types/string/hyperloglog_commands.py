@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import cut_word
+from sentrio.node.engine.arguments import cut_at_nul
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STRING, REPLICA_ROLE, Database
@@ -144,7 +144,7 @@ def count(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(NOT_VALID)
     if found < 0:
         found = estimate(_registers(value))
-        if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.obeys:
+        if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.must_obey:
             return found  # the bytes must stay those of the master
         target = bytearray(value)
         target[8:HEAD] = found.to_bytes(8, "little")
@@ -218,7 +218,7 @@ def debug(ctx: Session, argv: list[bytes]) -> Reply:
             raise ReplyError(b"ERR HLL encoding is not sparse")
         return _describe_runs(value)
     if name not in (b"getreg", b"todense"):
-        raise ReplyError(b"ERR Unknown PFDEBUG subcommand '%b'" % cut_word(argv[1]))
+        raise ReplyError(b"ERR Unknown PFDEBUG subcommand '%b'" % cut_at_nul(argv[1]))
     was_dense = value[4] == DENSE
     editor = _edit(ctx, value)
     try:

@@ -15,9 +15,9 @@ from sentrio.node.engine.arguments import (
     WRONG_TYPE,
     arity_error,
     command_name,
+    double,
     find_typed,
     find_typed_for_write,
-    floating,
     integer,
 )
 from sentrio.node.engine.command import Group, key
@@ -129,7 +129,7 @@ def _add_several(ctx: Session, argv: list[bytes]) -> Reply:
     if created:
         db.changed(name, None, EVENT_ZSET, b"zadd", created)
         return created
-    scores = list(map(floating, argv[2::2]))
+    scores = list(map(double, argv[2::2]))
     value = find_typed_for_write(db, name, SortedSet)
     fresh = value is None
     if value is None:
@@ -164,7 +164,7 @@ def _add_with_options(ctx: Session, argv: list[bytes], first: int) -> Reply:
     if options & _INCR and count > 2:
         raise ReplyError(b"ERR INCR option supports a single increment-element pair")
     at = args.position
-    scores = list(map(floating, argv[at::2]))
+    scores = list(map(double, argv[at::2]))
     return _apply(ctx, argv[1], argv[at + 1 :: 2], scores, options)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, find_typed, floating, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, double, find_typed, integer
 from sentrio.node.engine.command import Group, KeySpec, key
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
@@ -46,8 +46,8 @@ def _take_place(args: ArgumentCursor) -> tuple[float, float]:
     """Take a longitude and a latitude."""
     if args.remaining() < 2:
         raise ReplyError(SYNTAX_ERROR)
-    longitude = floating(args.take())
-    latitude = floating(args.take())
+    longitude = double(args.take())
+    latitude = double(args.take())
     if not is_on_map(longitude, latitude):
         raise ReplyError(b"ERR invalid longitude,latitude pair %f,%f" % (longitude, latitude))
     return longitude, latitude
@@ -269,15 +269,15 @@ class Search:
             self.shape = Shape(*centre, *size)
 
     def _read_radius(self, radius_: bytes, unit: bytes) -> tuple[float, float, float]:
-        radius = floating(radius_, b"ERR need numeric radius")
+        radius = double(radius_, b"ERR need numeric radius")
         if radius < 0:
             raise ReplyError(b"ERR radius cannot be negative")
         self.unit = _unit(unit)
         return radius * self.unit, 0.0, 0.0
 
     def _read_box(self, width_: bytes, height_: bytes, unit: bytes) -> tuple[float, float, float]:
-        width = floating(width_, b"ERR need numeric width")
-        height = floating(height_, b"ERR need numeric height")
+        width = double(width_, b"ERR need numeric width")
+        height = double(height_, b"ERR need numeric height")
         if width < 0 or height < 0:
             raise ReplyError(b"ERR height or width cannot be negative")
         self.unit = _unit(unit)

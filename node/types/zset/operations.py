@@ -15,7 +15,7 @@ from sentrio.node.engine.arguments import (
     SYNTAX_ERROR,
     WRONG_TYPE,
     command_name,
-    floating,
+    double,
     integer,
     positive_integer,
 )
@@ -125,7 +125,7 @@ class Operation:
             option = args.take_keyword()
             if option == b"weights" and combines and args.remaining() >= number:
                 for source in self.sources:
-                    source.weight = floating(args.take(), b"ERR weight value is not a float")
+                    source.weight = double(args.take(), b"ERR weight value is not a float")
             elif option == b"aggregate" and combines:
                 self.aggregate = args.take_choice(_AGGREGATES)
             elif option == b"withscores" and not store and kind != CARDINALITY:

@@ -30,7 +30,7 @@ class FakeNetwork:
         self.incoming: list[trio.testing.MemoryReceiveStream] = []
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
         await self.reachable.wait()
         mine, _ = trio.testing.memory_stream_pair()

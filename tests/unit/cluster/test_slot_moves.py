@@ -27,7 +27,7 @@ from sentrio.cluster.mode.bus import BusLink
 from sentrio.cluster.mode.config_file import parse_state
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.node.services.memory.eviction import IN_VAIN, MAX_MISSES, Eviction
+from sentrio.node.services.memory.eviction import MAX_MISSES, NOTHING_EVICTABLE, Eviction
 from tests.inprocess import LocalClient
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage, full_name
 from tests.unit.cluster.test_routing import MINE, MINE_TOO, OTHER, LocalNode, moved
@@ -436,5 +436,5 @@ def test_keys_that_arrive_are_no_hope_for_eviction(tmp_path: Path) -> None:
     node.cluster.concealed.add(1 << key_slot(MINE.encode()))
     client("CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", 1)
     eviction = find_component(node.server.engine.components, Eviction)
-    assert IN_VAIN in (eviction.make_room() for _ in range(MAX_MISSES))
+    assert NOTHING_EVICTABLE in (eviction.make_room() for _ in range(MAX_MISSES))
     node.close()

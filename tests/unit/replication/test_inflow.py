@@ -23,8 +23,8 @@ STEP_NS = FLOW_NS // 5
 class Policy(Scheduling):
     """Records whether the thread gives way, but does not change its policy."""
 
-    def give_way(self, on: bool) -> None:
-        self.gives_way = on
+    def set_batch_policy(self, on: bool) -> None:
+        self.has_batch_policy = on
 
 
 class Stream:
@@ -73,7 +73,7 @@ class Stream:
         """Send pieces for this long. Return whether the server gives way at the end."""
         for _ in range(nanoseconds // STEP_NS + 3):
             self.pass_piece()
-        return self.policy.gives_way
+        return self.policy.has_batch_policy
 
 
 @pytest.fixture
@@ -86,12 +86,12 @@ def stream() -> Iterator[Stream]:
 def test_a_flow_rests_and_gives_way_until_it_ends(stream: Stream) -> None:
     assert not stream.pass_piece()
     assert not stream.pass_piece()  # only after clients have sent nothing for a while
-    assert not stream.policy.gives_way
+    assert not stream.policy.has_batch_policy
     assert stream.flow(SERVED_NS)
     assert stream.pass_piece()
     stream.server.clock.ns += STEP_NS
     assert not stream.inflow.attend()  # no data have arrived
-    assert not stream.policy.gives_way
+    assert not stream.policy.has_batch_policy
     assert stream.heard == len(stream.grown)
     assert stream.server.connect()("GET", "number") == b"%d" % (stream.heard // len(PIECE))
 
@@ -99,7 +99,7 @@ def test_a_flow_rests_and_gives_way_until_it_ends(stream: Stream) -> None:
 def test_pieces_now_and_then_are_executed_at_once(stream: Stream) -> None:
     for _ in range(3000):
         assert not stream.pass_piece(2 * FLOW_NS)
-    assert not stream.policy.gives_way
+    assert not stream.policy.has_batch_policy
 
 
 def test_a_server_with_clients_neither_rests_nor_gives_way(stream: Stream) -> None:
@@ -107,7 +107,7 @@ def test_a_server_with_clients_neither_rests_nor_gives_way(stream: Stream) -> No
     assert stream.flow(SERVED_NS)
     statistics.reads += 1
     assert not stream.pass_piece()
-    assert not stream.policy.gives_way
+    assert not stream.policy.has_batch_policy
     assert not stream.flow(SERVED_NS // 3)
     statistics.reads = 0  # CONFIG RESETSTAT
     assert not stream.flow(SERVED_NS // 3)
@@ -118,7 +118,7 @@ def test_a_server_asked_for_its_offset_does_not_give_way(stream: Stream) -> None
     assert stream.flow(SERVED_NS)
     stream.inflow.asked = True
     assert not stream.pass_piece()
-    assert not stream.policy.gives_way
+    assert not stream.policy.has_batch_policy
     assert not stream.flow(ASKED_NS // 3)
     assert stream.flow(ASKED_NS)
 
@@ -132,7 +132,7 @@ def test_a_server_without_a_master_does_not_give_way(stream: Stream, breaks: boo
         assert isinstance(stream.inflow.failure, EOFError)
     else:
         stream.inflow.end()
-    assert not stream.policy.gives_way
+    assert not stream.policy.has_batch_policy
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the policy")
@@ -142,9 +142,9 @@ def test_the_policy_of_the_thread() -> None:
     assert os.sched_getscheduler(me) == os.SCHED_OTHER
     for _ in range(2):
         for on, policy in ((True, os.SCHED_BATCH), (False, os.SCHED_OTHER)):
-            scheduling.give_way(on)
-            scheduling.give_way(on)
-            assert scheduling.gives_way == on
+            scheduling.set_batch_policy(on)
+            scheduling.set_batch_policy(on)
+            assert scheduling.has_batch_policy == on
             assert os.sched_getscheduler(me) == policy
 
 
@@ -155,8 +155,8 @@ def test_what_the_operator_has_chosen_stays() -> None:
     os.sched_setscheduler(me, os.SCHED_BATCH, os.sched_param(0))
     try:
         for on in (True, False):
-            scheduling.give_way(on)
-            assert not scheduling.gives_way
+            scheduling.set_batch_policy(on)
+            assert not scheduling.has_batch_policy
             assert os.sched_getscheduler(me) == os.SCHED_BATCH
     finally:
         os.sched_setscheduler(me, os.SCHED_OTHER, os.sched_param(0))

@@ -37,7 +37,9 @@ class Stage:
     def run(self, seconds: float) -> None:
         """Let time pass, with ten ticks a second."""
         for _ in range(round(seconds * 10)):
-            self.replica.session.heard = self.server.keyspace.now  # it sends acknowledgements
+            self.replica.session.last_read_ms = (
+                self.server.keyspace.now
+            )  # it sends acknowledgements
             self.server.advance(0.1)
 
     @property

@@ -97,7 +97,7 @@ class Network(SystemNetwork):
         self.incoming: list[trio.testing.MemoryReceiveStream] = []  # read by the replicas
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
         self.attempts += 1
         await self.reachable.wait()

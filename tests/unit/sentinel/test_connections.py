@@ -12,7 +12,7 @@ import trio.testing
 
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.system.log import Log
-from sentrio.node.system.network import CONNECT_SECONDS
+from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.sentinel.connections import OutboundConnections
 from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest
 from sentrio.sentinel.machine.state import InstanceAddress, InstanceLink, Master
@@ -261,6 +261,6 @@ async def test_who_cannot_be_reached(scene: Scene, autojump_clock: trio.abc.Cloc
     begun = trio.current_time()
     scene.connections.open(scene.link, "commands")
     scene.connections.open(scene.link, "commands")  # has no effect, since it is opening already
-    await trio.sleep(CONNECT_SECONDS + 1)
+    await trio.sleep(CONNECT_TIMEOUT_SECONDS + 1)
     assert scene.machine.told[1:] == [("lost", "commands", "Connection timed out")]
-    assert trio.current_time() - begun >= CONNECT_SECONDS
+    assert trio.current_time() - begun >= CONNECT_TIMEOUT_SECONDS

@@ -32,7 +32,7 @@ class Network(SystemNetwork):
         self._nursery = nursery
 
     async def connect(
-        self, host: str, port: int, source: str = "", patience: float = math.inf
+        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
         ours, theirs = trio.testing.memory_stream_pair()
         self._nursery.start_soon(self._serve, theirs, self.nodes[port])

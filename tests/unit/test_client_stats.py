@@ -12,7 +12,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from sentrio.node.engine.census import GLANCE, PEAK_SECONDS, Census
+from sentrio.node.engine.client_stats import CLIENTS_PER_INFO, PEAK_SECONDS, ClientStatistics
 from sentrio.node.engine.session import CLASS_REPLICA, SESSION_MEMORY
 from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import scale_timeout
@@ -53,7 +53,7 @@ def count_steps(act: Callable[[], object]) -> int:
 )
 def test_an_inquiry_costs_the_same_with_many_clients(server: LocalServer, inquiry: str) -> None:
     client = server.connect()
-    crowd = [server.connect() for _ in range(2 * GLANCE)]
+    crowd = [server.connect() for _ in range(2 * CLIENTS_PER_INFO)]
 
     def ask() -> None:
         # Advance the clock, so that the reply does not come from the cache.
@@ -70,57 +70,57 @@ def test_an_inquiry_costs_the_same_with_many_clients(server: LocalServer, inquir
 
 
 def test_memory_is_counted_as_it_changes(server: LocalServer) -> None:
-    census = server.engine.census
+    client_stats = server.engine.client_stats
     clients = [server.connect() for _ in range(3)]
-    assert census.clients == 3
-    assert census.clients_memory == 3 * SESSION_MEMORY
+    assert client_stats.clients == 3
+    assert client_stats.clients_memory == 3 * SESSION_MEMORY
     clients[0].session.out_size = 1000
-    census.recount(clients[0].session)
-    assert census.clients_memory == 3 * SESSION_MEMORY + 1000
-    assert (census.largest_input, census.largest_output) == (0, 1000)
+    client_stats.recount(clients[0].session)
+    assert client_stats.clients_memory == 3 * SESSION_MEMORY + 1000
+    assert (client_stats.max_input_bytes, client_stats.max_output_bytes) == (0, 1000)
     clients[0].close()
-    assert census.clients == 2
-    assert census.clients_memory == 2 * SESSION_MEMORY
+    assert client_stats.clients == 2
+    assert client_stats.clients_memory == 2 * SESSION_MEMORY
     # A disconnected client is not counted again, even if another part still refers to it.
-    census.recount(clients[0].session)
-    assert census.clients_memory == 2 * SESSION_MEMORY
+    client_stats.recount(clients[0].session)
+    assert client_stats.clients_memory == 2 * SESSION_MEMORY
 
 
 def test_kinds_are_counted_apart(server: LocalServer) -> None:
-    census = server.engine.census
+    client_stats = server.engine.client_stats
     client, replica, master = (server.connect().session for _ in range(3))
     replica.client_class = CLASS_REPLICA
     master.from_master = True
-    census.recount_some(3)
-    assert census.clients == 2
-    assert census.evictable_memory == client.memory
-    assert census.clients_memory == client.memory + master.memory
-    assert census.replicas_memory == replica.memory
+    client_stats.recount_some(3)
+    assert client_stats.clients == 2
+    assert client_stats.evictable_memory == client.memory
+    assert client_stats.clients_memory == client.memory + master.memory
+    assert client_stats.replicas_memory == replica.memory
 
 
 def test_all_are_looked_at_in_turn(server: LocalServer) -> None:
-    census = server.engine.census
+    client_stats = server.engine.client_stats
     clients: list[LocalClient] = [server.connect() for _ in range(100)]
     for client in clients:
         client.session.out_size = 10
     for looked_at in range(0, 100, 20):
-        assert census.clients_memory == 100 * SESSION_MEMORY + looked_at * 10
-        census.recount_some(20)
-    assert census.clients_memory == 100 * (SESSION_MEMORY + 10)
+        assert client_stats.clients_memory == 100 * SESSION_MEMORY + looked_at * 10
+        client_stats.recount_some(20)
+    assert client_stats.clients_memory == 100 * (SESSION_MEMORY + 10)
 
 
 def test_large_buffers_are_forgotten_after_some_seconds(server: LocalServer) -> None:
     session = server.connect().session
-    census = Census({session.id: session})
-    census.add(session)
-    census.begin_second(1000)
+    client_stats = ClientStatistics({session.id: session})
+    client_stats.add(session)
+    client_stats.begin_second(1000)
     session.query_size = 500
-    census.recount(session)
+    client_stats.recount(session)
     session.query_size = 0
-    census.begin_second(1000 + PEAK_SECONDS - 1)
-    assert census.largest_input == 500
-    census.begin_second(1000 + PEAK_SECONDS)
-    assert census.largest_input == 0
+    client_stats.begin_second(1000 + PEAK_SECONDS - 1)
+    assert client_stats.max_input_bytes == 500
+    client_stats.begin_second(1000 + PEAK_SECONDS)
+    assert client_stats.max_input_bytes == 0
 
 
 def test_the_periodic_work_counts_everybody(server: LocalServer) -> None:
@@ -129,7 +129,7 @@ def test_the_periodic_work_counts_everybody(server: LocalServer) -> None:
     client("CONFIG", "SET", "maxmemory", "1gb")
     client.session.subscriptions.memory = 5000
     server.advance(0.1)
-    assert server.engine.census.clients_memory == SESSION_MEMORY + 5000
+    assert server.engine.client_stats.clients_memory == SESSION_MEMORY + 5000
 
 
 async def test_what_a_pause_holds_back_is_counted_until_it_is_executed(tmp_path: Path) -> None:
@@ -141,13 +141,13 @@ async def test_what_a_pause_holds_back_is_counted_until_it_is_executed(tmp_path:
             await trio.open_tcp_stream("127.0.0.1", port) as other,
             await trio.open_tcp_stream("127.0.0.1", port) as stream,
         ):
-            census = server.engine.census
+            client_stats = server.engine.client_stats
             await other.send_all(b"CLIENT PAUSE 60000 WRITE\r\n")
             assert await receive(other, 5) == b"+OK\r\n"
             await stream.send_all(encode_request([b"SET", b"key", b"x" * size]) * 3)
-            while census.clients_memory < 3 * size:
+            while client_stats.clients_memory < 3 * size:
                 await trio.lowlevel.checkpoint()
             await other.send_all(b"CLIENT UNPAUSE\r\n")
             assert await receive(stream, 15) == b"+OK\r\n" * 3
-            while census.clients_memory > 3 * SESSION_MEMORY:
+            while client_stats.clients_memory > 3 * SESSION_MEMORY:
                 await trio.lowlevel.checkpoint()

@@ -22,59 +22,59 @@ if TYPE_CHECKING:
 CLIENT: Final = 0
 MASTER: Final = 1  # the link to this server's master
 REPLICA: Final = 2
-GONE: Final = -1  # not counted: the client has disconnected
+DISCONNECTED: Final = -1  # not counted: the client has disconnected
 
 # How long the largest buffers are remembered, in seconds (CLIENTS_PEAK_MEM_USAGE_SLOTS).
 PEAK_SECONDS: Final = 8
 # The number of clients that each INFO counts again.
-GLANCE: Final = 16
+CLIENTS_PER_INFO: Final = 16
 
 
-class Census:
+class ClientStatistics:
     """Counts the sessions of an engine and their memory, by kind.
 
     ``sessions`` is the engine's own mapping. The engine calls :meth:`add` and :meth:`remove`.
     """
 
     __slots__ = (
-        *("_sessions", "_left", "_glanced_ns", "_numbers", "_bytes"),
-        *("_inputs", "_outputs", "_second", "tracked"),
+        *("_sessions", "_remaining", "_last_info_ns", "_counts", "_bytes"),
+        *("_input_peaks", "_output_peaks", "_second", "tracking_memory"),
     )
 
     def __init__(self, sessions: Mapping[int, Session]) -> None:
         self._sessions = sessions
-        self._left: list[Session] = []  # sessions still to be counted in the current round
-        self._glanced_ns = 0  # the time of the last :meth:`glance`
-        self._numbers = [0, 0, 0]  # sessions of each kind
+        self._remaining: list[Session] = []  # sessions still to be counted in the current round
+        self._last_info_ns = 0  # the time of the last :meth:`glance`
+        self._counts = [0, 0, 0]  # sessions of each kind
         self._bytes = [0, 0, 0]  # the sum of their ``ClientAccount.counted``
         # The largest buffers of each of the last seconds, by second modulo PEAK_SECONDS.
-        self._inputs = [0] * PEAK_SECONDS
-        self._outputs = [0] * PEAK_SECONDS
+        self._input_peaks = [0] * PEAK_SECONDS
+        self._output_peaks = [0] * PEAK_SECONDS
         self._second = 0  # the current second
         # The bytes that remembering the keys in clients' caches takes (CLIENT TRACKING).
-        self.tracked = 0
+        self.tracking_memory = 0
 
     def add(self, session: Session) -> None:
         """Count a new client."""
         session.account.counted_as = CLIENT
         session.account.counted = 0
-        self._numbers[CLIENT] += 1
+        self._counts[CLIENT] += 1
         self.recount(session)
 
     def remove(self, session: Session) -> None:
         """Remove a client that has disconnected from the totals."""
         kind = session.account.counted_as
-        if kind == GONE:
+        if kind == DISCONNECTED:
             return
-        self._numbers[kind] -= 1
+        self._counts[kind] -= 1
         self._bytes[kind] -= session.account.counted
-        session.account.counted_as = GONE
+        session.account.counted_as = DISCONNECTED
         session.account.counted = 0
 
     def recount(self, session: Session) -> None:
         """Count a client again, with its current kind and size."""
         before = session.account.counted_as
-        if before == GONE:
+        if before == DISCONNECTED:
             return
         kind = CLIENT
         if session.from_master:
@@ -88,31 +88,31 @@ class Census:
         self._bytes[kind] += size
         session.account.counted = size
         if kind != before:
-            self._numbers[before] -= 1
-            self._numbers[kind] += 1
+            self._counts[before] -= 1
+            self._counts[kind] += 1
             session.account.counted_as = kind
         at = self._second % PEAK_SECONDS
-        if session.query_size > self._inputs[at]:
-            self._inputs[at] = session.query_size
-        if session.out_size > self._outputs[at]:
-            self._outputs[at] = session.out_size
+        if session.query_size > self._input_peaks[at]:
+            self._input_peaks[at] = session.query_size
+        if session.out_size > self._output_peaks[at]:
+            self._output_peaks[at] = session.out_size
 
     def recount_for_info(self, now_ns: int) -> None:
         """Count a few clients again before an INFO, but only once for the same time ``now_ns``."""
-        if now_ns != self._glanced_ns:
-            self._glanced_ns = now_ns
-            self.recount_some(GLANCE)
+        if now_ns != self._last_info_ns:
+            self._last_info_ns = now_ns
+            self.recount_some(CLIENTS_PER_INFO)
 
     def recount_some(self, count: int) -> None:
         """Count the next ``count`` clients again, or all if there are fewer."""
-        left = self._left
+        remaining = self._remaining
         if count >= len(self._sessions):
             count = len(self._sessions)
-            left = []
+            remaining = []
         for _ in range(count):
-            if not left:
-                left = self._left = list(self._sessions.values())
-            self.recount(left.pop())
+            if not remaining:
+                remaining = self._remaining = list(self._sessions.values())
+            self.recount(remaining.pop())
 
     def begin_second(self, second: int) -> None:
         """Start a new second, and discard the peaks of more than PEAK_SECONDS ago."""
@@ -122,13 +122,13 @@ class Census:
         self._second = second
         for back in range(min(passed, PEAK_SECONDS)):
             at = (second - back) % PEAK_SECONDS
-            self._inputs[at] = 0
-            self._outputs[at] = 0
+            self._input_peaks[at] = 0
+            self._output_peaks[at] = 0
 
     @property
     def clients(self) -> int:
         """The number of clients, including the link to a master, without replicas."""
-        return self._numbers[CLIENT] + self._numbers[MASTER]
+        return self._counts[CLIENT] + self._counts[MASTER]
 
     @property
     def evictable_memory(self) -> int:
@@ -142,7 +142,7 @@ class Census:
         The output buffers of replicas do not count against maxmemory, because every evicted key
         adds a DEL to them.
         """
-        return self._bytes[CLIENT] + self._bytes[MASTER] + self.tracked
+        return self._bytes[CLIENT] + self._bytes[MASTER] + self.tracking_memory
 
     @property
     def replicas_memory(self) -> int:
@@ -150,11 +150,11 @@ class Census:
         return self._bytes[REPLICA]
 
     @property
-    def largest_input(self) -> int:
+    def max_input_bytes(self) -> int:
         """The size in bytes of the largest query buffer of the last seconds."""
-        return max(self._inputs)
+        return max(self._input_peaks)
 
     @property
-    def largest_output(self) -> int:
+    def max_output_bytes(self) -> int:
         """The size in bytes of the largest output buffer of the last seconds."""
-        return max(self._outputs)
+        return max(self._output_peaks)

@@ -17,45 +17,45 @@ from sentrio.node.system.poller import READABLE, Poller
 DELAY_NS: Final = 1_000_000
 
 
-class Inlets:
+class ReadHandlers:
     """The inlets of one hub, by descriptor. They share the hub's poller.
 
     delayed     the descriptors of delayed inlets
     delay_end   when their delay ends, in monotonic nanoseconds
     """
 
-    __slots__ = ("delayed", "delay_end", "_poller", "_all", "_muted")
+    __slots__ = ("delayed", "delay_end", "_poller", "_handlers", "_muted")
 
     def __init__(self, poller: Poller) -> None:
         self.delayed: list[int] = []
         self.delay_end = 0
         self._poller = poller
-        self._all: dict[int, Callable[[], bool]] = {}
+        self._handlers: dict[int, Callable[[], bool]] = {}
         self._muted: dict[int, None] = {}  # inlets that the poller ignores at the moment
 
-    def add(self, fd: int, attend: Callable[[], bool]) -> None:
+    def add(self, fd: int, handler: Callable[[], bool]) -> None:
         """Call ``attend`` whenever the descriptor is readable.
 
         ``attend`` may be called although there are no data, and must not raise. If it returns True,
         the inlet is delayed: the next call follows in about a millisecond.
         """
-        self._all[fd] = attend
+        self._handlers[fd] = handler
         self._poller.register(fd, READABLE)
 
     def remove(self, fd: int) -> None:
         """Remove an inlet. This must be called before the descriptor is closed."""
-        del self._all[fd]
+        del self._handlers[fd]
         self._muted.pop(fd, None)
         if fd in self.delayed:
             self.delayed.remove(fd)
         self._poller.unregister(fd)
 
-    def attend(self, fd: int, now_ns: int) -> bool:
+    def handle(self, fd: int, now_ns: int) -> bool:
         """Call the inlet's function. Return False if the descriptor is not an inlet's."""
-        attend = self._all.get(fd)
-        if attend is None:
+        handler = self._handlers.get(fd)
+        if handler is None:
             return False
-        if attend():
+        if handler():
             if fd not in self._muted:
                 self._muted[fd] = None
                 self._poller.modify(fd, 0)
@@ -69,7 +69,7 @@ class Inlets:
     def take_all(self) -> list[int]:
         """End all delays, and return the descriptors of all inlets."""
         self.delayed = []
-        return list(self._all)
+        return list(self._handlers)
 
     def end_delay(self) -> list[tuple[int, int]]:
         """End all delays, and return the delayed inlets as ready descriptors: (fd, events)."""
@@ -79,4 +79,4 @@ class Inlets:
 
     def descriptors(self) -> list[int]:
         """Return the descriptors of all inlets."""
-        return list(self._all)
+        return list(self._handlers)

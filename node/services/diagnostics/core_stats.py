@@ -2,7 +2,7 @@
 
 Every client library sends INFO when it connects, so this module is compiled and caches whatever
 seldom changes. Where a pair of field and value is the same object as before, its line of INFO is
-reused (:class:`sentrio.node.engine.information.Chapter`).
+reused (:class:`sentrio.node.engine.information.MergedSection`).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 # Features of Redis that this server lacks: active defragmentation, I/O threads,
 # fixed-size reply buffers.
-ABSENT: Final[Fields] = [
+UNSUPPORTED_FIELDS: Final[Fields] = [
     (name, 0)
     for name in (
         *("active_defrag_hits", "active_defrag_misses"),
@@ -98,7 +98,7 @@ class ScriptUsage:
         ]
 
 
-class CoreFigures:
+class CoreStats:
     """Collects the core's sections of INFO, and samples the rates in them.
 
     ``mode`` is ``redis_mode``. ``run_id`` identifies this run of the server: 40 hexadecimal digits,
@@ -116,7 +116,7 @@ class CoreFigures:
         "_server",
         "_ports",
         "_head",
-        "_pace",
+        "_hz_fields",
         "_tail",
         "_rates",
         "_sampled_ns",
@@ -139,14 +139,14 @@ class CoreFigures:
         # yet.
         self._ports: list[int] | None = None
         self._head: Fields = []
-        self._pace: Fields = []
+        self._hz_fields: Fields = []
         self._tail: Fields = []
         self._children: Fields = []
         self._children_until = 0
         self.begin_rates()
         self._config.on_change(
             ("hz", "bind", "port", "tls-port", "unixsocket", "availability-zone"),
-            self._forget_constants,
+            self._invalidate_constants,
         )
 
     # Sampling.
@@ -166,9 +166,9 @@ class CoreFigures:
             return
         self._sampled_ns = now_ns
         traffic = self._hub.statistics
-        came, went = (0, 0) if self._count_replicated is None else self._count_replicated()
+        received, sent = (0, 0) if self._count_replicated is None else self._count_replicated()
         executed = self._engine.statistics.executed
-        counts = (executed, traffic.input, traffic.output, came, went, traffic.cycles)
+        counts = (executed, traffic.input, traffic.output, received, sent, traffic.cycles)
         for rate, count in zip(self._rates, (*counts, self._busy_ns()), strict=True):
             rate.sample(count, now_ns)
 
@@ -178,7 +178,7 @@ class CoreFigures:
 
     # The sections.
 
-    def _forget_constants(self) -> None:
+    def _invalidate_constants(self) -> None:
         self._ports = None
 
     def _prepare_constants(self) -> None:
@@ -212,7 +212,7 @@ class CoreFigures:
             ("run_id", self.run_id),
             ("tcp_port", (ports or self._server.tls_ports or [0])[0]),
         ]
-        self._pace = [("hz", hz), ("configured_hz", hz)]
+        self._hz_fields = [("hz", hz), ("configured_hz", hz)]
         self._tail = [
             ("executable", sys.executable),
             ("config_file", config.file),
@@ -233,7 +233,7 @@ class CoreFigures:
             ("server_time_usec", int(engine.clock.wall() * 1_000_000)),
             ("uptime_in_seconds", uptime),
             ("uptime_in_days", uptime // 86400),
-            *self._pace,
+            *self._hz_fields,
             ("lru_clock", engine.keyspace.clock),
             *self._tail,
         ]
@@ -243,16 +243,16 @@ class CoreFigures:
 
     def collect_clients(self) -> Fields:
         engine = self._engine
-        census = engine.census
-        census.recount_for_info(engine.ended_ns)
+        client_stats = engine.client_stats
+        client_stats.recount_for_info(engine.ended_ns)
         return [
-            ("connected_clients", census.clients),
+            ("connected_clients", client_stats.clients),
             ("cluster_connections", 0 if engine.cluster is None else engine.cluster.count_links()),
             ("maxclients", self._hub.limits.max_clients),
-            ("client_recent_max_input_buffer", census.largest_input),
-            ("client_recent_max_output_buffer", census.largest_output),
+            ("client_recent_max_input_buffer", client_stats.max_input_bytes),
+            ("client_recent_max_output_buffer", client_stats.max_output_bytes),
             ("blocked_clients", len(engine.blocking.waits) + len(engine.blocking.postponed)),
-            ("clients_in_timeout_table", engine.blocking.limited),
+            ("clients_in_timeout_table", engine.blocking.deadline_count),
             ("total_blocking_keys", engine.keyspace.blocking_keys),
             ("total_blocking_keys_on_nokey", 0),
         ]
@@ -281,10 +281,10 @@ class CoreFigures:
             ("total_error_replies", engine.statistics.errors),
             ("unexpected_error_replies", engine.statistics.unexpected),
             ("rejected_connections", traffic.refused),
-            ("client_query_buffer_limit_disconnections", traffic.query_limit_cuts),
+            ("client_query_buffer_limit_disconnections", traffic.query_limit_disconnections),
             (
                 "client_output_buffer_limit_disconnections",
-                self._engine.statistics.output_limit_cuts,
+                self._engine.statistics.output_limit_disconnections,
             ),
         ]
 
@@ -293,12 +293,12 @@ class CoreFigures:
         statistics = self._engine.statistics
         traffic = self._hub.statistics
         keys = self._engine.keyspace.statistics
-        commands, came, went, master, replicas, cycles, busy = self._rates
+        commands, received, sent, master, replicas, cycles, busy = self._rates
         duration = int(busy.mean / cycles.mean / 1000) if cycles.mean else 0
         return [
             ("instantaneous_ops_per_sec", int(commands.mean)),
-            ("instantaneous_input_kbps", came.mean / 1024),
-            ("instantaneous_output_kbps", went.mean / 1024),
+            ("instantaneous_input_kbps", received.mean / 1024),
+            ("instantaneous_output_kbps", sent.mean / 1024),
             ("instantaneous_input_repl_kbps", master.mean / 1024),
             ("instantaneous_output_repl_kbps", replicas.mean / 1024),
             ("expired_time_cap_reached_count", keys.expired_time_cap_reached),
@@ -310,7 +310,7 @@ class CoreFigures:
             ("eventloop_duration_cmd_sum", statistics.spent_ns // 1000),
             ("instantaneous_eventloop_cycles_per_sec", int(cycles.mean)),
             ("instantaneous_eventloop_duration_usec", duration),
-            *ABSENT,
+            *UNSUPPORTED_FIELDS,
         ]
 
     def watch_rates(self) -> object:
@@ -318,23 +318,23 @@ class CoreFigures:
 
     def collect_processor(self) -> Fields:
         """Return the processor time of the process, exited children and this thread, in seconds."""
-        system, program = process_times()
-        thread_system, thread_program = thread_times()
+        system, user = process_times()
+        thread_system, thread_user = thread_times()
         now_ns = self._engine.ended_ns
         if now_ns >= self._children_until:
             # These change only when a child exits.
             self._children_until = now_ns + PERIOD_NS
-            children_system, children_program = children_times()
+            children_system, children_user = children_times()
             self._children = [
                 ("used_cpu_sys_children", f"{children_system:.6f}"),
-                ("used_cpu_user_children", f"{children_program:.6f}"),
+                ("used_cpu_user_children", f"{children_user:.6f}"),
             ]
         return [
             ("used_cpu_sys", f"{system:.6f}"),
-            ("used_cpu_user", f"{program:.6f}"),
+            ("used_cpu_user", f"{user:.6f}"),
             *self._children,
             ("used_cpu_sys_main_thread", f"{thread_system:.6f}"),
-            ("used_cpu_user_main_thread", f"{thread_program:.6f}"),
+            ("used_cpu_user_main_thread", f"{thread_user:.6f}"),
         ]
 
     def collect_commands(self) -> Fields:
@@ -373,11 +373,13 @@ class CoreFigures:
             if not command.calls:
                 continue
             histogram = list(command.histogram)
-            figures = [
+            percentiles = [
                 f"{name}{percentile(histogram, share, command.nanoseconds) / 1000:.3f}"
                 for name, share in wanted
             ]
-            fields.append((f"latency_percentiles_usec_{_field_name(command)}", ",".join(figures)))
+            fields.append(
+                (f"latency_percentiles_usec_{_field_name(command)}", ",".join(percentiles))
+            )
         return fields
 
     def collect_cluster(self) -> Fields:
@@ -395,7 +397,7 @@ class CoreFigures:
         return fields
 
 
-class Size:
+class SizeFields:
     """Caches the two fields that INFO has for a size: in bytes and human-readable."""
 
     __slots__ = ("_field", "_bytes", "_pairs")
@@ -405,7 +407,7 @@ class Size:
         self._bytes = -1
         self._pairs: Fields = []
 
-    def tell(self, size: int) -> Fields:
+    def fields(self, size: int) -> Fields:
         """Return both fields."""
         if size != self._bytes:
             self._bytes = size
@@ -413,7 +415,7 @@ class Size:
         return self._pairs
 
 
-class MemoryFigures:
+class MemoryStats:
     """The server's use of memory, in bytes, as of the last :meth:`measure`."""
 
     __slots__ = (
@@ -425,9 +427,9 @@ class MemoryFigures:
         "clients",
         "replicas",
         "links",
-        "waiting",
-        "kept",
-        "lacked",
+        "aof_buffer",
+        "backlog",
+        "backlog_excess",
         "total",
         "measure_scripts",
         "_engine",
@@ -447,34 +449,34 @@ class MemoryFigures:
         self.clients = self.replicas = self.links = 0
         # The command log: bytes not yet written to the AOF, kept for replicas, and missing at a
         # slow replica.
-        self.waiting = self.kept = self.lacked = 0
+        self.aof_buffer = self.backlog = self.backlog_excess = 0
         self.total = total_memory()  # of the machine
         self._sizes = [
-            Size("used_memory"),
-            Size("used_memory_rss"),
-            Size("used_memory_peak"),
-            Size("total_system_memory"),
-            Size("maxmemory"),
+            SizeFields("used_memory"),
+            SizeFields("used_memory_rss"),
+            SizeFields("used_memory_peak"),
+            SizeFields("total_system_memory"),
+            SizeFields("maxmemory"),
         ]
 
     def note_peak(self) -> None:
         """Update the peak. The periodic work calls this."""
         engine = self._engine
-        buffers = engine.census.clients_memory + engine.census.replicas_memory
+        buffers = engine.client_stats.clients_memory + engine.client_stats.replicas_memory
         used = engine.keyspace.used_memory + buffers + sum(engine.command_log.measure_backlog())
         self.peak = max(self.peak, used)
 
     def measure(self) -> None:
         """Measure everything again."""
         engine = self._engine
-        census = engine.census
-        census.recount_for_info(engine.ended_ns)
-        self.clients = census.clients_memory
-        self.replicas = census.replicas_memory
+        client_stats = engine.client_stats
+        client_stats.recount_for_info(engine.ended_ns)
+        self.clients = client_stats.clients_memory
+        self.replicas = client_stats.replicas_memory
         self.links = 0 if engine.cluster is None else engine.cluster.measure_links()
-        self.waiting = engine.command_log.measure_unwritten()
-        self.kept, self.lacked = engine.command_log.measure_backlog()
-        buffers = self.clients + self.replicas + self.links + self.kept + self.lacked
+        self.aof_buffer = engine.command_log.measure_unwritten()
+        self.backlog, self.backlog_excess = engine.command_log.measure_backlog()
+        buffers = self.clients + self.replicas + self.links + self.backlog + self.backlog_excess
         self.used = engine.keyspace.used_memory + buffers
         self.peak = max(self.peak, self.used)
         self.overhead = buffers + engine.keyspace.tables_memory
@@ -494,11 +496,11 @@ class MemoryFigures:
         trash = self._engine.keyspace.trash
         used, resident, peak = self.used, self.resident, self.peak
         ratio = resident / max(1, used)
-        told_used, told_resident, told_peak, told_total, told_limit = self._sizes
+        used_fields, resident_fields, peak_fields, total_fields, limit_fields = self._sizes
         return [
-            *told_used.tell(used),
-            *told_resident.tell(resident),
-            *told_peak.tell(peak),
+            *used_fields.fields(used),
+            *resident_fields.fields(resident),
+            *peak_fields.fields(peak),
             ("used_memory_peak_perc", f"{used * 100 / max(1, peak):.2f}%"),
             ("used_memory_overhead", self.overhead),
             ("used_memory_startup", 0),
@@ -508,9 +510,9 @@ class MemoryFigures:
             ("allocator_allocated", used),
             ("allocator_active", resident),
             ("allocator_resident", resident),
-            *told_total.tell(self.total),
+            *total_fields.fields(self.total),
             *self.measure_scripts().describe(),
-            *told_limit.tell(self._config.integer("maxmemory")),
+            *limit_fields.fields(self._config.integer("maxmemory")),
             ("maxmemory_policy", self._config.text("maxmemory-policy")),
             ("allocator_frag_ratio", ratio),
             ("allocator_frag_bytes", resident - used),
@@ -519,14 +521,14 @@ class MemoryFigures:
             ("mem_fragmentation_bytes", resident - used),
             (
                 "mem_not_counted_for_evict",
-                trash.memory + self.waiting + self.lacked + self.replicas,
+                trash.memory + self.aof_buffer + self.backlog_excess + self.replicas,
             ),
-            ("mem_replication_backlog", self.kept),
-            ("mem_total_replication_buffers", self.kept + self.lacked + self.replicas),
+            ("mem_replication_backlog", self.backlog),
+            ("mem_total_replication_buffers", self.backlog + self.backlog_excess + self.replicas),
             ("mem_clients_slaves", self.replicas),
             ("mem_clients_normal", self.clients),
             ("mem_cluster_links", self.links),
-            ("mem_aof_buffer", self.waiting),
+            ("mem_aof_buffer", self.aof_buffer),
             ("mem_allocator", "pymalloc"),
             ("active_defrag_running", 0),
             ("lazyfree_pending_objects", len(trash)),
