@@ -142,7 +142,7 @@ HOT = (
     "node/types/list/value",
     "node/types/set/value",
     "node/types/stream/entry_block",
-    "node/types/zset/long_scores",
+    "node/types/zset/large_scores",
     "node/types/zset/value",
 )
 # Calls between modules need no detour through tables if no other library can see the functions.

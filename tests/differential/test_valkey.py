@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sentrio.node.types.hash.value import LATEST
+from sentrio.node.types.hash.value import MAX_DEADLINE_MS
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer, require_newest, require_valkey
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
@@ -80,7 +80,7 @@ def read_all(client: Client) -> dict[tuple[int, bytes], object]:
                 times = client("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)  # type: ignore[arg-type]
                 assert isinstance(times, list), times
                 # Our node has a latest time, which replaces later ones of Valkey.
-                times = [min(time, LATEST) for time in times if isinstance(time, int)]
+                times = [min(time, MAX_DEADLINE_MS) for time in times if isinstance(time, int)]
                 value = sorted(zip(fields, pairs[1::2], times, strict=True), key=repr)
             found[db, key] = client("TYPE", key), client("PEXPIRETIME", key), value
     client("SELECT", 0)

@@ -36,7 +36,7 @@ def _describe_value(value: Value) -> object:
     if isinstance(value, SortedSet):
         return list(value.items())
     if isinstance(value, Hash):
-        return dict(value.items()), sorted(value.timed())
+        return dict(value.items()), sorted(value.iter_deadlines())
     if not isinstance(value, Stream):
         return TYPES.value_digest(value)
     entries = [
@@ -45,9 +45,9 @@ def _describe_value(value: Value) -> object:
         for entry in block.entries()
     ]
     groups = {name: _describe_group(group) for name, group in value.groups.items()}
-    return groups, value.last, value.deleted, value.added, entries
+    return groups, value.last_id, value.max_deleted_id, value.entries_added, entries
 
 
 def _describe_group(group: ConsumerGroup) -> object:
-    pending = [(each.id, each.owner, each.count) for each in group.pending]
-    return group.last, group.read, sorted(group.consumers), pending
+    pending = [(each.id, each.owner, each.delivery_count) for each in group.pending]
+    return group.last_id, group.entries_read, sorted(group.consumers), pending

@@ -37,7 +37,7 @@ from tests.implementations import Implementation
 )
 def test_operations(implementation: Implementation, operation: int, result: int) -> None:
     """Combine three sources of different lengths."""
-    combine = implementation.choose(combine_bits, bitwise.PURE[1])
+    combine = implementation.choose(combine_bits, bitwise.PYTHON_FALLBACKS[1])
     sources: list[Any] = [bytes([0b0011]), bytes([0b1001, 0xFF]), bytes([0b1101])]
     combined = combine(operation, sources, 2)
     assert combined[0] == result
@@ -57,21 +57,27 @@ def test_both_versions_are_equal() -> None:
         length = max(map(len, sources))
         operation = draw.choice([AND, OR, XOR, ONE, *([DIFF, DIFF1, ANDOR] * (len(sources) > 1))])
         fast = combine_bits(operation, sources, length)
-        assert bitwise.PURE[1](operation, sources, length) == fast
+        assert bitwise.PYTHON_FALLBACKS[1](operation, sources, length) == fast
         start, stop = sorted(draw.choices(range(length + 2), k=2))
-        assert bitwise.PURE[0](fast, start, stop) == bitwise.count_bits(fast, start, stop)
-        assert bitwise.PURE[2](fast) == bitwise.locate_element(fast)
+        assert bitwise.PYTHON_FALLBACKS[0](fast, start, stop) == bitwise.count_bits(
+            fast, start, stop
+        )
+        assert bitwise.PYTHON_FALLBACKS[2](fast) == bitwise.locate_element(fast)
         sparse = bytearray(16) + bytearray(draw.randbytes(draw.choice([0, 1, 300])))
         for index in (0, 1, 100, draw.randrange(16384), 16383):
-            assert bitwise.PURE[4](sparse, index) == bitwise.find_run(sparse, index)
+            assert bitwise.PYTHON_FALLBACKS[4](sparse, index) == bitwise.find_run(sparse, index)
     dense = bytearray(12304), bytearray(12304)
     for number in range(30_000):
         element = b"%d" % number
-        assert bitwise.raise_dense(dense[0], element) == bitwise.PURE[3](dense[1], element)
+        assert bitwise.raise_dense(dense[0], element) == bitwise.PYTHON_FALLBACKS[3](
+            dense[1], element
+        )
     assert dense[0] == dense[1]
     for head in (b"", b"HYLL", b"HYLL\0", b"HYLL\1", b"HYLL\2", b"HYLD\1"):
         for size in (4, 15, 16, 100, 12304):
             value = head.ljust(size, b"\x7f")
-            assert bitwise.PURE[5](value) == bitwise.read_estimate(value)
+            assert bitwise.PYTHON_FALLBACKS[5](value) == bitwise.read_estimate(value)
             outdated = value[:15] + b"\x80" + value[16:]
-            assert bitwise.PURE[5](outdated) == bitwise.read_estimate(bytearray(outdated))
+            assert bitwise.PYTHON_FALLBACKS[5](outdated) == bitwise.read_estimate(
+                bytearray(outdated)
+            )

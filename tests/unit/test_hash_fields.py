@@ -17,7 +17,7 @@ from sentrio.node.keyspace.database import (
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.services.keys.expiration import Expiration
 from sentrio.node.types.hash.field_deadlines import NO_DEADLINE
-from sentrio.node.types.hash.value import LATEST, Hash
+from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.keyspaces import TYPES, encode_key, expiring_hashes, observe_events
 from tests.wire import NULL_BULK, Error
@@ -46,12 +46,12 @@ def read_lines(reader: object) -> list[bytes]:
 
 def check(db: Database) -> None:
     """Check that the database knows when each hash's next field expires."""
-    soonest = {
-        key: float(value.soonest)
+    earliest = {
+        key: float(value.min_deadline)
         for key, value in db.items()
-        if isinstance(value, Hash) and value.soonest != NO_DEADLINE
+        if isinstance(value, Hash) and value.min_deadline != NO_DEADLINE
     }
-    assert soonest == expiring_hashes(db)
+    assert earliest == expiring_hashes(db)
 
 
 def test_log_and_events(server: LocalServer, client: LocalClient) -> None:
@@ -156,20 +156,20 @@ def test_a_replica_keeps_a_field_that_expired_in_1970(
     check(db)
     value = db.stored(b"h")
     assert isinstance(value, Hash)
-    assert [field for _, field in value.timed()] == [b"b"]
+    assert [field for _, field in value.iter_deadlines()] == [b"b"]
 
 
 def test_a_replica_of_valkey_accepts_any_expiry(server: LocalServer, client: LocalClient) -> None:
     client("HSET", "h", "a", 1)
-    request = ("HPEXPIREAT", "h", LATEST + 1, "FIELDS", 1, "a")
+    request = ("HPEXPIREAT", "h", MAX_DEADLINE_MS + 1, "FIELDS", 1, "a")
     assert isinstance(client(*request), Error)
     server.keyspace.inhibit_expiry(REPLICA_ROLE, True)
     assert client(*request) == [1]
-    assert client("HPEXPIRETIME", "h", "FIELDS", 1, "a") == [LATEST]
+    assert client("HPEXPIRETIME", "h", "FIELDS", 1, "a") == [MAX_DEADLINE_MS]
 
 
 def test_background_expiry_is_bounded(server: LocalServer, client: LocalClient) -> None:
-    """It deletes the fields that expired first, in portions, and then the empty hash."""
+    """It deletes the fields that expired first, in batches, and then the empty hash."""
     words = [word for number in range(1000) for word in (f"f{number}", "v")]
     client("HSET", "large", *words)
     client("HSET", "small", "a", 1, "b", 2)
@@ -304,7 +304,7 @@ def test_a_late_replay_has_the_same_result(
             assert not isinstance(replay(*argv), Error)
         ours, theirs = (
             {
-                key: (sorted(value.timed()), sorted(value.items()))
+                key: (sorted(value.iter_deadlines()), sorted(value.items()))
                 if isinstance(value, Hash)
                 else TYPES.value_digest(value)
                 for key, value in each.keyspace.databases[0].items()

@@ -23,7 +23,7 @@ from sentrio.node.types.list.elements import make_elements
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.members import HASHTABLE, LISTPACK, make_members
 from sentrio.node.types.set.value import Set
-from sentrio.node.types.zset.short_scores import make_scores
+from sentrio.node.types.zset.small_scores import make_scores
 from sentrio.node.types.zset.value import SortedSet
 from tests.inprocess import LocalServer, measure_database
 from tests.keyspaces import TYPES

@@ -44,12 +44,14 @@ YEAR = 365 * 86400
 
 def describe_stream(value: Stream, now: int) -> list[object]:
     """Return all that a stream has beside its entries, without the times of consumers."""
-    found: list[object] = [value.last, value.added, value.deleted]
+    found: list[object] = [value.last_id, value.entries_added, value.max_deleted_id]
     for name, group in sorted(value.groups.items()):
-        pending = [(note.id, note.owner, note.time, note.count) for note in group.pending]
-        found.append((name, group.last, group.read, sorted(group.consumers), pending))
+        pending = [
+            (note.id, note.owner, note.delivery_time, note.delivery_count) for note in group.pending
+        ]
+        found.append((name, group.last_id, group.entries_read, sorted(group.consumers), pending))
     producers = value.producers
-    for producer, marks in sorted(producers.marks.items()) if producers else ():
+    for producer, marks in sorted(producers.iids.items()) if producers else ():
         assert producers is not None
         found += [(producer, mark) for mark in marks if producers.find(producer, mark, now)]
     return found
@@ -58,7 +60,9 @@ def describe_stream(value: Stream, now: int) -> list[object]:
 def describe_value(value: Value, now: int) -> object:
     if isinstance(value, Stream):
         return TYPES.value_digest(value), describe_stream(value, now)
-    return TYPES.value_digest(value), sorted(value.timed()) if isinstance(value, Hash) else None
+    return TYPES.value_digest(value), sorted(value.iter_deadlines()) if isinstance(
+        value, Hash
+    ) else None
 
 
 def describe(server: LocalServer, now: int) -> dict[tuple[int, bytes], object]:

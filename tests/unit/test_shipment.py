@@ -127,7 +127,7 @@ def test_a_large_hash_whose_fields_expire_meanwhile(
     server.advance(1)
     value = db.stored(b"large")
     assert isinstance(value, Hash)
-    delete_expired(db, b"large", value, value.due(db.keyspace.now, 99))
+    delete_expired(db, b"large", value, value.expired_fields(db.keyspace.now, 99))
     ((*_, payload),) = requests(shipment)
     arrived = load(CODECS, payload, db.keyspace.limits)
     assert isinstance(arrived, Hash)

@@ -375,16 +375,16 @@ def test_queue_drops_old_places() -> None:
     value.create_group(b"g", 0, 0)
     group: ConsumerGroup = value.groups[b"g"]
     consumer = value.create_consumer(group, b"c", 0)
-    queue: ClaimQueue = group.open_queue()
+    queue: ClaimQueue = group.ensure_claim_queue()
     for number in range(1, 1001):
         group.deliver(number, consumer, number, 1)
         if number > 10:
             group.acknowledge(number - 10)
         assert len(queue) <= 100
-    value.settle_pending(10)
-    value.settle_queue(group)
+    value.account_pending(10)
+    value.account_claim_queue(group)
     assert value.memory > value.copy().memory
-    note = queue.first()
+    note = queue.peek()
     assert note is not None
     assert note.id == 991
     assert value.drain(1 << 30)

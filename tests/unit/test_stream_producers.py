@@ -10,7 +10,7 @@ from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
 from sentrio.node.persistence.dataset import find_version
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.types.stream.producer_index import ProducerIndex
-from sentrio.node.types.stream.producers import derive_mark
+from sentrio.node.types.stream.producers import derive_iid
 from sentrio.node.types.stream.value import Stream
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.keyspaces import encode_key
@@ -82,7 +82,7 @@ def test_derived_ids() -> None:
         ([b"a", b"bc"], "cd716045a670276ba36d448ef5da2ace"),
         ([b"a" * 300, b"b"], "b0734fc1878a616eb019a1ff40b3bf7f"),
     ):
-        assert derive_mark(words).hex() == expected
+        assert derive_iid(words).hex() == expected
 
 
 def test_limits(server: LocalServer, client: LocalClient) -> None:
@@ -132,7 +132,7 @@ def test_memory_is_freed(server: LocalServer, client: LocalClient, still: int) -
     server.advance(101)
     for _ in range(20):
         server.advance(0.1)
-    assert not get_stream(server).get_producers().marks
+    assert not get_stream(server).get_producers().iids
     assert db.memory < before
     index = db.value_indexes[Stream]
     assert isinstance(index, ProducerIndex)

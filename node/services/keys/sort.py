@@ -17,7 +17,7 @@ from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_LIST, Database
 from sentrio.node.protocol.number import LEADING_SPACE, parse_float
 from sentrio.node.protocol.resp import Reply, ReplyError
-from sentrio.node.types.hash.commands import settle_fields
+from sentrio.node.types.hash.commands import expire_fields_if_needed
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
@@ -61,7 +61,7 @@ class SortPattern:
         if self.field is not None:
             if type(value) is not Hash:
                 return None
-            return settle_fields(db, name, value, [self.field]).get(self.field)
+            return expire_fields_if_needed(db, name, value, [self.field]).get(self.field)
         if type(value) is bytes:
             return value
         return bytes(value) if type(value) is bytearray else None

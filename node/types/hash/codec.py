@@ -37,12 +37,12 @@ from sentrio.node.rdb.packed import (
 )
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.digest import hash_bytes, hash_digest, mix, mix_number
-from sentrio.node.types.hash.value import LATEST, Hash
+from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 
 OBJECT_TYPE: Final = 4
 """Redis's number for the type, which is part of a digest."""
 
-FIELD_EXPIRES: Final = b"!!hexpire!!"
+EXPIRING_FIELD_MARKER: Final = b"!!hexpire!!"
 """Part of the digest of a field with an expiry, whatever its time."""
 
 
@@ -90,7 +90,7 @@ def _from_triples(limits: Limits, entries: list[bytes]) -> Hash:
 
 def _set_deadline(value: Hash, field: bytes, deadline: int) -> None:
     """Let a field expire at this time, in Unix milliseconds, unless it is 0."""
-    if not 0 <= deadline <= LATEST:
+    if not 0 <= deadline <= MAX_DEADLINE_MS:
         raise ValueError("Hash with an invalid expiry of a field")
     if deadline:
         value.set_deadline(field, deadline)
@@ -99,32 +99,32 @@ def _set_deadline(value: Hash, field: bytes, deadline: int) -> None:
 class _PairReader(ValueReader):
     """Reads fields and their values, each with its deadline if the RDB type has them."""
 
-    __slots__ = ("_hash", "_rdb_type", "_left", "_base_time")
+    __slots__ = ("_hash", "_rdb_type", "_remaining", "_base_time")
 
     def __init__(self, limits: Limits, rdb_type: int, count: int, base_time: int) -> None:
         value = Hash(limits)
-        value.expect(count)
+        value.prepare_for_insert(count)
         self._hash = value
         self._rdb_type = rdb_type
-        self._left = count
+        self._remaining = count
         self._base_time = base_time
 
     def read(self, source: RdbInput) -> Collection:
         value = self._hash
         time_precedes = self._rdb_type in (HASH_METADATA, HASH_METADATA_EARLY)
-        while self._left:
+        while self._remaining:
             source.begin_step()
             time = source.read_length() if time_precedes else 0
             field = source.read_string()
             text = source.read_string()
             if self._rdb_type == HASH_DEADLINES:
                 # -1 means none. Valkey permits any time, even beyond the latest that we do.
-                time = min(max(0, source.read_time()), LATEST)
+                time = min(max(0, source.read_time()), MAX_DEADLINE_MS)
             if not value.set(field, text):
                 raise ValueError("Duplicate hash fields detected")
             if time:
                 _set_deadline(value, field, self._base_time + time)
-            self._left -= 1
+            self._remaining -= 1
         return value
 
 
@@ -139,15 +139,15 @@ def save(out: BytesWriter, value: Hash, rdb_type: int, compress: bool) -> Iterat
         write_string(out, encode_listpack(list(chain.from_iterable(value.items()))), compress)
         return
     if rdb_type == HASH_METADATA:
-        write_i64_le(out, value.soonest)
+        write_i64_le(out, value.min_deadline)
     write_length(out, len(value))
     pairs = iter(value.items())
     for _ in range(0, len(value), CHUNK_ELEMENTS):
         for field, text in islice(pairs, CHUNK_ELEMENTS):
             deadline = None if rdb_type == HASH else value.deadline(field)
             if rdb_type == HASH_METADATA:
-                # 0 if the field does not expire, otherwise the time since `soonest`, plus 1.
-                write_length(out, 0 if deadline is None else deadline - value.soonest + 1)
+                # 0 if the field does not expire, otherwise the time since `min_deadline`, plus 1.
+                write_length(out, 0 if deadline is None else deadline - value.min_deadline + 1)
             write_string(out, field, compress)
             write_string(out, text, compress)
             if rdb_type == VALKEY_HASH:
@@ -157,20 +157,20 @@ def save(out: BytesWriter, value: Hash, rdb_type: int, compress: bool) -> Iterat
 
 def rewrite(key: bytes, value: Hash) -> Iterator[list[bytes]]:
     yield from batch_requests(b"HMSET", key, ([field, text] for field, text in value.items()))
-    for time, field in value.timed():
+    for time, field in value.iter_deadlines():
         yield [b"HPEXPIREAT", key, b"%d" % time, b"FIELDS", b"1", field]
 
 
 def make_portable(key: bytes, value: Hash) -> tuple[Hash, list[list[bytes]]]:
     """Return the hash without deadlines, and the requests that set them again."""
     fields_by_time: dict[int, list[bytes]] = {}
-    for time, field in value.timed():
+    for time, field in value.iter_deadlines():
         fields_by_time.setdefault(time, []).append(field)
     plain = value.copy() if fields_by_time else value
     requests: list[list[bytes]] = []
     for time, fields in fields_by_time.items():
         for field in fields:
-            plain.drop_deadline(field)
+            plain.remove_deadline(field)
         requests.append([b"HPEXPIREAT", key, b"%d" % time, b"FIELDS", b"%d" % len(fields), *fields])
     return plain, requests
 
@@ -180,7 +180,7 @@ def mix_value(digest: int, value: Hash) -> int:
     for field, text in value.items():
         pair = mix(mix(0, field), text)
         if value.deadline(field) is not None:
-            pair ^= hash_bytes(FIELD_EXPIRES)
+            pair ^= hash_bytes(EXPIRING_FIELD_MARKER)
         digest ^= hash_digest(pair)
     return digest
 

@@ -26,14 +26,14 @@ from sentrio.node.types.hash.value import Hash
 
 GROUP: Final = Group("hash")
 
-MOST_DUE: Final = 1000
+MAX_LAZY_EXPIRED_FIELDS: Final = 1000
 """The most expired fields that are deleted for a command that reads a whole hash."""
 
 
 # Expired fields.
 
 
-def settle_fields(
+def expire_fields_if_needed(
     db: Database, name: bytes, value: Hash, fields: list[bytes], writing: bool = False
 ) -> Hash:
     """Delete those of ``fields`` that have expired, and return the hash, which may be empty then.
@@ -43,31 +43,31 @@ def settle_fields(
     """
     keyspace = db.keyspace
     now = keyspace.now
-    if value.soonest > now or keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
+    if value.min_deadline > now or keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
         return value
-    due = [field for field in dict.fromkeys(fields) if value.is_due(field, now)]
-    if not due:
+    expired = [field for field in dict.fromkeys(fields) if value.is_expired(field, now)]
+    if not expired:
         return value
     if keyspace.expiring or writing:
-        delete_expired(db, name, value, due)
+        delete_expired(db, name, value, expired)
         return value
     visible = Hash(keyspace.limits)
     for field in fields:
         text = value.fields.get(field)
-        if text is not None and not value.is_due(field, now):
+        if text is not None and not value.is_expired(field, now):
             visible.set(field, text)
     return visible
 
 
-def _hide_due(db: Database, name: bytes, value: Hash) -> Hash:
+def _without_expired(db: Database, name: bytes, value: Hash) -> Hash:
     """Return the hash without expired fields, for a command that reads all of it."""
     keyspace = db.keyspace
     now = keyspace.now
-    if value.soonest > now or keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
+    if value.min_deadline > now or keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
         return value
     if keyspace.expiring:
-        delete_expired(db, name, value, value.due(now, MOST_DUE))
-    return value if value.soonest > now else value.without_due(now)
+        delete_expired(db, name, value, value.expired_fields(now, MAX_LAZY_EXPIRED_FIELDS))
+    return value if value.min_deadline > now else value.without_expired(now)
 
 
 # Setting.
@@ -96,7 +96,7 @@ def hset(ctx: Session, argv: list[bytes]) -> Reply:
             created = 1 if value.set(argv[2], argv[3]) else 0
             db.changed(name, value, EVENT_HASH, b"hset")
         else:
-            created = _set_several(value, argv)
+            created = _set_fields(value, argv)
             db.changed(name, value, EVENT_HASH, b"hset", (count - 2) // 2)
         if value.deadlines is not None:
             db.reindex(name, value)
@@ -106,11 +106,14 @@ def hset(ctx: Session, argv: list[bytes]) -> Reply:
     limits = db.keyspace.limits
     created = 0
     if count > 4:
-        most, longest = limits.hash_max_listpack_entries, limits.hash_max_listpack_value
-        created = db.create(Hash, argv, most, longest)
+        max_entries, max_value_bytes = (
+            limits.hash_max_listpack_entries,
+            limits.hash_max_listpack_value,
+        )
+        created = db.create(Hash, argv, max_entries, max_value_bytes)
     if not created:
         value = Hash(limits)
-        created = _set_several(value, argv)
+        created = _set_fields(value, argv)
         db.put(name, value)
     db.changed(name, None, EVENT_HASH, b"hset", (count - 2) // 2)
     return created
@@ -136,35 +139,35 @@ def hmset(ctx: Session, argv: list[bytes]) -> Reply:
     return OK
 
 
-def _set_several(value: Hash, argv: list[bytes]) -> int:
+def _set_fields(value: Hash, argv: list[bytes]) -> int:
     """Set the fields that begin at ``argv[2]`` and return how many are new."""
     created = 0
-    value.expect((len(argv) - 2) // 2)
+    value.prepare_for_insert((len(argv) - 2) // 2)
     for at in range(2, len(argv), 2):
         if value.set(argv[at], argv[at + 1]):
             created += 1
     return created
 
 
-def _set_one(
+def _set_field(
     db: Database, name: bytes, value: Hash | None, field: bytes, text: bytes, event: bytes
 ) -> None:
     """Set one field of ``value``, or of a new hash if ``value`` is None. Keep its expiry."""
     if value is None:
-        fresh = Hash(db.keyspace.limits)
-        fresh.set(field, text)
-        db.put(name, fresh)
+        new_hash = Hash(db.keyspace.limits)
+        new_hash.set(field, text)
+        db.put(name, new_hash)
     else:
         value.set(field, text, keep_deadline=True)
     db.changed(name, value, EVENT_HASH, event)
 
 
-def _find_settled(db: Database, name: bytes, field: bytes) -> Hash | None:
+def _find_for_field_write(db: Database, name: bytes, field: bytes) -> Hash | None:
     """Return the hash at ``name`` for writing, or None. Delete an expired ``field`` first."""
     value = find_typed_for_write(db, name, Hash)
     if value is None or value.deadlines is None:
         return value
-    value = settle_fields(db, name, value, [field], writing=True)
+    value = expire_fields_if_needed(db, name, value, [field], writing=True)
     return value if len(value.fields) else None
 
 
@@ -180,10 +183,10 @@ def _find_settled(db: Database, name: bytes, field: bytes) -> Hash | None:
 )
 def hsetnx(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
-    value = _find_settled(db, argv[1], argv[2])
+    value = _find_for_field_write(db, argv[1], argv[2])
     if value is not None and argv[2] in value.fields:
         return 0
-    _set_one(db, argv[1], value, argv[2], argv[3], b"hset")
+    _set_field(db, argv[1], value, argv[2], argv[3], b"hset")
     return 1
 
 
@@ -200,9 +203,9 @@ def hsetnx(ctx: Session, argv: list[bytes]) -> Reply:
 def hincrby(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     number = integer(argv[3])
-    value = _find_settled(db, argv[1], argv[2])
+    value = _find_for_field_write(db, argv[1], argv[2])
     if value is None:
-        _set_one(db, argv[1], None, argv[2], b"%d" % number, b"hincrby")
+        _set_field(db, argv[1], None, argv[2], b"%d" % number, b"hincrby")
         return number
     field = argv[2]
     text = value.fields.get(field)
@@ -237,7 +240,7 @@ def hincrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(NOT_A_FLOAT)
     if number[1] == INFINITE:
         raise ReplyError(b"ERR value is NaN or Infinity")
-    value = _find_settled(db, name, field)
+    value = _find_for_field_write(db, name, field)
     text = None if value is None else value.fields.get(field)
     if text is not None:
         old = parse_long_double(text)
@@ -248,7 +251,7 @@ def hincrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
         except OverflowError:
             raise ReplyError(b"ERR increment would produce NaN or Infinity") from None
     result = format_long_double(number)
-    _set_one(db, name, value, field, result, b"hincrbyfloat")
+    _set_field(db, name, value, field, result, b"hincrbyfloat")
     # Log the result, since another machine may round differently.
     if value is None or value.deadline(field) is None:
         ctx.propagate(b"HSET", name, field, result)
@@ -309,7 +312,7 @@ def hget(ctx: Session, argv: list[bytes]) -> Reply:
     if type(value) is not Hash:
         raise ReplyError(WRONG_TYPE)
     if value.deadlines is not None:
-        value = settle_fields(ctx.db, argv[1], value, argv[2:])
+        value = expire_fields_if_needed(ctx.db, argv[1], value, argv[2:])
     return value.fields.get(argv[2])
 
 
@@ -328,7 +331,7 @@ def hmget(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return [None] * (len(argv) - 2)
     if value.deadlines is not None:
-        value = settle_fields(ctx.db, argv[1], value, argv[2:])
+        value = expire_fields_if_needed(ctx.db, argv[1], value, argv[2:])
     return list(map(value.fields.get, argv[2:]))
 
 
@@ -350,7 +353,7 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
     if type(value) is not Hash:
         raise ReplyError(WRONG_TYPE)
     if value.deadlines is not None:
-        value = _hide_due(ctx.db, argv[1], value)
+        value = _without_expired(ctx.db, argv[1], value)
     return Map(value.fields.entries(ALL))
 
 
@@ -367,7 +370,7 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def hkeys(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Hash)
-    return [] if value is None else _hide_due(ctx.db, argv[1], value).fields.names(ALL)
+    return [] if value is None else _without_expired(ctx.db, argv[1], value).fields.names(ALL)
 
 
 @GROUP.command(
@@ -383,7 +386,7 @@ def hkeys(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def hvals(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Hash)
-    return [] if value is None else _hide_due(ctx.db, argv[1], value).fields.texts(ALL)
+    return [] if value is None else _without_expired(ctx.db, argv[1], value).fields.texts(ALL)
 
 
 @GROUP.command(
@@ -417,7 +420,7 @@ def hexists(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return 0
     if value.deadlines is not None:
-        value = settle_fields(ctx.db, argv[1], value, argv[2:])
+        value = expire_fields_if_needed(ctx.db, argv[1], value, argv[2:])
     return 1 if argv[2] in value.fields else 0
 
 
@@ -436,7 +439,7 @@ def hstrlen(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return 0
     if value.deadlines is not None:
-        value = settle_fields(ctx.db, argv[1], value, argv[2:])
+        value = expire_fields_if_needed(ctx.db, argv[1], value, argv[2:])
     return len(value.fields.get(argv[2]) or b"")
 
 
@@ -458,14 +461,17 @@ def hscan(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return scan_reply(0, [])
     options = scan_options(argv, 3, flag=b"novalues")
-    following, fields = value.scan(cursor, options.count)
-    if value.soonest <= ctx.now and not ctx.db.keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
-        fields = [field for field in fields if not value.is_due(field, ctx.now)]
+    next_cursor, fields = value.scan(cursor, options.count)
+    if (
+        value.min_deadline <= ctx.now
+        and not ctx.db.keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE
+    ):
+        fields = [field for field in fields if not value.is_expired(field, ctx.now)]
     if options.match is not None:
         fields = list(filter(options.match, fields))
     if options.names_only:
-        return scan_reply(following, [*fields])
-    return scan_reply(following, _with_values(value, fields))
+        return scan_reply(next_cursor, [*fields])
+    return scan_reply(next_cursor, _with_values(value, fields))
 
 
 def _with_values(value: Hash, fields: list[bytes]) -> list[Reply]:
@@ -490,13 +496,13 @@ def hrandfield(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) == 2:
         value = find_typed(db, argv[1], Hash)
         if value is not None:
-            value = _hide_due(db, argv[1], value)
+            value = _without_expired(db, argv[1], value)
         return None if value is None or not len(value.fields) else value.random_field(rng)
     count, with_values = parse_random_pairs(ctx, argv, b"withvalues")
     value = find_typed(db, argv[1], Hash)
     if value is None or count == 0:
         return []
-    value = _hide_due(db, argv[1], value)
+    value = _without_expired(db, argv[1], value)
     if not len(value.fields):
         return []
     if count < 0:

@@ -41,7 +41,7 @@ class ExpiringHashes(ValueIndex):
 
     def add(self, key: bytes, value: Collection) -> None:
         assert isinstance(value, Hash)
-        self.keys.add(key, float(value.soonest))
+        self.keys.add(key, float(value.min_deadline))
         self.memory = self.keys.memory
 
     def discard(self, key: bytes) -> None:
@@ -53,15 +53,15 @@ class ExpiringHashes(ValueIndex):
         now = db.keyspace.now
         skipped = 0  # hashes that clients must not see yet
         while skipped < len(self.keys):
-            ((soonest, key),) = self.keys.range(skipped, skipped + 1)
-            if soonest > now:
+            ((min_deadline, key),) = self.keys.range(skipped, skipped + 1)
+            if min_deadline > now:
                 return False
             if db.conceals(key):
                 skipped += 1
                 continue
             value = db.stored(key)
             assert isinstance(value, Hash)
-            delete_expired(db, key, value, value.due(now, FIELDS_PER_STEP))
+            delete_expired(db, key, value, value.expired_fields(now, FIELDS_PER_STEP))
             if is_time_up():
                 return True
         return False

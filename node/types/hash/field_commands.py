@@ -26,21 +26,21 @@ from sentrio.node.engine.options import EX, EXAT, EXPIRY_UNITS, PX, PXAT, expiry
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
 from sentrio.node.protocol.resp import Reply, ReplyError
-from sentrio.node.types.hash.commands import settle_fields
-from sentrio.node.types.hash.value import LATEST, Hash
+from sentrio.node.types.hash.commands import expire_fields_if_needed
+from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 
 GROUP: Final = Group("hash")
 
 # Errors of HEXPIRE, HSETEX and similar commands.
 NO_FIELDS: Final = b"ERR missing FIELDS argument"
-TWICE: Final = b"ERR FIELDS keyword specified multiple times"
-TOO_FEW: Final = b"ERR wrong number of arguments"
+DUPLICATE_FIELDS: Final = b"ERR FIELDS keyword specified multiple times"
+TOO_FEW_ARGUMENTS: Final = b"ERR wrong number of arguments"
 NO_TIME: Final = b"ERR missing expire time"
 
 # Replies for a field.
 MISSING: Final = -2
-LASTING: Final = -1  # it does not expire
-REFUSED: Final = 0  # the condition is not met
+NO_TTL: Final = -1  # it does not expire
+CONDITION_NOT_MET: Final = 0  # the condition is not met
 CHANGED: Final = 1
 DELETED: Final = 2  # the time is in the past
 
@@ -49,34 +49,43 @@ _TIME: Final = "EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT uni
 _COMPLEXITY: Final = "O(N) for N fields."
 
 
-class Form:
-    """What distinguishes the commands whose options and fields are parsed by :class:`_Options`.
+class _FieldSyntax:
+    """What distinguishes the commands whose options and fields are parsed by
+    :class:`_FieldOptions`.
 
-    ``width`` is the number of words per field. ``lasting`` is the option that replaces a time.
+    ``width`` is the number of words per field. ``ttl_keyword`` is the option that replaces a time.
     """
 
-    __slots__ = ("start", "width", "conditions", "clash", "lasting", "bad_count", "no_field")
+    __slots__ = (
+        "start",
+        "width",
+        "conditions",
+        "conflict_error",
+        "ttl_keyword",
+        "count_error",
+        "no_field_error",
+    )
 
     def __init__(
         self,
         start: int,
         width: int,
         conditions: Sequence[bytes],
-        clash: bytes,
-        lasting: bytes,
-        bad_count: bytes = b"ERR invalid number of fields",
-        no_field: bytes = TOO_FEW,
+        conflict_error: bytes,
+        ttl_keyword: bytes,
+        count_error: bytes = b"ERR invalid number of fields",
+        no_field_error: bytes = TOO_FEW_ARGUMENTS,
     ) -> None:
         self.start = start
         self.width = width
         self.conditions = conditions
-        self.clash = clash  # the error for several conditions
-        self.lasting = lasting
-        self.bad_count = bad_count
-        self.no_field = no_field
+        self.conflict_error = conflict_error  # the error for several conditions
+        self.ttl_keyword = ttl_keyword
+        self.count_error = count_error
+        self.no_field_error = no_field_error
 
 
-_HEXPIRE: Final = Form(
+_HEXPIRE: Final = _FieldSyntax(
     3,
     1,
     (b"nx", b"xx", b"gt", b"lt"),
@@ -85,8 +94,8 @@ _HEXPIRE: Final = Form(
     b"ERR Parameter `numFields` should be greater than 0",
     b"ERR FIELDS requires at least numfields and one field argument",
 )
-_HGETEX: Final = Form(2, 1, (), b"", b"persist")
-_HSETEX: Final = Form(
+_HGETEX: Final = _FieldSyntax(2, 1, (), b"", b"persist")
+_HSETEX: Final = _FieldSyntax(
     2,
     2,
     (b"fnx", b"fxx"),
@@ -95,7 +104,7 @@ _HSETEX: Final = Form(
 )
 
 
-class _Options:
+class _FieldOptions:
     """Options and fields, in any order.
 
     condition  one of the form's, or empty
@@ -105,61 +114,61 @@ class _Options:
     words      the words after FIELDS and the number of fields
     """
 
-    __slots__ = ("condition", "existence", "lasts", "deadline", "words")
+    __slots__ = ("condition", "key_condition", "has_ttl_keyword", "deadline", "words")
 
-    def __init__(self, ctx: Session, argv: list[bytes], form: Form) -> None:
+    def __init__(self, ctx: Session, argv: list[bytes], syntax: _FieldSyntax) -> None:
         self.condition = b""
-        self.existence = b""
-        self.lasts = False
+        self.key_condition = b""
+        self.has_ttl_keyword = False
         self.deadline: int | None = None
         self.words: list[bytes] = []
-        clashes = False
-        args = ArgumentCursor(argv, form.start)
+        has_conflict = False
+        args = ArgumentCursor(argv, syntax.start)
         while args.remaining():
             option = args.take_keyword()
             if option == b"fields":
                 if self.words:
-                    raise ReplyError(TWICE)
-                self.words = _take_words(ctx, args, form)
-            elif option in form.conditions:
+                    raise ReplyError(DUPLICATE_FIELDS)
+                self.words = _take_fields(ctx, args, syntax)
+            elif option in syntax.conditions:
                 # HEXPIRE permits the same condition twice, and complains last.
-                if self.condition and form is not _HEXPIRE:
-                    raise ReplyError(form.clash)
-                clashes |= self.condition not in (b"", option)
+                if self.condition and syntax is not _HEXPIRE:
+                    raise ReplyError(syntax.conflict_error)
+                has_conflict |= self.condition not in (b"", option)
                 self.condition = option
-            elif form is _HSETEX and option in (b"nx", b"xx"):
-                if self.existence not in (b"", option):
+            elif syntax is _HSETEX and option in (b"nx", b"xx"):
+                if self.key_condition not in (b"", option):
                     raise ReplyError(SYNTAX_ERROR)
-                self.existence = option
-            elif form.lasting and (option == form.lasting or option in EXPIRY_UNITS):
-                if self.lasts or self.deadline is not None:
+                self.key_condition = option
+            elif syntax.ttl_keyword and (option == syntax.ttl_keyword or option in EXPIRY_UNITS):
+                if self.has_ttl_keyword or self.deadline is not None:
                     raise ReplyError(
                         b"ERR Only one of EX, PX, EXAT, PXAT or %b arguments can be specified"
-                        % form.lasting.upper()
+                        % syntax.ttl_keyword.upper()
                     )
-                if option == form.lasting:
-                    self.lasts = True
+                if option == syntax.ttl_keyword:
+                    self.has_ttl_keyword = True
                 else:
-                    self.deadline = _read_time(ctx, args.take(NO_TIME), EXPIRY_UNITS[option])
+                    self.deadline = _parse_deadline(ctx, args.take(NO_TIME), EXPIRY_UNITS[option])
             else:
                 raise ReplyError(b"ERR unknown argument: %b" % cut_at_nul(args.previous()))
         if not self.words:
             raise ReplyError(NO_FIELDS)
-        if clashes:
-            raise ReplyError(form.clash)
+        if has_conflict:
+            raise ReplyError(syntax.conflict_error)
 
 
-def _take_words(ctx: Session, args: ArgumentCursor, form: Form) -> list[bytes]:
+def _take_fields(ctx: Session, args: ArgumentCursor, syntax: _FieldSyntax) -> list[bytes]:
     """Take the number of fields, and the words of that many."""
     if not args.remaining():
         raise arity_error(command_name(ctx))
     if args.remaining() == 1:
-        raise ReplyError(form.no_field)
-    count = bounded_integer(args.take(), 1, INT_MAX, form.bad_count)
-    return args.take_many(count * form.width, TOO_FEW)
+        raise ReplyError(syntax.no_field_error)
+    count = bounded_integer(args.take(), 1, INT_MAX, syntax.count_error)
+    return args.take_many(count * syntax.width, TOO_FEW_ARGUMENTS)
 
 
-def _list_fields(argv: list[bytes]) -> list[bytes]:
+def _parse_fields(argv: list[bytes]) -> list[bytes]:
     """Return the fields of a command without options: all that follows FIELDS and their number."""
     if argv[2].upper() != b"FIELDS":
         raise ReplyError(b"ERR Mandatory argument FIELDS is missing or not at the right position")
@@ -169,20 +178,20 @@ def _list_fields(argv: list[bytes]) -> list[bytes]:
     return argv[4:]
 
 
-def _read_time(ctx: Session, text: bytes, unit: int) -> int:
+def _parse_deadline(ctx: Session, text: bytes, unit: int) -> int:
     """Return a deadline in Unix milliseconds. ``unit`` is EX, PX, EXAT or PXAT."""
     amount = integer(text)
     if amount < 0:
         raise ReplyError(b"ERR invalid expire time, must be >= 0")
     deadline = to_deadline(amount, unit, ctx.now)
-    if deadline > LATEST:
+    if deadline > MAX_DEADLINE_MS:
         if not ctx.db.keyspace.expiring:
-            return LATEST  # from a log of Valkey, which has no such limit
+            return MAX_DEADLINE_MS  # from a log of Valkey, which has no such limit
         raise expiry_error(ctx)
     return deadline
 
 
-def _note(db: Database, name: bytes, value: Hash, event: bytes, count: int) -> None:
+def _record_change(db: Database, name: bytes, value: Hash, event: bytes, count: int) -> None:
     """Record that ``count`` fields of the hash were changed."""
     db.changed(name, value, EVENT_HASH, event, count)
     db.reindex(name, value)
@@ -193,11 +202,11 @@ def _delete(ctx: Session, name: bytes, value: Hash, fields: list[bytes], count: 
     for field in fields:
         value.delete(field)
         ctx.propagate(b"HDEL", name, field)
-    _note(ctx.db, name, value, b"hdel", count)
+    _record_change(ctx.db, name, value, b"hdel", count)
     ctx.db.delete_if_empty(name, value)
 
 
-def _log_deadline(
+def _propagate_deadline(
     ctx: Session, name: bytes, deadline: int, condition: list[bytes], fields: list[bytes]
 ) -> None:
     """Log a new deadline. Replicas check the condition, too."""
@@ -211,7 +220,7 @@ def _log_deadline(
 # Setting deadlines.
 
 
-def _is_met(condition: bytes, current: int | None, deadline: int) -> bool:
+def _is_condition_met(condition: bytes, current: int | None, deadline: int) -> bool:
     """Return whether a field may get a new deadline. One without counts as later than any."""
     if condition == b"nx":
         return current is None
@@ -226,33 +235,33 @@ def _expire(ctx: Session, argv: list[bytes], unit: int) -> Reply:
     db = ctx.db
     name = argv[1]
     value = find_typed_for_write(db, name, Hash)
-    deadline = _read_time(ctx, argv[2], unit)
-    options = _Options(ctx, argv, _HEXPIRE)
+    deadline = _parse_deadline(ctx, argv[2], unit)
+    options = _FieldOptions(ctx, argv, _HEXPIRE)
     fields = options.words
     condition = options.condition
     if value is None:
         return [MISSING] * len(fields)
-    past = deadline <= ctx.now and db.keyspace.expiring
+    is_past = deadline <= ctx.now and db.keyspace.expiring
     replies: list[Reply] = []
     affected: list[bytes] = []
-    gone: set[bytes] = set()
+    deleted: set[bytes] = set()
     for field in fields:
-        if field not in value.fields or field in gone:
+        if field not in value.fields or field in deleted:
             replies.append(MISSING)
-        elif condition and not _is_met(condition, value.deadline(field), deadline):
-            replies.append(REFUSED)
+        elif condition and not _is_condition_met(condition, value.deadline(field), deadline):
+            replies.append(CONDITION_NOT_MET)
         else:
-            if past:
-                gone.add(field)
+            if is_past:
+                deleted.add(field)
             else:
                 value.set_deadline(field, deadline)
             affected.append(field)
-            replies.append(DELETED if past else CHANGED)
-    if affected and past:
+            replies.append(DELETED if is_past else CHANGED)
+    if affected and is_past:
         _delete(ctx, name, value, affected, len(affected))
     elif affected:
-        _note(db, name, value, b"hexpire", len(affected))
-        _log_deadline(ctx, name, deadline, [condition.upper()] if condition else [], affected)
+        _record_change(db, name, value, b"hexpire", len(affected))
+        _propagate_deadline(ctx, name, deadline, [condition.upper()] if condition else [], affected)
     return replies
 
 
@@ -269,7 +278,7 @@ _CONDITION: Final = " [NX | XX | GT | LT]"
     summary="Sets the expiry of fields of a hash in seconds from now.",
     syntax="key seconds" + _CONDITION + _FIELDS,
 )
-def expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
+def hexpire(ctx: Session, argv: list[bytes]) -> Reply:
     return _expire(ctx, argv, EX)
 
 
@@ -283,7 +292,7 @@ def expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Sets the expiry of fields of a hash in milliseconds from now.",
     syntax="key milliseconds" + _CONDITION + _FIELDS,
 )
-def expire_fields_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
+def hpexpire(ctx: Session, argv: list[bytes]) -> Reply:
     return _expire(ctx, argv, PX)
 
 
@@ -297,7 +306,7 @@ def expire_fields_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Sets the expiry of fields of a hash to a Unix time in seconds.",
     syntax="key unix-time-seconds" + _CONDITION + _FIELDS,
 )
-def expire_fields_at(ctx: Session, argv: list[bytes]) -> Reply:
+def hexpireat(ctx: Session, argv: list[bytes]) -> Reply:
     return _expire(ctx, argv, EXAT)
 
 
@@ -311,7 +320,7 @@ def expire_fields_at(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Sets the expiry of fields of a hash to a Unix time in milliseconds.",
     syntax="key unix-time-milliseconds" + _CONDITION + _FIELDS,
 )
-def expire_fields_at_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
+def hpexpireat(ctx: Session, argv: list[bytes]) -> Reply:
     return _expire(ctx, argv, PXAT)
 
 
@@ -325,10 +334,10 @@ def expire_fields_at_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Removes the expiry of fields of a hash.",
     syntax="key" + _FIELDS,
 )
-def persist_fields(ctx: Session, argv: list[bytes]) -> Reply:
+def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     value = find_typed_for_write(db, argv[1], Hash)
-    fields = _list_fields(argv)
+    fields = _parse_fields(argv)
     if value is None:
         return [MISSING] * len(fields)
     # A request that is replayed ran in the past, when its fields had not expired.
@@ -336,17 +345,17 @@ def persist_fields(ctx: Session, argv: list[bytes]) -> Reply:
     replies: list[Reply] = []
     current: list[bytes] = []
     for field in fields:
-        if not is_replayed and value.is_due(field, ctx.now):
+        if not is_replayed and value.is_expired(field, ctx.now):
             replies.append(MISSING)
             continue
         current.append(field)
         if field not in value.fields:
             replies.append(MISSING)
         else:
-            replies.append(CHANGED if value.drop_deadline(field) else LASTING)
+            replies.append(CHANGED if value.remove_deadline(field) else NO_TTL)
     count = replies.count(CHANGED)
     if count:
-        _note(db, argv[1], value, b"hpersist", count)
+        _record_change(db, argv[1], value, b"hpersist", count)
         if len(current) < len(fields):
             # A replay would revive the expired fields.
             ctx.propagate(b"HPERSIST", argv[1], b"FIELDS", b"%d" % len(current), *current)
@@ -356,10 +365,10 @@ def persist_fields(ctx: Session, argv: list[bytes]) -> Reply:
 # Reading deadlines.
 
 
-def _tell(ctx: Session, argv: list[bytes], convert: Callable[[int], int]) -> Reply:
+def _reply_deadlines(ctx: Session, argv: list[bytes], convert: Callable[[int], int]) -> Reply:
     """Return the deadlines of fields, each converted from Unix milliseconds."""
     value = find_typed(ctx.db, argv[1], Hash)
-    fields = _list_fields(argv)
+    fields = _parse_fields(argv)
     if value is None:
         return [MISSING] * len(fields)
     replies: list[Reply] = []
@@ -368,7 +377,7 @@ def _tell(ctx: Session, argv: list[bytes], convert: Callable[[int], int]) -> Rep
         if field not in value.fields or (deadline is not None and deadline <= ctx.now):
             replies.append(MISSING)
         else:
-            replies.append(LASTING if deadline is None else convert(deadline))
+            replies.append(NO_TTL if deadline is None else convert(deadline))
     return replies
 
 
@@ -383,9 +392,9 @@ def _tell(ctx: Session, argv: list[bytes], convert: Callable[[int], int]) -> Rep
     syntax="key" + _FIELDS,
     tips=["nondeterministic_output"],
 )
-def seconds_left(ctx: Session, argv: list[bytes]) -> Reply:
+def httl(ctx: Session, argv: list[bytes]) -> Reply:
     now = ctx.now
-    return _tell(ctx, argv, lambda deadline: (deadline - now + 999) // 1000)
+    return _reply_deadlines(ctx, argv, lambda deadline: (deadline - now + 999) // 1000)
 
 
 @GROUP.command(
@@ -399,9 +408,9 @@ def seconds_left(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key" + _FIELDS,
     tips=["nondeterministic_output"],
 )
-def milliseconds_left(ctx: Session, argv: list[bytes]) -> Reply:
+def hpttl(ctx: Session, argv: list[bytes]) -> Reply:
     now = ctx.now
-    return _tell(ctx, argv, lambda deadline: deadline - now)
+    return _reply_deadlines(ctx, argv, lambda deadline: deadline - now)
 
 
 @GROUP.command(
@@ -414,8 +423,8 @@ def milliseconds_left(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the Unix times in seconds at which fields of a hash expire.",
     syntax="key" + _FIELDS,
 )
-def expire_time(ctx: Session, argv: list[bytes]) -> Reply:
-    return _tell(ctx, argv, lambda deadline: (deadline + 999) // 1000)
+def hexpiretime(ctx: Session, argv: list[bytes]) -> Reply:
+    return _reply_deadlines(ctx, argv, lambda deadline: (deadline + 999) // 1000)
 
 
 @GROUP.command(
@@ -428,8 +437,8 @@ def expire_time(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the Unix times in milliseconds at which fields of a hash expire.",
     syntax="key" + _FIELDS,
 )
-def expire_time_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
-    return _tell(ctx, argv, lambda deadline: deadline)
+def hpexpiretime(ctx: Session, argv: list[bytes]) -> Reply:
+    return _reply_deadlines(ctx, argv, lambda deadline: deadline)
 
 
 # Reading and setting values.
@@ -445,15 +454,15 @@ def expire_time_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the values of fields, and sets or removes their expiry.",
     syntax="key [" + _TIME + " | PERSIST]" + _FIELDS,
 )
-def get_and_expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
+def hgetex(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     name = argv[1]
     value = find_typed_for_write(db, name, Hash)
-    options = _Options(ctx, argv, _HGETEX)
+    options = _FieldOptions(ctx, argv, _HGETEX)
     fields = options.words
     if value is None:
         return [None] * len(fields)
-    value = settle_fields(db, name, value, fields, writing=True)
+    value = expire_fields_if_needed(db, name, value, fields, writing=True)
     deadline = options.deadline
     replies: list[Reply]
     if len(fields) == 1:
@@ -463,25 +472,25 @@ def get_and_expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
     else:
         replies = list(map(value.fields.get, fields))
         present = [field for field in dict.fromkeys(fields) if field in value.fields]
-    if options.lasts:
-        count = sum([value.drop_deadline(field) for field in present])
+    if options.has_ttl_keyword:
+        count = sum([value.remove_deadline(field) for field in present])
         if count:
-            _note(db, name, value, b"hpersist", count)
+            _record_change(db, name, value, b"hpersist", count)
             ctx.propagate(b"HPERSIST", name, b"FIELDS", b"%d" % len(present), *present)
     elif not present or deadline is None:
         return replies
     elif deadline <= ctx.now and db.keyspace.expiring:
         _delete(ctx, name, value, present, len(present))
-        gone: set[bytes] = set()
+        deleted: set[bytes] = set()
         for at, field in enumerate(fields):
-            if field in gone:
+            if field in deleted:
                 replies[at] = None  # it was deleted before it was read again
-            gone.add(field)
+            deleted.add(field)
     else:
         for field in present:
             value.set_deadline(field, deadline)
-        _note(db, name, value, b"hexpire", len(present))
-        _log_deadline(ctx, name, deadline, [], present)
+        _record_change(db, name, value, b"hexpire", len(present))
+        _propagate_deadline(ctx, name, deadline, [], present)
     return replies
 
 
@@ -498,49 +507,49 @@ def get_and_expire_fields(ctx: Session, argv: list[bytes]) -> Reply:
     + " | KEEPTTL] FIELDS fields=<numfields:integer data=<field:string value:string>"
     " [data=<field:string value:string> ...]>",
 )
-def set_fields_and_expire(ctx: Session, argv: list[bytes]) -> Reply:
+def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     name = argv[1]
-    options = _Options(ctx, argv, _HSETEX)
+    options = _FieldOptions(ctx, argv, _HSETEX)
     value = find_typed_for_write(db, name, Hash)
     words = options.words
     fields = words[::2]
-    if value is not None and (options.condition or options.lasts):
+    if value is not None and (options.condition or options.has_ttl_keyword):
         # With KEEPTTL, Redis keeps even a time that has passed, and so loses the new value.
-        value = settle_fields(db, name, value, fields, writing=True)
+        value = expire_fields_if_needed(db, name, value, fields, writing=True)
         if not len(value):
             value = None
-    if options.existence and (value is None) != (options.existence == b"nx"):
+    if options.key_condition and (value is None) != (options.key_condition == b"nx"):
         return 0
     if options.condition:
         present = [value is not None and field in value.fields for field in fields]
         if any(present) if options.condition == b"fnx" else not all(present):
             return 0
-    new = value is None
+    is_new = value is None
     if value is None:
         value = Hash(db.keyspace.limits)
-    value.expect(len(fields))
+    value.prepare_for_insert(len(fields))
     deadline = options.deadline
     # A deadline that is replaced is not removed first.
-    keep = options.lasts or deadline is not None
+    keep = options.has_ttl_keyword or deadline is not None
     for at in range(0, len(words), 2):
         value.set(words[at], words[at + 1], keep_deadline=keep)
-    if new:
+    if is_new:
         db.put(name, value)
     db.changed(name, value, EVENT_HASH, b"hset", len(fields))
     count = b"%d" % len(fields)
     if deadline is None:
         db.reindex(name, value)
         # Valkey refuses options after the fields, which Redis permits.
-        keeping = [b"KEEPTTL"] if options.lasts else []
-        ctx.propagate(b"HSETEX", name, *keeping, b"FIELDS", count, *words)
+        ttl_option = [b"KEEPTTL"] if options.has_ttl_keyword else []
+        ctx.propagate(b"HSETEX", name, *ttl_option, b"FIELDS", count, *words)
         return 1
     if deadline <= ctx.now and db.keyspace.expiring:
         _delete(ctx, name, value, list(dict.fromkeys(fields)), 0)
         return 1
     for field in fields:
         value.set_deadline(field, deadline)
-    _note(db, name, value, b"hexpire", 0)
+    _record_change(db, name, value, b"hexpire", 0)
     if ctx.engine.command_log.readers:
         ctx.propagate(b"HSETEX", name, b"PXAT", b"%d" % deadline, b"FIELDS", count, *words)
     return 1
@@ -556,21 +565,21 @@ def set_fields_and_expire(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the values of fields and deletes them.",
     syntax="key" + _FIELDS,
 )
-def get_and_delete_fields(ctx: Session, argv: list[bytes]) -> Reply:
+def hgetdel(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     name = argv[1]
     value = find_typed_for_write(db, name, Hash)
-    fields = _list_fields(argv)
+    fields = _parse_fields(argv)
     if value is None:
         return [None] * len(fields)
-    value = settle_fields(db, name, value, fields, writing=True)
+    value = expire_fields_if_needed(db, name, value, fields, writing=True)
     replies: list[Reply] = []
     for field in fields:
         replies.append(value.fields.get(field))
         value.delete(field)
     count = len(replies) - replies.count(None)
     if count:
-        _note(db, name, value, b"hdel", count)
+        _record_change(db, name, value, b"hdel", count)
         db.delete_if_empty(name, value)
         ctx.propagate(b"HDEL", name, *fields)
     return replies

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 BASE_BYTES: Final = 80 + EMPTY_BYTES
 """The memory of an empty hash: this object and that of its fields."""
 
-LATEST: Final = (1 << 46) - 1
+MAX_DEADLINE_MS: Final = (1 << 46) - 1
 """The latest time at which a field can expire, in Unix milliseconds (HFE_MAX_ABS_TIME_MSEC)."""
 
 
@@ -47,10 +47,10 @@ class Hash(Packable):
         self.deadlines: FieldDeadlines | None = None
 
     @property
-    def soonest(self) -> int:
+    def min_deadline(self) -> int:
         """When the next field expires, in Unix milliseconds, or NO_DEADLINE."""
         deadlines = self.deadlines
-        return NO_DEADLINE if deadlines is None else deadlines.soonest
+        return NO_DEADLINE if deadlines is None else deadlines.min_deadline
 
     @property
     def plain(self) -> Fields | None:
@@ -60,18 +60,18 @@ class Hash(Packable):
     def measure(self) -> None:
         """Calculate `memory` anew."""
         deadlines = self.deadlines
-        ranked = 0 if deadlines is None else deadlines.memory
-        self.memory = BASE_BYTES + self.fields.room + ranked
+        deadline_bytes = 0 if deadlines is None else deadlines.memory
+        self.memory = BASE_BYTES + self.fields.room + deadline_bytes
 
     @staticmethod
     def from_entries(limits: Limits, entries: list[bytes]) -> Hash:
         """Make a hash from alternating fields and values, as if they were set in this order."""
         result = Hash(limits)
         fields = result.fields
-        longest = fields.fill(entries)
+        max_length = fields.fill(entries)
         result.compact = (
             len(fields) <= limits.hash_max_listpack_entries
-            and longest <= limits.hash_max_listpack_value
+            and max_length <= limits.hash_max_listpack_value
         )
         result.memory = BASE_BYTES + fields.room
         return result
@@ -88,10 +88,10 @@ class Hash(Packable):
         return "listpack" if self.deadlines is None else "listpackex"
 
     def has_expiring_elements(self) -> bool:
-        return self.soonest != NO_DEADLINE
+        return self.min_deadline != NO_DEADLINE
 
     def needs_index(self) -> bool:
-        return self.soonest != NO_DEADLINE
+        return self.min_deadline != NO_DEADLINE
 
     def get(self, field: bytes) -> bytes | None:
         return self.fields.get(field)
@@ -113,7 +113,7 @@ class Hash(Packable):
         self.measure()
         return old < 0
 
-    def expect(self, count: int) -> None:
+    def prepare_for_insert(self, count: int) -> None:
         """Choose the encoding for a command that is about to set `count` fields, new or not."""
         if count > self.limits.hash_max_listpack_entries:
             self.compact = False
@@ -150,7 +150,7 @@ class Hash(Packable):
             deadlines.add(field, time)
         self.measure()
 
-    def drop_deadline(self, field: bytes) -> bool:
+    def remove_deadline(self, field: bytes) -> bool:
         """Let a field not expire and return whether it would have."""
         if self.deadlines is None or field not in self.fields:
             return False
@@ -161,22 +161,22 @@ class Hash(Packable):
         self.measure()
         return True
 
-    def is_due(self, field: bytes, now: int) -> bool:
+    def is_expired(self, field: bytes, now: int) -> bool:
         """Return whether a field has expired by `now`."""
-        return self.soonest <= now and 0 < self.fields.time(field) <= now
+        return self.min_deadline <= now and 0 < self.fields.time(field) <= now
 
-    def due(self, now: int, most: int) -> list[bytes]:
-        """Return up to `most` fields that have expired by `now`, in the order of their times."""
-        return [] if self.deadlines is None else self.deadlines.due(now, most)
+    def expired_fields(self, now: int, limit: int) -> list[bytes]:
+        """Return up to `limit` fields that have expired by `now`, in the order of their times."""
+        return [] if self.deadlines is None else self.deadlines.expired_fields(now, limit)
 
-    def timed(self) -> Iterator[tuple[int, bytes]]:
+    def iter_deadlines(self) -> Iterator[tuple[int, bytes]]:
         """Iterate over the fields that expire, as pairs (time, field), in the order of times."""
         return iter(()) if self.deadlines is None else iter(self.deadlines)
 
-    def without_due(self, now: int) -> Hash:
+    def without_expired(self, now: int) -> Hash:
         """Return a copy without the fields that have expired by `now`."""
         other = self.copy()
-        for field in self.due(now, len(self.fields)):
+        for field in self.expired_fields(now, len(self.fields)):
             other.delete(field)
         return other
 

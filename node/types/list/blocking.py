@@ -17,12 +17,12 @@ from sentrio.node.keyspace.database import EVENT_LIST
 from sentrio.node.protocol.resp import NULL_ARRAY, Reply
 from sentrio.node.types.list.commands import (
     ENDS,
-    HOW_MANY,
-    Batch,
+    MOVE_COUNT_SYNTAX,
+    MoveOptions,
     move,
-    move_several,
+    move_many,
     parse_end,
-    pop_first,
+    pop_from_first_key,
 )
 from sentrio.node.types.list.value import List
 
@@ -93,7 +93,7 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], left: bool) -> Reply:
 def blmpop(ctx: Session, argv: list[bytes]) -> Reply:
     keys, left, count = parse_multi_pop(argv, 2, ENDS)
     timeout = timeout_ms(argv[1], ctx.now)
-    reply = pop_first(ctx, keys, left, count)
+    reply = pop_from_first_key(ctx, keys, left, count)
     if reply is not None:
         return reply
     return ctx.engine.blocking.wait_for_keys(ctx, argv, keys, List, timeout, NULL_ARRAY)
@@ -129,18 +129,18 @@ def blmove(ctx: Session, argv: list[bytes]) -> Reply:
     complexity="O(N) for N elements moved.",
     summary="Moves several elements between lists like LMOVEM, blocking until there are enough.",
     syntax="source destination wherefrom=<LEFT | RIGHT> whereto=<LEFT | RIGHT> timeout:double"
-    + HOW_MANY,
+    + MOVE_COUNT_SYNTAX,
 )
 def blmovem(ctx: Session, argv: list[bytes]) -> Reply:
-    batch = Batch(argv, 6)
+    options = MoveOptions(argv, 6)
     timeout = timeout_ms(argv[5], ctx.now)
-    elements = move_several(ctx.db, batch)
+    elements = move_many(ctx.db, options)
     if elements is None:
         # With EXACTLY, the source may exist and be too short.
         return ctx.engine.blocking.wait_for_keys(
-            ctx, argv, [batch.source], List, timeout, NULL_ARRAY, wakes_on_replace=batch.exact
+            ctx, argv, [options.source], List, timeout, NULL_ARRAY, wakes_on_replace=options.exact
         )
-    order = b"OBO" if batch.one_by_one else b"BULK"
+    order = b"OBO" if options.one_by_one else b"BULK"
     ctx.propagate(b"LMOVEM", *argv[1:5], b"EXACTLY", b"%d" % len(elements), order)
     return elements
 

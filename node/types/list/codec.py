@@ -37,7 +37,7 @@ from sentrio.node.types.list.value import List
 OBJECT_TYPE: Final = 1
 """Redis's number for the type, which is part of a digest."""
 
-DISPUTED: Final = (16378, 2097146, 268435450)
+INCOMPATIBLE_SIZES: Final = (16378, 2097146, 268435450)
 """Sizes of texts whose listpacks newer servers do not read (see structures/listpack.py)."""
 
 
@@ -51,16 +51,16 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> List | ValueReader:
 class _NodeReader(ValueReader):
     """Reads the nodes of a quicklist, or the single elements of the oldest encoding."""
 
-    __slots__ = ("_list", "_rdb_type", "_left", "_nodes")
+    __slots__ = ("_list", "_rdb_type", "_remaining", "_nodes")
 
     def __init__(self, limits: Limits, rdb_type: int, count: int) -> None:
         self._list = List(limits)
         self._rdb_type = rdb_type
-        self._left = count
+        self._remaining = count
         self._nodes = 1 if rdb_type == LIST else 0
 
     def read(self, source: RdbInput) -> Collection:
-        while self._left:
+        while self._remaining:
             source.begin_step()
             if self._rdb_type == LIST:
                 self._list.push_right(source.read_string())
@@ -68,21 +68,21 @@ class _NodeReader(ValueReader):
                 self._add_node(decode_ziplist(source.read_string()))
             else:
                 self._read_node(source)
-            self._left -= 1
+            self._remaining -= 1
         return _choose_encoding(self._list, self._nodes)
 
     def _read_node(self, source: RdbInput) -> None:
-        form = source.read_length()
-        if form == NODE_PACKED:
+        container = source.read_length()
+        if container == NODE_PACKED:
             self._add_node(decode_listpack(source.read_string()))
-        elif form == NODE_PLAIN:
+        elif container == NODE_PLAIN:
             element = source.read_string()
             if not element:
                 raise ValueError("Empty quicklist node")
             self._list.push_right(element)
             self._nodes += 2  # more than one node prevents the listpack encoding
         else:
-            raise ValueError(f"Unknown quicklist node type {form}")
+            raise ValueError(f"Unknown quicklist node type {container}")
 
     def _add_node(self, entries: list[bytes]) -> None:
         self._list.extend_right(entries)
@@ -117,7 +117,7 @@ def save(out: BytesWriter, value: List, rdb_type: int, compress: bool) -> Iterat
     elements = iter(value)
     for count in counts:
         node = list(islice(elements, count))
-        if count == 1 and len(node[0]) in DISPUTED:
+        if count == 1 and len(node[0]) in INCOMPATIBLE_SIZES:
             out.append(NODE_PLAIN)
             write_string(out, node[0], compress)
         else:
@@ -138,13 +138,13 @@ def _count_by_node(value: List) -> list[int]:
     count = 0
     size = HEADER
     for element in value:
-        step = measure_entry(element)
-        if count and (size + step > max_size or count >= max_count):
+        entry_size = measure_entry(element)
+        if count and (size + entry_size > max_size or count >= max_count):
             counts.append(count)
             count = 0
             size = HEADER
         count += 1
-        size += step
+        size += entry_size
     if count:
         counts.append(count)
     return counts

@@ -81,8 +81,8 @@ def _push(ctx: Session, argv: list[bytes], left: bool) -> Reply:
     if value is None:
         limits = db.keyspace.limits
         if len(argv) > 3 and not left:
-            most = limits.list_max_listpack_size
-            added = db.create(List, argv, maxsize if most < 0 else most, maxsize)
+            max_entries = limits.list_max_listpack_size
+            added = db.create(List, argv, maxsize if max_entries < 0 else max_entries, maxsize)
             if added:
                 db.changed(name, None, EVENT_LIST, event, added)
                 return added
@@ -125,7 +125,7 @@ def _extend(value: List, argv: list[bytes], left: bool) -> None:
     history=[("4.0.0", "Several elements at once.")],
 )
 def lpushx(ctx: Session, argv: list[bytes]) -> Reply:
-    return _push_if_there(ctx, argv, True)
+    return _push_if_exists(ctx, argv, True)
 
 
 @GROUP.command(
@@ -140,10 +140,10 @@ def lpushx(ctx: Session, argv: list[bytes]) -> Reply:
     history=[("4.0.0", "Several elements at once.")],
 )
 def rpushx(ctx: Session, argv: list[bytes]) -> Reply:
-    return _push_if_there(ctx, argv, False)
+    return _push_if_exists(ctx, argv, False)
 
 
-def _push_if_there(ctx: Session, argv: list[bytes], left: bool) -> Reply:
+def _push_if_exists(ctx: Session, argv: list[bytes], left: bool) -> Reply:
     db = ctx.db
     value = find_typed_for_write(db, argv[1], List)
     if value is None:
@@ -254,7 +254,7 @@ def lrange(ctx: Session, argv: list[bytes]) -> Reply:
         return []
     if type(value) is not List:
         raise ReplyError(WRONG_TYPE)
-    start, stop = _place(start, stop, value.count)
+    start, stop = _normalize_range(start, stop, value.count)
     if start >= stop:
         return []
     if ctx.wake is None:  # No client gets the reply: a script needs the elements themselves.
@@ -262,7 +262,7 @@ def lrange(ctx: Session, argv: list[bytes]) -> Reply:
     return Encoded(value.encode(start, stop))
 
 
-def _place(start: int, stop: int, count: int) -> tuple[int, int]:
+def _normalize_range(start: int, stop: int, count: int) -> tuple[int, int]:
     """Return the index of a range's first element and the index after its last one."""
     if start < 0:
         start = max(start + count, 0)
@@ -282,7 +282,7 @@ def _place(start: int, stop: int, count: int) -> tuple[int, int]:
 def lpos(ctx: Session, argv: list[bytes]) -> Reply:
     rank = 1
     count = -1
-    most = 0
+    maxlen = 0
     args = ArgumentCursor(argv, 3)
     while args.remaining():
         option = args.take_keyword()
@@ -296,15 +296,15 @@ def lpos(ctx: Session, argv: list[bytes]) -> Reply:
         elif option == b"count":
             count = positive_integer(args.take(), b"ERR COUNT can't be negative")
         elif option == b"maxlen":
-            most = positive_integer(args.take(), b"ERR MAXLEN can't be negative")
+            maxlen = positive_integer(args.take(), b"ERR MAXLEN can't be negative")
         else:
             raise ReplyError(SYNTAX_ERROR)
     value = find_typed(ctx.db, argv[1], List)
     if count >= 0:
-        return [] if value is None else value.find(argv[2], rank, count, most)
+        return [] if value is None else value.find(argv[2], rank, count, maxlen)
     if value is None:
         return None
-    found = value.find(argv[2], rank, 1, most)
+    found = value.find(argv[2], rank, 1, maxlen)
     return found[0] if found else None
 
 
@@ -323,7 +323,7 @@ def lpos(ctx: Session, argv: list[bytes]) -> Reply:
     history=[("6.2.0", "A number of elements.")],
 )
 def lpop(ctx: Session, argv: list[bytes]) -> Reply:
-    return _pop_several(ctx, argv, True) if len(argv) > 2 else _pop(ctx, argv[1], True)
+    return _pop_many(ctx, argv, True) if len(argv) > 2 else _pop(ctx, argv[1], True)
 
 
 @GROUP.command(
@@ -338,7 +338,7 @@ def lpop(ctx: Session, argv: list[bytes]) -> Reply:
     history=[("6.2.0", "A number of elements.")],
 )
 def rpop(ctx: Session, argv: list[bytes]) -> Reply:
-    return _pop_several(ctx, argv, False) if len(argv) > 2 else _pop(ctx, argv[1], False)
+    return _pop_many(ctx, argv, False) if len(argv) > 2 else _pop(ctx, argv[1], False)
 
 
 def _pop(ctx: Session, name: bytes, left: bool) -> Reply:
@@ -355,7 +355,7 @@ def _pop(ctx: Session, name: bytes, left: bool) -> Reply:
     return element
 
 
-def _pop_several(ctx: Session, argv: list[bytes], left: bool) -> Reply:
+def _pop_many(ctx: Session, argv: list[bytes], left: bool) -> Reply:
     """Execute LPOP or RPOP with a count."""
     if len(argv) > 3:
         raise arity_error(command_name(ctx))
@@ -365,7 +365,7 @@ def _pop_several(ctx: Session, argv: list[bytes], left: bool) -> Reply:
         return NULL_ARRAY
     if count == 0:
         return []
-    return take(ctx.db, argv[1], value, left, count)
+    return pop_elements(ctx.db, argv[1], value, left, count)
 
 
 @GROUP.command(
@@ -380,7 +380,7 @@ def _pop_several(ctx: Session, argv: list[bytes], left: bool) -> Reply:
 )
 def lmpop(ctx: Session, argv: list[bytes]) -> Reply:
     keys, left, count = parse_multi_pop(argv, 1, ENDS)
-    reply = pop_first(ctx, keys, left, count)
+    reply = pop_from_first_key(ctx, keys, left, count)
     return NULL_ARRAY if reply is None else reply
 
 
@@ -392,7 +392,7 @@ def parse_end(argument: bytes) -> bool:
     return left
 
 
-def take(db: Database, name: bytes, value: List, left: bool, count: int) -> list[bytes]:
+def pop_elements(db: Database, name: bytes, value: List, left: bool, count: int) -> list[bytes]:
     """Remove up to ``count`` (at least one) elements from an end, and return them in that order."""
     if left:
         elements = value.take_left(count)
@@ -404,7 +404,7 @@ def take(db: Database, name: bytes, value: List, left: bool, count: int) -> list
     return elements
 
 
-def pop_first(ctx: Session, keys: list[bytes], left: bool, count: int) -> Reply:
+def pop_from_first_key(ctx: Session, keys: list[bytes], left: bool, count: int) -> Reply:
     """Pop from the first of ``keys`` that exists.
 
     Returns [key, elements], or None if none exists.
@@ -413,7 +413,7 @@ def pop_first(ctx: Session, keys: list[bytes], left: bool, count: int) -> Reply:
     for name in keys:
         value = find_typed_for_write(db, name, List)
         if value is not None:
-            elements = take(db, name, value, left, count)
+            elements = pop_elements(db, name, value, left, count)
             ctx.propagate(b"LPOP" if left else b"RPOP", name, b"%d" % len(elements))
             return [name, elements]
     return None
@@ -462,7 +462,7 @@ def ltrim(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return OK
     count = value.count
-    start, stop = _place(start, stop, count)
+    start, stop = _normalize_range(start, stop, count)
     value.trim(start, stop)
     # Signal a change even if nothing was removed, for WATCH and keyspace events.
     db.changed(name, value, EVENT_LIST, b"ltrim", count - value.count)
@@ -472,7 +472,7 @@ def ltrim(ctx: Session, argv: list[bytes]) -> Reply:
 
 # Moving.
 
-HOW_MANY: Final = (
+MOVE_COUNT_SYNTAX: Final = (
     " how-many=[selector=<COUNT count | EXACTLY exactly:integer> ordering=<OBO | BULK>]"
 )
 
@@ -501,10 +501,10 @@ def lmove(ctx: Session, argv: list[bytes]) -> Reply:
     since="8.10.0",
     complexity="O(N) for N elements moved.",
     summary="Moves several elements from one end of a list to an end of another.",
-    syntax="source destination wherefrom=<LEFT | RIGHT> whereto=<LEFT | RIGHT>" + HOW_MANY,
+    syntax="source destination wherefrom=<LEFT | RIGHT> whereto=<LEFT | RIGHT>" + MOVE_COUNT_SYNTAX,
 )
 def lmovem(ctx: Session, argv: list[bytes]) -> Reply:
-    elements = move_several(ctx.db, Batch(argv, 5))
+    elements = move_many(ctx.db, MoveOptions(argv, 5))
     return NULL_ARRAY if elements is None else elements
 
 
@@ -535,9 +535,9 @@ def move(
     target = find_typed_for_write(db, destination, List)
     element = value.pop_left() if from_left else value.pop_right()
     if target is None:
-        fresh = List(db.keyspace.limits)
-        fresh.push_left(element)
-        db.put(destination, fresh)
+        new_list = List(db.keyspace.limits)
+        new_list.push_left(element)
+        db.put(destination, new_list)
     elif to_left:
         target.extend_left((element,))
     else:
@@ -551,13 +551,13 @@ def move(
     return element
 
 
-class Batch:
+class MoveOptions:
     """The arguments of LMOVEM and BLMOVEM."""
 
     __slots__ = ("source", "destination", "from_left", "to_left", "count", "exact", "one_by_one")
 
-    def __init__(self, argv: list[bytes], options: int) -> None:
-        """Read the arguments; ``options`` is the index of COUNT or EXACTLY, if there is one."""
+    def __init__(self, argv: list[bytes], options_index: int) -> None:
+        """``options_index`` is the index of COUNT or EXACTLY, if present."""
         self.source = argv[1]
         self.destination = argv[2]
         self.from_left = parse_end(argv[3])
@@ -565,7 +565,7 @@ class Batch:
         self.count = 1
         self.exact = False  # move all or nothing
         self.one_by_one = True  # push each element as soon as it is popped; or keep their order
-        args = ArgumentCursor(argv, options)
+        args = ArgumentCursor(argv, options_index)
         if args.remaining() == 3:
             self.exact = args.take_choice({b"count": False, b"exactly": True})
             self.count = pop_count(args.take())
@@ -573,37 +573,39 @@ class Batch:
         args.expect_end()
 
 
-def move_several(db: Database, batch: Batch) -> list[bytes] | None:
+def move_many(db: Database, options: MoveOptions) -> list[bytes] | None:
     """Move elements and return them in the order that they have in the destination.
 
     Returns None if the source does not have enough of them.
     """
-    source = batch.source
-    destination = batch.destination
+    source = options.source
+    destination = options.destination
     value = find_typed_for_write(db, source, List)
-    if value is None or (batch.exact and value.count < batch.count):
+    if value is None or (options.exact and value.count < options.count):
         return None
     target = find_typed_for_write(db, destination, List)
     compact = value.compact
-    elements = value.take_left(batch.count) if batch.from_left else value.take_right(batch.count)
-    if batch.to_left if batch.one_by_one else not batch.from_left:
+    elements = (
+        value.take_left(options.count) if options.from_left else value.take_right(options.count)
+    )
+    if options.to_left if options.one_by_one else not options.from_left:
         elements.reverse()
-    fresh = target is None
+    is_new = target is None
     if target is None:
         target = List(db.keyspace.limits)
     elif target is value:
         # Redis reconsiders the encoding only when it adds the elements again.
         value.compact = compact
-    if batch.to_left:
+    if options.to_left:
         target.extend_left(elements[::-1])
     else:
         target.extend_right(elements)
-    if fresh:
+    if is_new:
         db.put(destination, target)
     elif db.blocking_keys:
         db.signal_ready(destination)
-    pop = b"lpop" if batch.from_left else b"rpop"
-    push = b"lpush" if batch.to_left else b"rpush"
+    pop = b"lpop" if options.from_left else b"rpop"
+    push = b"lpush" if options.to_left else b"rpush"
     if target is value:
         # Unlike between two lists, the event for the pop is the first.
         db.changed(source, value, EVENT_LIST, pop, len(elements))

@@ -43,17 +43,17 @@ class PlainElements:
 
     # The encoding.
 
-    def _expect(self, size: int, count: int, fill: int) -> None:
+    def _convert_before_insert(self, size: int, count: int, fill: int) -> None:
         """Choose the encoding for a command that adds elements.
 
         Redis does this by the length of the new elements alone, not by their size in a listpack.
         """
-        if self.weight + size > _find_limit(fill) or (
+        if self.weight + size > _max_listpack_bytes(fill) or (
             fill >= 0 and len(self) + count > max(fill, 1)
         ):
             self.compact = False
 
-    def _reconsider(self, fill: int) -> None:
+    def _convert_after_shrink(self, fill: int) -> None:
         """Return to a listpack if the list has shrunk below half the limit.
 
         Redis also waits until all remaining elements are in one node of its quicklist. There is no
@@ -62,7 +62,7 @@ class PlainElements:
         if self.compact or not self._elements:
             return
         if fill < 0:
-            self.compact = self.weight <= _find_limit(fill) // 2
+            self.compact = self.weight <= _max_listpack_bytes(fill) // 2
         else:
             self.compact = len(self) <= max(fill, 1) // 2
 
@@ -74,13 +74,13 @@ class PlainElements:
 
     def push_left(self, value: bytes, fill: int, /) -> int | None:
         """Add the first element. Return ``room``, or None if it is the same as before."""
-        self._expect(len(value), 1, fill)
+        self._convert_before_insert(len(value), 1, fill)
         self._elements.insert(0, value)
         return self._added(value)
 
     def push_right(self, value: bytes, fill: int, /) -> int | None:
         """Add the last element, in the same way."""
-        self._expect(len(value), 1, fill)
+        self._convert_before_insert(len(value), 1, fill)
         self._elements.append(value)
         return self._added(value)
 
@@ -105,12 +105,12 @@ class PlainElements:
         value = self._elements[index]
         del self._elements[index]
         self._account(value, -1)
-        self._reconsider(fill)
+        self._convert_after_shrink(fill)
         return value, self.room
 
     def extend(self, values: Sequence[bytes], left: bool, fill: int, /) -> None:
         """Add several elements to an end, one after the other."""
-        self._expect(sum(map(len, values)), len(values), fill)
+        self._convert_before_insert(sum(map(len, values)), len(values), fill)
         for value in values:
             if left:
                 self._elements.insert(0, value)
@@ -128,11 +128,11 @@ class PlainElements:
         """Replace an element and return whether the index is in range."""
         if not -len(self) <= index < len(self):
             return False
-        self._expect(len(value), 1, fill)
+        self._convert_before_insert(len(value), 1, fill)
         self._account(self._elements[index], -1)
         self._elements[index] = value
         self._account(value, 1)
-        self._reconsider(fill)
+        self._convert_after_shrink(fill)
         return True
 
     def range(self, start: int, stop: int, /) -> list[bytes]:
@@ -171,7 +171,7 @@ class PlainElements:
                 self._account(self._elements[0], -1)
                 del self._elements[0]
         self.compact = self.compact or not self._elements
-        self._reconsider(fill)
+        self._convert_after_shrink(fill)
 
     def _replace(self, elements: list[bytes]) -> None:
         """Have these elements instead of others."""
@@ -189,7 +189,7 @@ class PlainElements:
         Returns False if there is none; then at most the encoding has changed.
         """
         # Redis may convert the list before it looks for the pivot.
-        self._expect(len(value), 1, fill)
+        self._convert_before_insert(len(value), 1, fill)
         try:
             index = self._elements.index(pivot)
         except ValueError:
@@ -218,7 +218,7 @@ class PlainElements:
                     skipped -= 1
                 kept.append(element)
             self._replace(kept)
-        self._reconsider(fill)
+        self._convert_after_shrink(fill)
         return removed
 
     def find(self, value: bytes, rank: int, count: int, maxlen: int, /) -> list[int]:
@@ -261,7 +261,7 @@ class PlainElements:
         raise NotImplementedError  # Without a compiler, it packs nothing.
 
 
-def _find_limit(fill: int) -> int:
+def _max_listpack_bytes(fill: int) -> int:
     """Return the most bytes of a list's only listpack."""
     return SAFE_SIZE if fill >= 0 else SIZE_LIMITS[min(-fill, len(SIZE_LIMITS)) - 1]
 

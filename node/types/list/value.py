@@ -120,10 +120,10 @@ class List(Packable):
 
     def set(self, index: int, value: bytes) -> bool:
         """Replace an element and return whether the index is in range."""
-        is_there = self.elements.set(index, value, self.limits.list_max_listpack_size)
-        if is_there:
+        found = self.elements.set(index, value, self.limits.list_max_listpack_size)
+        if found:
             self.measure()
-        return is_there
+        return found
 
     def range(self, start: int, stop: int) -> list[bytes]:
         """Return the elements from `start` up to, but not including, `stop`."""
@@ -165,10 +165,10 @@ class List(Packable):
         Returns False if there is none; then at most the encoding has changed.
         """
         fill = self.limits.list_max_listpack_size
-        is_there = self.elements.insert(pivot, value, before, fill)
-        if is_there:
+        found = self.elements.insert(pivot, value, before, fill)
+        if found:
             self.measure()
-        return is_there
+        return found
 
     def remove(self, value: bytes, count: int = 0) -> int:
         """Remove elements equal to a value and return how many were removed.

@@ -38,7 +38,7 @@ from sentrio.node.types.set.value import Set
 OBJECT_TYPE: Final = 2
 """Redis's number for the type, which is part of a digest."""
 
-READ_BATCH: Final = 1024
+LOAD_BATCH_SIZE: Final = 1024
 """The number of loaded members that are added to a set at once."""
 
 
@@ -56,23 +56,23 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> Set | ValueReader:
 
 
 class _MemberReader(ValueReader):
-    __slots__ = ("_set", "_left", "_batch")
+    __slots__ = ("_set", "_remaining", "_batch")
 
     def __init__(self, limits: Limits, count: int) -> None:
         value = Set(limits)
         if count > limits.set_max_intset_entries:
             value.form = HASHTABLE
         self._set = value
-        self._left = count
+        self._remaining = count
         self._batch: list[bytes] = []
 
     def read(self, source: RdbInput) -> Collection:
         batch = self._batch
-        while self._left:
+        while self._remaining:
             source.begin_step()
             batch.append(source.read_string())
-            self._left -= 1
-            if len(batch) == READ_BATCH or not self._left:
+            self._remaining -= 1
+            if len(batch) == LOAD_BATCH_SIZE or not self._remaining:
                 if self._set.update(batch) != len(batch):
                     raise ValueError("Duplicate set members detected")
                 batch.clear()

@@ -27,7 +27,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_SET
 from sentrio.node.protocol.resp import Reply, ReplyError, SetReply
 from sentrio.node.types.set.members import DIFFERENCE, INTERSECTION, INTSET, LISTPACK, UNION
-from sentrio.node.types.set.value import Set, choose_form
+from sentrio.node.types.set.value import Set, choose_encoding
 from sentrio.node.types.string.hyperloglog import REGISTERS, estimate, locate
 
 if TYPE_CHECKING:
@@ -35,13 +35,13 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("set")
 
-LOGGED_AT_ONCE: Final = 1024
+SREM_BATCH_SIZE: Final = 1024
 """SPOP with a count is logged as SREM commands with up to this many members."""
 
-POP_BY_KEEPING: Final = 5
+SPOP_REBUILD_RATIO: Final = 5
 """SPOP moves the remaining members to a new set if at least this many times as many are removed."""
 
-ESTIMATED_AFTER: Final = 1024
+MIN_ESTIMATE_INTERVAL: Final = 1024
 """SUNIONCARD compares its estimate with the limit after at least this many members."""
 
 
@@ -69,7 +69,7 @@ def sadd(ctx: Session, argv: list[bytes]) -> Reply:
                 return 0
             added = 1
         else:
-            value.expect(len(argv) - 2)
+            value.prepare_for_insert(len(argv) - 2)
             added = value.update(argv[2:])
             if added == 0:
                 return 0
@@ -80,8 +80,8 @@ def sadd(ctx: Session, argv: list[bytes]) -> Reply:
     limits = db.keyspace.limits
     added = 0
     if len(argv) > 3:
-        most = min(limits.set_max_intset_entries, limits.set_max_listpack_entries)
-        added = db.create(Set, argv, most, limits.set_max_listpack_value)
+        max_entries = min(limits.set_max_intset_entries, limits.set_max_listpack_entries)
+        added = db.create(Set, argv, max_entries, limits.set_max_listpack_value)
     if not added:
         value = Set(limits, argv[2], len(argv) - 2)
         added = value.update(argv[2:])
@@ -237,10 +237,10 @@ def sscan(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return scan_reply(0, [])
     options = scan_options(argv, 3)
-    following, members = value.scan(cursor, options.count)
+    next_cursor, members = value.scan(cursor, options.count)
     if options.match is not None:
         members = list(filter(options.match, members))
-    return scan_reply(following, members)
+    return scan_reply(next_cursor, members)
 
 
 # Random members.
@@ -260,7 +260,7 @@ def sscan(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def spop(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) > 2:
-        return _pop_several(ctx, argv)
+        return _pop_many(ctx, argv)
     db = ctx.db
     name = argv[1]
     value = db.find_for_write(name)
@@ -276,7 +276,7 @@ def spop(ctx: Session, argv: list[bytes]) -> Reply:
     return member
 
 
-def _pop_several(ctx: Session, argv: list[bytes]) -> Reply:
+def _pop_many(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) > 3:
         raise ReplyError(SYNTAX_ERROR)
     db = ctx.db
@@ -295,7 +295,7 @@ def _pop_several(ctx: Session, argv: list[bytes]) -> Reply:
         ctx.propagate(b"UNLINK" if lazy else b"DEL", name)
         return SetReply(members)
     rng = db.keyspace.random
-    if (size - count) * POP_BY_KEEPING > count:
+    if (size - count) * SPOP_REBUILD_RATIO > count:
         members = value.sample_members(rng, count)
         for member in members:
             value.remove(member)
@@ -305,8 +305,8 @@ def _pop_several(ctx: Session, argv: list[bytes]) -> Reply:
         value = Set.from_members(value.limits, kept, min(value.form, LISTPACK))
         db.put(name, value, keep_ttl=True)
     db.changed(name, value, EVENT_SET, b"spop", count)
-    for start in range(0, count, LOGGED_AT_ONCE):
-        ctx.propagate(b"SREM", name, *members[start : start + LOGGED_AT_ONCE])
+    for start in range(0, count, SREM_BATCH_SIZE):
+        ctx.propagate(b"SREM", name, *members[start : start + SREM_BATCH_SIZE])
     return SetReply(members)
 
 
@@ -361,13 +361,13 @@ def _store(ctx: Session, name: bytes, members: Members | None, form: int, event:
         return 0
     result = Set.from_elements(db.keyspace.limits, members, form)
     if event == b"sinterstore":
-        result.compress()
+        result.try_convert_to_intset()
     db.put(name, result)
     db.changed(name, None, EVENT_SET, event)
     return len(members)
 
 
-def _intersect(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
+def _intersection_operands(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
     """Return the smallest set, or None if the intersection is empty, and the others."""
     found = [value for value in sets if value is not None]
     if len(found) < len(sets):
@@ -389,7 +389,7 @@ def _intersect(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
     tips=["nondeterministic_output_order"],
 )
 def sinter(ctx: Session, argv: list[bytes]) -> Reply:
-    smallest, others = _intersect(_find_all(ctx, argv[1:]))
+    smallest, others = _intersection_operands(_find_all(ctx, argv[1:]))
     return SetReply([] if smallest is None else smallest.elements.combine(INTERSECTION, others))
 
 
@@ -405,14 +405,14 @@ def sinter(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def sintercard(ctx: Session, argv: list[bytes]) -> Reply:
     names, limit, _ = _parse_cardinality(argv, False)
-    smallest, others = _intersect(_find_all(ctx, names))
+    smallest, others = _intersection_operands(_find_all(ctx, names))
     return 0 if smallest is None else smallest.elements.count(INTERSECTION, others, limit)
 
 
-def _parse_cardinality(argv: list[bytes], estimates: bool) -> tuple[list[bytes], int, bool]:
+def _parse_cardinality(argv: list[bytes], allow_approx: bool) -> tuple[list[bytes], int, bool]:
     """Return the keys, the limit, and whether to estimate the number of members.
 
-    Only with ``estimates`` does the command have the option APPROX.
+    Only with ``allow_approx`` does the command have the option APPROX.
     """
     args = ArgumentCursor(argv, 1)
     names = args.take_many(key_count(args.take()), TOO_MANY_KEYS)
@@ -420,7 +420,7 @@ def _parse_cardinality(argv: list[bytes], estimates: bool) -> tuple[list[bytes],
     approximate = False
     while args.remaining():
         option = args.take_keyword()
-        if option == b"approx" and estimates:
+        if option == b"approx" and allow_approx:
             approximate = True
         elif option == b"limit":
             limit = positive_integer(args.take(), b"ERR LIMIT can't be negative")
@@ -440,7 +440,7 @@ def _parse_cardinality(argv: list[bytes], estimates: bool) -> tuple[list[bytes],
     syntax="destination key [key ...]",
 )
 def sinterstore(ctx: Session, argv: list[bytes]) -> Reply:
-    smallest, others = _intersect(_find_all(ctx, argv[2:]))
+    smallest, others = _intersection_operands(_find_all(ctx, argv[2:]))
     members = None if smallest is None else smallest.elements.merge(INTERSECTION, others)
     form = INTSET if smallest is None else min(smallest.form, LISTPACK)
     return _store(ctx, argv[1], members, form, b"sinterstore")
@@ -489,7 +489,7 @@ def sunioncard(ctx: Session, argv: list[bytes]) -> Reply:
 def _estimate_union(sets: Sequence[Set], limit: int) -> int:
     """Return what PFCOUNT would, at most ``limit``."""
     registers = bytearray(REGISTERS)
-    pending = max(limit, ESTIMATED_AFTER)  # members until the next comparison with the limit
+    pending = max(limit, MIN_ESTIMATE_INTERVAL)  # members until the next comparison with the limit
     for value in sets:
         for member in value.members():
             index, count = locate(member)
@@ -500,7 +500,7 @@ def _estimate_union(sets: Sequence[Set], limit: int) -> int:
                 missing = limit - estimate(registers)
                 if missing <= 0:
                     return limit
-                pending = max(missing, ESTIMATED_AFTER)
+                pending = max(missing, MIN_ESTIMATE_INTERVAL)
     found = estimate(registers)
     return min(found, limit)
 
@@ -521,7 +521,7 @@ def sunionstore(ctx: Session, argv: list[bytes]) -> Reply:
     return _store(ctx, argv[1], members, INTSET, b"sunionstore")
 
 
-def _subtract(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
+def _difference_operands(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
     """Return the first set, or None if the difference is empty, and the others."""
     first = sets[0]
     others = [value for value in sets[1:] if value is not None]
@@ -544,7 +544,7 @@ def _subtract(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
     tips=["nondeterministic_output_order"],
 )
 def sdiff(ctx: Session, argv: list[bytes]) -> Reply:
-    first, others = _subtract(_find_all(ctx, argv[1:]))
+    first, others = _difference_operands(_find_all(ctx, argv[1:]))
     return SetReply([] if first is None else first.elements.combine(DIFFERENCE, others))
 
 
@@ -560,7 +560,7 @@ def sdiff(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def sdiffcard(ctx: Session, argv: list[bytes]) -> Reply:
     names, limit, _ = _parse_cardinality(argv, False)
-    first, others = _subtract(_find_all(ctx, names))
+    first, others = _difference_operands(_find_all(ctx, names))
     return 0 if first is None else first.elements.count(DIFFERENCE, others, limit)
 
 
@@ -575,7 +575,7 @@ def sdiffcard(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="destination key [key ...]",
 )
 def sdiffstore(ctx: Session, argv: list[bytes]) -> Reply:
-    first, others = _subtract(_find_all(ctx, argv[2:]))
+    first, others = _difference_operands(_find_all(ctx, argv[2:]))
     if first is None:
         return _store(ctx, argv[1], None, INTSET, b"sdiffstore")
     form = INTSET
@@ -583,5 +583,5 @@ def sdiffstore(ctx: Session, argv: list[bytes]) -> Reply:
     if size * (len(others) + 1) // 2 > size + sum(map(len, others)):
         # Redis removes the members of the others from a copy of the first set then, and the result
         # keeps the encoding of this copy.
-        form = choose_form(first.limits, first.elements, INTSET)
+        form = choose_encoding(first.limits, first.elements, INTSET)
     return _store(ctx, argv[1], first.elements.merge(DIFFERENCE, others), form, b"sdiffstore")

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 BASE_BYTES: Final = 64 + EMPTY_BYTES
 """The memory of an empty set: this object and that of its members."""
 
-MOST_INTEGERS: Final = 1 << 30
+MAX_INTSET_ENTRIES: Final = 1 << 30
 """No intset has more members, whatever the configured limit."""
-WHOLE: Final = 512
+MAX_BUCKETS_PER_READ: Final = 512
 """Up to so many buckets, with a few members each, are read at once."""
 ENCODINGS: Final = ("intset", "listpack", "hashtable")
 
@@ -79,7 +79,7 @@ class Set(Packable):
     def encoding(self) -> str:
         return ENCODINGS[self.form]
 
-    def expect(self, count: int) -> None:
+    def prepare_for_insert(self, count: int) -> None:
         """Choose the encoding for a command that is about to add `count` members, new or not."""
         limits = self.limits
         form = self.form
@@ -95,24 +95,24 @@ class Set(Packable):
         if form < 0:
             return False
         if form != HASHTABLE:
-            self._reconsider(member, form)
+            self._convert_after_add(member, form)
         self.memory = BASE_BYTES + elements.room
         return True
 
-    def _reconsider(self, member: bytes, form: int) -> None:
+    def _convert_after_add(self, member: bytes, form: int) -> None:
         """Choose the encoding after a member was added."""
         limits = self.limits
         elements = self.elements
         count = len(elements)
         if form == INTSET:
             if is_integer(member):
-                if count > min(limits.set_max_intset_entries, MOST_INTEGERS):
+                if count > min(limits.set_max_intset_entries, MAX_INTSET_ENTRIES):
                     self.form = HASHTABLE
                 return
             elements.form = LISTPACK
             # A listpack would hold the integers as strings of up to 20 characters.
-            longest = limits.set_max_listpack_value
-            if longest < 20 and any(len(other) > longest for other in elements.names(ALL)):
+            max_length = limits.set_max_listpack_value
+            if max_length < 20 and any(len(other) > max_length for other in elements.names(ALL)):
                 elements.form = HASHTABLE
                 return
         if count > limits.set_max_listpack_entries or len(member) > limits.set_max_listpack_value:
@@ -127,7 +127,7 @@ class Set(Packable):
                 self.add(member)
         else:
             elements.add_all(list(members))
-            self._settle()
+            self._finish_bulk_add()
         return len(elements) - before
 
     @staticmethod
@@ -144,14 +144,14 @@ class Set(Packable):
         result = Set(limits)
         result.elements = elements
         result.form = form
-        result._settle()
+        result._finish_bulk_add()
         return result
 
-    def _settle(self) -> None:
+    def _finish_bulk_add(self) -> None:
         """Measure the first members, and choose the encoding as if they had been added in turn."""
         elements = self.elements
         self.memory = BASE_BYTES + elements.room
-        elements.form = choose_form(self.limits, elements, elements.form)
+        elements.form = choose_encoding(self.limits, elements, elements.form)
 
     def remove(self, member: bytes) -> bool:
         """Remove a member and return whether it existed."""
@@ -168,7 +168,7 @@ class Set(Packable):
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over the members in the same order, with not too many objects at a time."""
         elements = self.elements
-        if elements.size <= WHOLE or elements.form == INTSET:
+        if elements.size <= MAX_BUCKETS_PER_READ or elements.form == INTSET:
             return iter(elements.names(ALL))
         return chain.from_iterable(map(elements.names, range(elements.size)))
 
@@ -203,7 +203,7 @@ class Set(Packable):
             return 0, elements.names(ALL)
         return scan_buckets(elements.names, elements.mask, elements.size, cursor, count)
 
-    def compress(self) -> None:
+    def try_convert_to_intset(self) -> None:
         """Change the encoding to intset if all members are integers and there are not too many.
 
         Redis stores the results of set operations like this, whatever the encodings of their
@@ -231,7 +231,7 @@ class Set(Packable):
         return not len(elements)
 
 
-def choose_form(limits: Limits, elements: Members, form: int) -> int:
+def choose_encoding(limits: Limits, elements: Members, form: int) -> int:
     """Return the encoding of an empty set after these members were added to it in turn.
 
     `form` is its encoding before.
@@ -241,12 +241,12 @@ def choose_form(limits: Limits, elements: Members, form: int) -> int:
         limits.set_max_intset_entries, limits.set_max_listpack_entries
     ):
         return HASHTABLE
-    longest, integers = elements.survey()
+    max_length, integers = elements.survey()
     if form == INTSET:
-        if integers > min(limits.set_max_intset_entries, MOST_INTEGERS):
+        if integers > min(limits.set_max_intset_entries, MAX_INTSET_ENTRIES):
             return HASHTABLE
         if integers == count:
             return INTSET
-    if count > limits.set_max_listpack_entries or longest > limits.set_max_listpack_value:
+    if count > limits.set_max_listpack_entries or max_length > limits.set_max_listpack_value:
         return HASHTABLE
     return LISTPACK

@@ -19,7 +19,7 @@ from sentrio.node.rdb.input import RdbInput
 from sentrio.node.rdb.output import write_string
 from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.digest import mix, mix_number
-from sentrio.node.types.stream.entry_id import HALF
+from sentrio.node.types.stream.entry_id import MAX_UINT64
 from sentrio.node.types.stream.producers import Producers
 from sentrio.node.types.stream.reader import StreamReader
 from sentrio.node.types.stream.value import Stream
@@ -37,7 +37,7 @@ def choose_type(value: Stream, valkey: bool) -> int:
     if value.producers is not None:
         return STREAM_5
     for group in value.groups.values():
-        if group.free:
+        if group.nacked_count:
             return STREAM_5
     return STREAM_2
 
@@ -45,42 +45,42 @@ def choose_type(value: Stream, valkey: bool) -> int:
 def save(out: BytesWriter, value: Stream, rdb_type: int, compress: bool) -> Iterator[None]:
     write_length(out, len(value.blocks))
     for block in value.blocks:
-        write_string(out, block.first.to_bytes(16, "big"), compress)
+        write_string(out, block.first_id.to_bytes(16, "big"), compress)
         write_string(out, block.pack(), compress)
         if len(out) >= CHUNK_BYTES:
             yield None
     write_length(out, value.length)
-    for identifier in (value.last, value.first, value.deleted):
+    for identifier in (value.last_id, value.first_id, value.max_deleted_id):
         _write_id(out, identifier)
-    out.write(encode_length(value.added))
+    out.write(encode_length(value.entries_added))
     write_length(out, len(value.groups))
     # Like the nodes of Redis's radix trees, groups and consumers are in the order of their names.
     for name, group in sorted(value.groups.items()):
         write_string(out, name, compress)
-        _write_id(out, group.last)
-        out.write(encode_length(group.read & HALF))
+        _write_id(out, group.last_id)
+        out.write(encode_length(group.entries_read & MAX_UINT64))
         write_length(out, len(group.pending))
-        for note in group.pending:
-            out.write(note.id.to_bytes(16, "big"))
-            write_i64_le(out, note.time)
-            write_length(out, note.count)
+        for pel_entry in group.pending:
+            out.write(pel_entry.id.to_bytes(16, "big"))
+            write_i64_le(out, pel_entry.delivery_time)
+            write_length(out, pel_entry.delivery_count)
             if len(out) >= CHUNK_BYTES:
                 yield None
         write_length(out, len(group.consumers))
         for consumer_name, consumer in sorted(group.consumers.items()):
             write_string(out, consumer_name, compress)
-            write_i64_le(out, consumer.seen)
+            write_i64_le(out, consumer.seen_time)
             if rdb_type != STREAM_2:
-                write_i64_le(out, consumer.active)
+                write_i64_le(out, consumer.active_time)
             write_length(out, len(consumer.pending))
-            for note in consumer.pending:
-                out.write(note.id.to_bytes(16, "big"))
+            for pel_entry in consumer.pending:
+                out.write(pel_entry.id.to_bytes(16, "big"))
                 if len(out) >= CHUNK_BYTES:
                     yield None
         if rdb_type == STREAM_5:
-            write_length(out, group.free)
-            for note in group.list_free():
-                out.write(note.id.to_bytes(16, "big"))
+            write_length(out, group.nacked_count)
+            for pel_entry in group.list_nacked():
+                out.write(pel_entry.id.to_bytes(16, "big"))
                 if len(out) >= CHUNK_BYTES:
                     yield None
     if rdb_type != STREAM_2:
@@ -89,13 +89,13 @@ def save(out: BytesWriter, value: Stream, rdb_type: int, compress: bool) -> Iter
 
 def _save_producers(out: BytesWriter, producers: Producers, compress: bool) -> Iterator[None]:
     out.write(encode_length(producers.duration))
-    out.write(encode_length(producers.most))
-    write_length(out, len(producers.marks))
-    for producer, marks in producers.marks.items():
+    out.write(encode_length(producers.max_size))
+    write_length(out, len(producers.iids))
+    for producer, iids in producers.iids.items():
         write_string(out, producer, compress)
-        write_length(out, len(marks))
-        for mark, identifier in marks.items():
-            write_string(out, mark, compress)
+        write_length(out, len(iids))
+        for iid, identifier in iids.items():
+            write_string(out, iid, compress)
             _write_id(out, identifier)
             if len(out) >= CHUNK_BYTES:
                 yield None
@@ -105,7 +105,7 @@ def _save_producers(out: BytesWriter, producers: Producers, compress: bool) -> I
 
 def _write_id(out: BytesWriter, identifier: int) -> None:
     out.write(encode_length(identifier >> 64))
-    out.write(encode_length(identifier & HALF))
+    out.write(encode_length(identifier & MAX_UINT64))
 
 
 def mix_value(digest: int, value: Stream) -> int:

@@ -32,39 +32,39 @@ from sentrio.node.protocol.resp import (
     Reply,
     ReplyError,
 )
-from sentrio.node.types.stream.entry_block import Entry
+from sentrio.node.types.stream.entry_block import StreamEntry
 from sentrio.node.types.stream.entry_id import (
-    GREATEST,
-    HALF,
-    LONGEST,
-    format_halves,
+    MAX_ID,
+    MAX_ID_BYTES,
+    MAX_UINT64,
     format_id,
-    parse_half,
+    format_id_parts,
     parse_id,
+    parse_id_part,
 )
-from sentrio.node.types.stream.producers import derive_mark
-from sentrio.node.types.stream.references import KEEP_REFERENCES, POLICIES, References
-from sentrio.node.types.stream.value import EVERY_ID, UNLIMITED, Stream
+from sentrio.node.types.stream.producers import derive_iid
+from sentrio.node.types.stream.references import KEEP_REFERENCES, POLICIES, ReferencePolicy
+from sentrio.node.types.stream.value import BEYOND_MAX_ID, UNLIMITED, Stream
 
 GROUP: Final = Group("stream")
 
-CLOCK: Final = -1
+AUTO_ID: Final = -1
 """In place of a new entry's ID: the current time."""
 
 INVALID_ID: Final = b"ERR Invalid stream ID specified as stream command argument"
 
 # Without LIMIT, approximate trimming deletes the entries of at most this many blocks.
-BLOCKS_TRIMMED: Final = 100
-MOST_TRIMMED: Final = 1_000_000
-LEAST_TRIMMED: Final = 10_000  # if blocks have no limit
+TRIM_LIMIT_BLOCKS: Final = 100
+MAX_TRIM_LIMIT: Final = 1_000_000
+FALLBACK_TRIM_LIMIT: Final = 10_000  # if blocks have no limit
 
 
 # Arguments and replies that the stream commands share.
 
 
-def stream_id(argument: bytes, missing: int = 0) -> int:
-    """Return an ID. ``missing`` is the sequence number if only a time is given."""
-    identifier = parse_id(argument, missing)
+def stream_id(argument: bytes, default_sequence: int = 0) -> int:
+    """Return an ID. ``default_sequence`` is the sequence number if only a time is given."""
+    identifier = parse_id(argument, default_sequence)
     if identifier is None:
         raise ReplyError(INVALID_ID)
     return identifier
@@ -75,10 +75,10 @@ def range_start(argument: bytes) -> int:
     if argument == b"-":
         return 0
     if argument == b"+":
-        return GREATEST
+        return MAX_ID
     if argument[:1] == b"(" and len(argument) > 1:
         identifier = stream_id(argument[1:]) + 1
-        if identifier > GREATEST:
+        if identifier > MAX_ID:
             raise ReplyError(b"ERR invalid start ID for the interval")
         return identifier
     return stream_id(argument)
@@ -87,24 +87,24 @@ def range_start(argument: bytes) -> int:
 def range_end(argument: bytes) -> int:
     """Return the highest ID of a range."""
     if argument == b"+":
-        return GREATEST
+        return MAX_ID
     if argument == b"-":
         return 0
     if argument[:1] == b"(" and len(argument) > 1:
-        identifier = stream_id(argument[1:], HALF) - 1
+        identifier = stream_id(argument[1:], MAX_UINT64) - 1
         if identifier < 0:
             raise ReplyError(b"ERR invalid end ID for the interval")
         return identifier
-    return stream_id(argument, HALF)
+    return stream_id(argument, MAX_UINT64)
 
 
 # The beginnings of parts of a reply, so that each part takes few writes.
-_ID_HEADS: Final = [b"*2\r\n$%d\r\n" % size for size in range(42)]
-_LIST_HEADS: Final = [b"\r\n*%d" % size for size in range(128)]
-_WORD_HEADS: Final = [b"\r\n$%d\r\n" % size for size in range(256)]
+_ID_HEADERS: Final = [b"*2\r\n$%d\r\n" % size for size in range(42)]
+_ARRAY_HEADERS: Final = [b"\r\n*%d" % size for size in range(128)]
+_BULK_HEADERS: Final = [b"\r\n$%d\r\n" % size for size in range(256)]
 
 
-def encode_entries(entries: list[Entry]) -> Encoded:
+def encode_entries(entries: list[StreamEntry]) -> Encoded:
     """Encode an array of entries, which is the same in both protocols.
 
     A reply of plain lists would take several times as long.
@@ -116,29 +116,29 @@ def encode_entries(entries: list[Entry]) -> Encoded:
     return Encoded(out.getvalue())
 
 
-def write_entry(out: BytesWriter, entry: Entry) -> None:
+def write_entry(out: BytesWriter, entry: StreamEntry) -> None:
     """Write an entry: an array of its ID, and of the array of its fields and values."""
-    text = format_halves(entry.time, entry.sequence)
-    out.write(_ID_HEADS[len(text)])
+    text = format_id_parts(entry.time, entry.sequence)
+    out.write(_ID_HEADERS[len(text)])
     out.write(text)
     words = entry.words
     count: i64 = len(words)
-    out.write(_LIST_HEADS[count] if count < 128 else b"\r\n*%d" % count)
+    out.write(_ARRAY_HEADERS[count] if count < 128 else b"\r\n*%d" % count)
     for word in words:
         size: i64 = len(word)
-        out.write(_WORD_HEADS[size] if size < 256 else b"\r\n$%d\r\n" % size)
+        out.write(_BULK_HEADERS[size] if size < 256 else b"\r\n$%d\r\n" % size)
         out.write(word)
     out.write(CRLF)
 
 
-class _Trimming:
+class _AddTrimOptions:
     """The options of XADD and XTRIM.
 
     at        the index of the argument after the options
     create    XADD may create the stream
     where     the index of the threshold, or 0 without trimming
     most      how many entries to keep; 0 with MINID
-    before    the ID before which entries are deleted; EVERY_ID with MAXLEN
+    before    the ID before which entries are deleted; BEYOND_MAX_ID with MAXLEN
     exact     not only whole blocks are deleted
     limit     how many entries may be deleted; 0: any number
     id        the new entry's ID, or CLOCK
@@ -149,61 +149,71 @@ class _Trimming:
     """
 
     __slots__ = (
-        *("at", "before", "create", "exact", "id", "limit", "most", "partial", "where"),
-        *("_references", "mark", "policy", "producer"),
+        *(
+            "id_index",
+            "min_id",
+            "create",
+            "exact",
+            "id",
+            "limit",
+            "max_length",
+            "auto_sequence",
+            "threshold_index",
+        ),
+        *("_references", "iid", "policy", "producer"),
     )
 
-    def __init__(self, ctx: Session, argv: list[bytes], adds: bool) -> None:
+    def __init__(self, ctx: Session, argv: list[bytes], is_xadd: bool) -> None:
         self.create = True
-        self.where = 0
-        self.most = 0
-        self.before = EVERY_ID
+        self.threshold_index = 0
+        self.max_length = 0
+        self.min_id = BEYOND_MAX_ID
         self.exact = True
         self.limit = -1
-        self.id = CLOCK
-        self.partial = False
+        self.id = AUTO_ID
+        self.auto_sequence = False
         self.policy = b""
         self.producer = b""
-        self.mark = b""
-        self._references: References | None = None
-        self.at = len(argv)
+        self.iid = b""
+        self._references: ReferencePolicy | None = None
+        self.id_index = len(argv)
         args = ArgumentCursor(argv, 2)
         while args.remaining():
             option = args.take_keyword()
             left = args.remaining()
             if option == b"maxlen" and left:
-                self.most = integer(self._take_threshold(args))
-                if self.most < 0:
+                self.max_length = integer(self._take_threshold(args))
+                if self.max_length < 0:
                     raise ReplyError(b"ERR The MAXLEN argument must be >= 0.")
             elif option == b"minid" and left:
-                self.before = stream_id(self._take_threshold(args))
+                self.min_id = stream_id(self._take_threshold(args))
             elif option == b"limit" and left:
                 self.limit = integer(args.take())
                 if self.limit < 0:
                     raise ReplyError(b"ERR The LIMIT argument must be >= 0.")
-            elif option == b"nomkstream" and adds:
+            elif option == b"nomkstream" and is_xadd:
                 self.create = False
             elif option in POLICIES and not self.policy:
                 self.policy = option
-            elif option == b"idmpauto" and left and adds:
+            elif option == b"idmpauto" and left and is_xadd:
                 self._set_producer(args.take(), b"IDMPAUTO")
-            elif option == b"idmp" and left >= 2 and adds:
+            elif option == b"idmp" and left >= 2 and is_xadd:
                 self._set_producer(args.take(), b"IDMP")
-                self.mark = args.take()
-                if not self.mark:
+                self.iid = args.take()
+                if not self.iid:
                     raise ReplyError(b"ERR syntax error, IDMP requires a non-empty idempotent ID")
-            elif adds:
-                self.at = args.position - 1
+            elif is_xadd:
+                self.id_index = args.position - 1
                 break
             else:
                 raise ReplyError(SYNTAX_ERROR)
-        if self.at < len(argv) and argv[self.at] != b"*":
-            self._parse_id(argv[self.at])
+        if self.id_index < len(argv) and argv[self.id_index] != b"*":
+            self._parse_id(argv[self.id_index])
             if self.producer and not ctx.must_obey:
                 raise ReplyError(
                     b"ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
                 )
-        self._check_limit(ctx, adds)
+        self._check_limit(ctx, is_xadd)
 
     def _set_producer(self, producer: bytes, option: bytes) -> None:
         if self.producer:
@@ -213,32 +223,32 @@ class _Trimming:
         self.producer = producer
 
     def _parse_id(self, argument: bytes) -> None:
-        if argument.endswith(b"-*") and len(argument) <= LONGEST:
-            time = parse_half(argument[:-2])
+        if argument.endswith(b"-*") and len(argument) <= MAX_ID_BYTES:
+            time = parse_id_part(argument[:-2])
             if time is None:
                 raise ReplyError(INVALID_ID)
             self.id = time << 64
-            self.partial = True
+            self.auto_sequence = True
         else:
             self.id = stream_id(argument)
 
     def _take_threshold(self, args: ArgumentCursor) -> bytes:
         """Take the threshold after MAXLEN or MINID, and the ``~`` or ``=`` before it."""
-        if self.where:
+        if self.threshold_index:
             raise ReplyError(
                 b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
             )
         if args.remaining() >= 2 and args.peek() in (b"~", b"="):
             self.exact = args.take() == b"="
-        self.where = args.position
+        self.threshold_index = args.position
         return args.take()
 
-    def _check_limit(self, ctx: Session, adds: bool) -> None:
-        if self.limit > 0 and not self.where:
+    def _check_limit(self, ctx: Session, is_xadd: bool) -> None:
+        if self.limit > 0 and not self.threshold_index:
             raise ReplyError(
                 b"ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
             )
-        if not adds and not self.where:
+        if not is_xadd and not self.threshold_index:
             raise ReplyError(b"ERR syntax error, XTRIM must be called with a trimming strategy")
         if ctx.must_obey:
             # The threshold is how far the master has come, with whatever limit.
@@ -252,45 +262,45 @@ class _Trimming:
             self.limit = 0
         else:
             entries = ctx.engine.keyspace.limits.stream_node_max_entries
-            self.limit = min(BLOCKS_TRIMMED * entries or LEAST_TRIMMED, MOST_TRIMMED)
+            self.limit = min(TRIM_LIMIT_BLOCKS * entries or FALLBACK_TRIM_LIMIT, MAX_TRIM_LIMIT)
 
     def trim(self, value: Stream) -> int:
         """Trim a stream and return how many entries were deleted."""
         if self.policy in (b"", KEEP_REFERENCES):
-            return value.trim(self.most, self.before, self.exact, self.limit)
-        self._references = References(value.groups, self.policy)
-        return value.trim_released(self.most, self.before, self.limit, self._references)
+            return value.trim(self.max_length, self.min_id, self.exact, self.limit)
+        self._references = ReferencePolicy(value.groups, self.policy)
+        return value.trim_with_policy(self.max_length, self.min_id, self.limit, self._references)
 
-    def settle(self, ctx: Session, name: bytes, value: Stream) -> list[bytes]:
+    def propagate_acks_and_rewrite(self, ctx: Session, name: bytes, value: Stream) -> list[bytes]:
         """Log what trimming has done to groups. Return options that delete the same entries.
 
         Older servers know them, too, unless entries were spared because groups reference them.
         """
         references = self._references
         if references is not None:
-            log_acknowledged(ctx, name, references)
-            if references.spared:
-                return [b"MINID", b"=", format_id(references.last + 1), b"ACKED"]
+            propagate_acks(ctx, name, references)
+            if references.has_skipped:
+                return [b"MINID", b"=", format_id(references.last_id + 1), b"ACKED"]
         return [b"MAXLEN", b"=", b"%d" % value.length]
 
-    def name_producer(self) -> list[bytes]:
+    def idmp_arguments(self) -> list[bytes]:
         """Return the option that names the producer and the idempotent ID, if there is one."""
-        return [b"IDMP", self.producer, self.mark] if self.producer else []
+        return [b"IDMP", self.producer, self.iid] if self.producer else []
 
     def make_exact(self, argv: list[bytes], value: Stream) -> list[bytes]:
         """Return a request that deletes the same entries, although it does not say "~"."""
         words = argv.copy()
-        words[self.where - 1] = b"="
-        if self.before == EVERY_ID:
-            words[self.where] = b"%d" % value.length
+        words[self.threshold_index - 1] = b"="
+        if self.min_id == BEYOND_MAX_ID:
+            words[self.threshold_index] = b"%d" % value.length
         else:
             # Deleted entries count, too.
-            first = value.blocks[0].first if value.blocks else GREATEST
-            words[self.where] = format_id(first)
+            first = value.blocks[0].first_id if value.blocks else MAX_ID
+            words[self.threshold_index] = format_id(first)
         return words
 
 
-def log_acknowledged(ctx: Session, name: bytes, references: References) -> None:
+def propagate_acks(ctx: Session, name: bytes, references: ReferencePolicy) -> None:
     """Log that entries are no longer pending because they were deleted."""
     for group, identifiers in references.acknowledged.items():
         ctx.propagate(b"XACK", name, group, *[format_id(each) for each in identifiers])
@@ -323,47 +333,47 @@ def log_acknowledged(ctx: Session, name: bytes, references: References) -> None:
     tips=["nondeterministic_output"],
 )
 def xadd(ctx: Session, argv: list[bytes]) -> Reply:
-    trimming: _Trimming | None = None
-    given = CLOCK
-    partial = False
+    options: _AddTrimOptions | None = None
+    given = AUTO_ID
+    auto_sequence = False
     at = 2
     if argv[2] != b"*":
-        trimming = _Trimming(ctx, argv, True)
-        given = trimming.id
-        partial = trimming.partial
-        at = trimming.at
+        options = _AddTrimOptions(ctx, argv, True)
+        given = options.id
+        auto_sequence = options.auto_sequence
+        at = options.id_index
     words = argv[at + 1 :]
     if not words or len(words) % 2:
         raise arity_error(b"xadd")
-    if given == 0 and not partial:
+    if given == 0 and not auto_sequence:
         raise ReplyError(b"ERR The ID specified in XADD must be greater than 0-0")
     db = ctx.db
     name = argv[1]
     value = db.find_for_write(name)
     if value is None:
-        if trimming is not None and not trimming.create:
+        if options is not None and not options.create:
             return None
         stream = Stream(db.keyspace.limits)
     elif isinstance(value, Stream):
         stream = value
     else:
         raise ReplyError(WRONG_TYPE)
-    if trimming is not None and trimming.producer:
-        known = _find_addition(ctx, stream, trimming, words)
+    if options is not None and options.producer:
+        known = _find_duplicate(ctx, stream, options, words)
         if known >= 0:
-            return _refuse_addition(ctx, argv, stream, at, known)
-    identifier = _choose_id(stream.last, given, partial, ctx.now)
+            return _reply_to_duplicate(ctx, argv, stream, at, known)
+    identifier = _choose_id(stream.last_id, given, auto_sequence, ctx.now)
     if not stream.add(identifier, words):
         raise ReplyError(b"ERR Elements are too large to be stored")
     text = format_id(identifier)
     trimmed = 0
     had_producers = stream.producers is not None
-    if trimming is not None:
-        if trimming.where:
-            trimmed = trimming.trim(stream)
-        if trimming.producer:
+    if options is not None:
+        if options.threshold_index:
+            trimmed = options.trim(stream)
+        if options.producer:
             now = 0 if ctx.must_obey else ctx.now
-            stream.remember(trimming.producer, trimming.mark, identifier, now)
+            stream.record_iid(options.producer, options.iid, identifier, now)
             db.reindex(name, stream)
     if value is None:
         db.put(name, stream)
@@ -376,27 +386,27 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
         db.notify(EVENT_STREAM, b"xtrim", name)
     if ctx.engine.command_log.readers:
         logged = argv
-        if trimming is not None and trimming.policy:
+        if options is not None and options.policy:
             # Older servers do not know the policies.
-            options = trimming.settle(ctx, name, stream) if trimmed else []
-            logged = [argv[0], name, *trimming.name_producer(), *options, text, *words]
+            trim_args = options.propagate_acks_and_rewrite(ctx, name, stream) if trimmed else []
+            logged = [argv[0], name, *options.idmp_arguments(), *trim_args, text, *words]
         else:
-            if trimming is not None and trimming.where and not trimming.exact:
-                logged = trimming.make_exact(argv, stream)
-            if given == CLOCK or partial:
+            if options is not None and options.threshold_index and not options.exact:
+                logged = options.make_exact(argv, stream)
+            if given == AUTO_ID or auto_sequence:
                 if logged is argv:
                     logged = argv.copy()
                 logged[at] = text
         if logged is not argv:
             ctx.propagate(*logged)
-        if trimming is not None and trimming.producer and not had_producers and not ctx.must_obey:
-            log_producer_limits(ctx, name, stream)
+        if options is not None and options.producer and not had_producers and not ctx.must_obey:
+            propagate_producer_limits(ctx, name, stream)
             if identifier in stream:  # a reader whose limits were others has just forgotten it
-                ctx.propagate(b"XIDMPRECORD", name, trimming.producer, trimming.mark, text)
+                ctx.propagate(b"XIDMPRECORD", name, options.producer, options.iid, text)
     return text
 
 
-def log_producer_limits(ctx: Session, name: bytes, value: Stream) -> None:
+def propagate_producer_limits(ctx: Session, name: bytes, value: Stream) -> None:
     """Log for how long, and of how many entries, a stream remembers idempotent IDs.
 
     A reader of the log would otherwise take the limits from its own directives.
@@ -404,29 +414,33 @@ def log_producer_limits(ctx: Session, name: bytes, value: Stream) -> None:
     producers = value.get_producers()
     ctx.propagate(
         *(b"XCFGSET", name, b"IDMP-DURATION", b"%d" % producers.duration),
-        *(b"IDMP-MAXSIZE", b"%d" % producers.most),
+        *(b"IDMP-MAXSIZE", b"%d" % producers.max_size),
     )
 
 
-def _find_addition(ctx: Session, stream: Stream, trimming: _Trimming, words: list[bytes]) -> int:
+def _find_duplicate(
+    ctx: Session, stream: Stream, options: _AddTrimOptions, words: list[bytes]
+) -> int:
     """Return the ID of the entry that the producer has already added, or -1."""
-    if not trimming.mark:
-        trimming.mark = derive_mark(words)
+    if not options.iid:
+        options.iid = derive_iid(words)
     producers = stream.get_producers()
     if not ctx.must_obey:
-        known = producers.find(trimming.producer, trimming.mark, ctx.now)
+        known = producers.find(options.producer, options.iid, ctx.now)
         return -1 if known is None else known
     # The master has decided, and its ID tells how, whatever this server remembers or has forgotten.
-    known = producers.find(trimming.producer, trimming.mark, 0)
-    if trimming.id == CLOCK:
-        return stream.last if known is None else known  # how Redis 8.8.0 logs a recognized entry
-    return trimming.id if trimming.id <= stream.last or trimming.id == known else -1
+    known = producers.find(options.producer, options.iid, 0)
+    if options.id == AUTO_ID:
+        return stream.last_id if known is None else known  # how Redis 8.8.0 logs a recognized entry
+    return options.id if options.id <= stream.last_id or options.id == known else -1
 
 
-def _refuse_addition(ctx: Session, argv: list[bytes], stream: Stream, at: int, known: int) -> bytes:
+def _reply_to_duplicate(
+    ctx: Session, argv: list[bytes], stream: Stream, at: int, known: int
+) -> bytes:
     """Reply to a producer that adds an entry again. The ID is the argument ``at``."""
     text = format_id(known)
-    stream.open_producers().duplicates += 1
+    stream.ensure_producers().duplicates += 1
     ctx.db.reindex(argv[1], stream)
     ctx.db.adjusted(argv[1], stream)
     logged = argv.copy()
@@ -435,20 +449,20 @@ def _refuse_addition(ctx: Session, argv: list[bytes], stream: Stream, at: int, k
     return text
 
 
-def _choose_id(last: int, given: int, partial: bool, now: int) -> int:
+def _choose_id(last: int, given: int, auto_sequence: bool, now: int) -> int:
     """Return the ID of a new entry, of which all or only the time may be given."""
-    if last == GREATEST:
+    if last == MAX_ID:
         raise ReplyError(
             b"ERR The stream has exhausted the last possible ID, unable to add more items"
         )
-    if given == CLOCK:
+    if given == AUTO_ID:
         identifier = now << 64
         return identifier if identifier > last else last + 1
     identifier = given
-    if partial:
+    if auto_sequence:
         if last >> 64 == given >> 64:
             # After the greatest sequence number, there is none left for this time.
-            identifier = last + 1 if last & HALF != HALF else last
+            identifier = last + 1 if last & MAX_UINT64 != MAX_UINT64 else last
         elif identifier == 0:
             identifier = 1
     if identifier <= last:
@@ -477,19 +491,19 @@ def _choose_id(last: int, given: int, partial: bool, now: int) -> int:
     tips=["nondeterministic_output"],
 )
 def xtrim(ctx: Session, argv: list[bytes]) -> Reply:
-    trimming = _Trimming(ctx, argv, False)
+    options = _AddTrimOptions(ctx, argv, False)
     db = ctx.db
     name = argv[1]
     value = find_typed_for_write(db, name, Stream)
     if value is None:
         return 0
-    deleted = trimming.trim(value)
+    deleted = options.trim(value)
     if deleted:
         db.changed(name, value, EVENT_STREAM, b"xtrim", deleted)
-        if trimming.policy:
-            ctx.propagate(argv[0], name, *trimming.settle(ctx, name, value))
-        elif not trimming.exact:
-            ctx.propagate(*trimming.make_exact(argv, value))
+        if options.policy:
+            ctx.propagate(argv[0], name, *options.propagate_acks_and_rewrite(ctx, name, value))
+        elif not options.exact:
+            ctx.propagate(*options.make_exact(argv, value))
     return deleted
 
 
@@ -555,12 +569,12 @@ def xsetid(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed_for_write(ctx.db, argv[1], Stream)
     if value is None:
         raise ReplyError(NO_SUCH_KEY)
-    if last < value.deleted:
+    if last < value.max_deleted_id:
         raise ReplyError(
             b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
         )
     if value.length:
-        if last < value.read_back(0, GREATEST, 1)[0].id:
+        if last < value.read_reverse(0, MAX_ID, 1)[0].id:
             raise ReplyError(
                 b"ERR The ID specified in XSETID is smaller than the target stream top item"
             )
@@ -569,11 +583,11 @@ def xsetid(ctx: Session, argv: list[bytes]) -> Reply:
                 b"ERR The entries_added specified in XSETID is smaller than the target stream "
                 b"length"
             )
-    value.set_last(last)
+    value.set_last_id(last)
     if added >= 0:
-        value.added = added
+        value.entries_added = added
     if deleted:
-        value.deleted = deleted
+        value.max_deleted_id = deleted
     ctx.db.adjusted(argv[1], value)
     ctx.db.notify(EVENT_STREAM, b"xsetid", argv[1])
     return OK
@@ -641,5 +655,5 @@ def _read_range(ctx: Session, argv: list[bytes], start: int, end: int, reverse: 
     if count == 0:
         return NULL_ARRAY
     if reverse:
-        return encode_entries(value.read_back(start, end, count))
+        return encode_entries(value.read_reverse(start, end, count))
     return encode_entries(value.read(start, end, count))

@@ -16,7 +16,7 @@ from sentrio.node.types.stream.value import Stream
 MAX_STREAMS_PER_TICK: Final = 64
 """The number of streams of each database that are examined at a time."""
 
-SLICE_NS: Final = 500_000
+TIME_BUDGET_NS: Final = 500_000
 
 
 class ProducerCleanup(Component):
@@ -33,7 +33,7 @@ class ProducerCleanup(Component):
                 continue
             for key in list(islice(index.keys, MAX_STREAMS_PER_TICK)):
                 index.clean_up(db, key)
-                if engine.clock.monotonic_ns() - now_ns > SLICE_NS:
+                if engine.clock.monotonic_ns() - now_ns > TIME_BUDGET_NS:
                     return
 
     def idle_time(self) -> float:

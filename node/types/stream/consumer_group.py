@@ -16,9 +16,9 @@ from mypy_extensions import mypyc_attr
 
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
-from sentrio.node.types.stream.entry_id import GREATEST
+from sentrio.node.types.stream.entry_id import MAX_ID
 
-PART: Final = 256
+MAX_CHUNK_ENTRIES: Final = 256
 """The most entries in a part of a ledger."""
 
 UNKNOWN: Final = -1
@@ -27,26 +27,26 @@ UNKNOWN: Final = -1
 PENDING_BYTES: Final = 64 + 48 + 2 * 18
 """The memory of a pending entry: the object, its ID, and its places in two ledgers."""
 
-LEDGER_BYTES: Final = 72 + 3 * 56 + 2 * 64
+PENDING_LIST_BYTES: Final = 72 + 3 * 56 + 2 * 64
 """The memory of a ledger with few entries: the object, and three lists, two with one part each."""
 
-CONSUMER_BYTES: Final = 64 + 100 + LEDGER_BYTES
+CONSUMER_BYTES: Final = 64 + 100 + PENDING_LIST_BYTES
 """The memory of a consumer without its name: the object, its place in a dict, its ledger."""
 
-GROUP_BYTES: Final = 64 + 100 + 64 + 48 + LEDGER_BYTES
+GROUP_BYTES: Final = 64 + 100 + 64 + 48 + PENDING_LIST_BYTES
 """The memory of a group without its name: the same, and a dict of consumers."""
 
 
-RANK_BYTES: Final = 64 + 9
+QUEUE_ITEM_BYTES: Final = 64 + 9
 """The memory of a place in a claim queue."""
 
 NEVER: Final = 1 << 64
 """A time after all others."""
 
 ID_BITS: Final = 128
-TURN_BITS: Final = 48
+ORDER_BITS: Final = 48
 
-SLACK: Final = 64
+MAX_STALE_ITEMS: Final = 64
 """A claim queue may have this many places of entries that are no longer pending."""
 
 
@@ -56,155 +56,155 @@ def measure_name(name: bytes) -> int:
 
 
 @mypyc_attr(acyclic=True)
-class Pending:
+class PendingEntry:
     """An entry that was delivered to a consumer and not acknowledged.
 
     `time` is that of the last delivery in Unix milliseconds, `count` the number of deliveries, and
     `owner` the name of the consumer. An entry that was given back has no owner, and the time 0.
-    `turn` orders entries that were delivered in the same millisecond.
+    `delivery_order` orders entries that were delivered in the same millisecond.
     """
 
-    __slots__ = ("count", "id", "owner", "time", "turn")
+    __slots__ = ("delivery_count", "id", "owner", "delivery_time", "delivery_order")
 
     def __init__(
-        self, identifier: int, owner: bytes | None, time: int, count: int, turn: int = 0
+        self, identifier: int, owner: bytes | None, time: int, count: int, delivery_order: int = 0
     ) -> None:
         self.id = identifier
         self.owner = owner
-        self.time = time
-        self.count = count
-        self.turn = turn
+        self.delivery_time = time
+        self.delivery_count = count
+        self.delivery_order = delivery_order
 
     def count_delivery(self) -> None:
         """Count one more delivery. XNACK FATAL sets the greatest number, which stays as it is."""
-        if self.count < MAX_INTEGER:
-            self.count += 1
+        if self.delivery_count < MAX_INTEGER:
+            self.delivery_count += 1
 
     @property
-    def rank(self) -> int:
+    def priority(self) -> int:
         """The place in a claim queue. It changes whenever the entry is delivered."""
-        level = 0 if self.owner is None else max(self.time, 0) + 1
-        return (level << TURN_BITS | self.turn) << ID_BITS | self.id
+        level = 0 if self.owner is None else max(self.delivery_time, 0) + 1
+        return (level << ORDER_BITS | self.delivery_order) << ID_BITS | self.id
 
 
-class Ledger:
+class PendingList:
     """Pending entries in the order of their IDs.
 
     They are divided into parts, so that an insertion in the middle moves few others.
     """
 
-    __slots__ = ("_keys", "_notes", "_starts", "count")
+    __slots__ = ("_ids", "_entries", "_starts", "count")
 
     def __init__(self) -> None:
         self.count = 0
         # For each part but the first, an ID between those of the part before it and its own.
         self._starts: list[int] = []
         # The parts, none of which is empty: IDs, and the pending entries with these IDs.
-        self._keys: list[list[int]] = []
-        self._notes: list[list[Pending]] = []
+        self._ids: list[list[int]] = []
+        self._entries: list[list[PendingEntry]] = []
 
     def __len__(self) -> int:
         return self.count
 
-    def __iter__(self) -> Iterator[Pending]:
-        for part in self._notes:
-            yield from part
+    def __iter__(self) -> Iterator[PendingEntry]:
+        for chunk in self._entries:
+            yield from chunk
 
-    def _find_part(self, identifier: int) -> int:
+    def _find_chunk(self, identifier: int) -> int:
         """Return the index of the part that an ID belongs to."""
         starts = self._starts
         if not starts or identifier >= starts[-1]:
             return len(starts)
         return bisect_right(starts, identifier)
 
-    def get(self, identifier: int) -> Pending | None:
+    def get(self, identifier: int) -> PendingEntry | None:
         """Return the pending entry with an ID, or None."""
-        if not self._keys or identifier > self._keys[-1][-1]:
+        if not self._ids or identifier > self._ids[-1][-1]:
             return None  # as for every new entry
-        at = self._find_part(identifier)
-        keys = self._keys[at]
-        place = bisect_left(keys, identifier)
-        if place < len(keys) and keys[place] == identifier:
-            return self._notes[at][place]
+        at = self._find_chunk(identifier)
+        ids = self._ids[at]
+        index = bisect_left(ids, identifier)
+        if index < len(ids) and ids[index] == identifier:
+            return self._entries[at][index]
         return None
 
-    def seek(self, identifier: int) -> Pending | None:
+    def seek(self, identifier: int) -> PendingEntry | None:
         """Return the first pending entry whose ID is not lower, or None."""
-        if not self._keys:
+        if not self._ids:
             return None
-        at = self._find_part(identifier)
-        place = bisect_left(self._keys[at], identifier)
-        if place == len(self._keys[at]):
+        at = self._find_chunk(identifier)
+        index = bisect_left(self._ids[at], identifier)
+        if index == len(self._ids[at]):
             at += 1
-            place = 0
-            if at == len(self._keys):
+            index = 0
+            if at == len(self._ids):
                 return None
-        return self._notes[at][place]
+        return self._entries[at][index]
 
     @property
-    def last(self) -> Pending:
+    def last(self) -> PendingEntry:
         """The pending entry with the greatest ID. There must be one."""
-        return self._notes[-1][-1]
+        return self._entries[-1][-1]
 
-    def add(self, note: Pending) -> None:
+    def add(self, pel_entry: PendingEntry) -> None:
         """Add a pending entry. There must be none with its ID."""
         self.count += 1
-        identifier = note.id
-        if not self._keys:
-            self._keys.append([identifier])
-            self._notes.append([note])
+        identifier = pel_entry.id
+        if not self._ids:
+            self._ids.append([identifier])
+            self._entries.append([pel_entry])
             return
-        at = self._find_part(identifier)
-        keys = self._keys[at]
-        notes = self._notes[at]
-        if keys[-1] < identifier:
+        at = self._find_chunk(identifier)
+        ids = self._ids[at]
+        entries = self._entries[at]
+        if ids[-1] < identifier:
             # This is usual: entries are delivered in order. Parts are filled completely then.
-            if len(keys) >= PART and at == len(self._keys) - 1:
+            if len(ids) >= MAX_CHUNK_ENTRIES and at == len(self._ids) - 1:
                 self._starts.append(identifier)
-                self._keys.append([identifier])
-                self._notes.append([note])
+                self._ids.append([identifier])
+                self._entries.append([pel_entry])
                 return
-            keys.append(identifier)
-            notes.append(note)
+            ids.append(identifier)
+            entries.append(pel_entry)
         else:
-            place = bisect_left(keys, identifier)
-            keys.insert(place, identifier)
-            notes.insert(place, note)
-        if len(keys) > PART:
-            half = len(keys) // 2
-            self._starts.insert(at, keys[half])
-            self._keys.insert(at + 1, keys[half:])
-            self._notes.insert(at + 1, notes[half:])
-            del keys[half:]
-            del notes[half:]
+            index = bisect_left(ids, identifier)
+            ids.insert(index, identifier)
+            entries.insert(index, pel_entry)
+        if len(ids) > MAX_CHUNK_ENTRIES:
+            half = len(ids) // 2
+            self._starts.insert(at, ids[half])
+            self._ids.insert(at + 1, ids[half:])
+            self._entries.insert(at + 1, entries[half:])
+            del ids[half:]
+            del entries[half:]
 
-    def remove(self, identifier: int) -> Pending | None:
+    def remove(self, identifier: int) -> PendingEntry | None:
         """Remove and return the pending entry with an ID, or return None."""
-        if not self._keys:
+        if not self._ids:
             return None
-        at = self._find_part(identifier)
-        keys = self._keys[at]
-        place = bisect_left(keys, identifier)
-        if place == len(keys) or keys[place] != identifier:
+        at = self._find_chunk(identifier)
+        ids = self._ids[at]
+        index = bisect_left(ids, identifier)
+        if index == len(ids) or ids[index] != identifier:
             return None
         self.count -= 1
-        note = self._notes[at][place]
-        if len(keys) == 1:
+        pel_entry = self._entries[at][index]
+        if len(ids) == 1:
             if self._starts:
                 del self._starts[max(at - 1, 0)]
-            del self._keys[at]
-            del self._notes[at]
+            del self._ids[at]
+            del self._entries[at]
         else:
-            del keys[place]
-            del self._notes[at][place]
-        return note
+            del ids[index]
+            del self._entries[at][index]
+        return pel_entry
 
     def drain(self, budget: int) -> int:
         """Remove up to about `budget` pending entries, and return how many were removed."""
         removed = 0
-        while self._keys and removed < budget:
-            removed += len(self._keys.pop())
-            self._notes.pop()
+        while self._ids and removed < budget:
+            removed += len(self._ids.pop())
+            self._entries.pop()
             if self._starts:
                 self._starts.pop()
         self.count -= removed
@@ -218,55 +218,56 @@ class ClaimQueue:
     others by the time of their last delivery. This is a heap of their ranks. An entry that changes
     gets another rank; the former one is skipped once it is the lowest.
 
-    `promised` is the time of the first entry when a blocked reader last looked, which comes back
-    once that entry is old enough. `hastened` is set when an earlier entry is added.
+    `awaited_time` is the time of the first entry when a blocked reader last looked, which comes
+    back
+    once that entry is old enough. `needs_wakeup` is set when an earlier entry is added.
     """
 
-    __slots__ = ("_pending", "_ranks", "accounted", "hastened", "promised")
+    __slots__ = ("_pending", "_heap", "accounted", "needs_wakeup", "awaited_time")
 
-    def __init__(self, pending: Ledger) -> None:
+    def __init__(self, pending: PendingList) -> None:
         self._pending = pending
-        self._ranks = [note.rank for note in pending]
-        heapify(self._ranks)
+        self._heap = [pel_entry.priority for pel_entry in pending]
+        heapify(self._heap)
         self.accounted = 0  # the memory that the stream counts for the queue
-        self.promised = 0
-        self.hastened = False
+        self.awaited_time = 0
+        self.needs_wakeup = False
 
     def __len__(self) -> int:
-        return len(self._ranks)
+        return len(self._heap)
 
-    def add(self, note: Pending) -> None:
+    def add(self, pel_entry: PendingEntry) -> None:
         """Add a pending entry, or move it to its new place."""
-        ranks = self._ranks
-        if len(ranks) > 2 * len(self._pending) + SLACK:
-            ranks = [other.rank for other in self._pending]
-            heapify(ranks)
-            self._ranks = ranks
+        heap = self._heap
+        if len(heap) > 2 * len(self._pending) + MAX_STALE_ITEMS:
+            heap = [other.priority for other in self._pending]
+            heapify(heap)
+            self._heap = heap
         else:
-            heappush(ranks, note.rank)
-        if note.time < self.promised:
-            self.hastened = True
+            heappush(heap, pel_entry.priority)
+        if pel_entry.delivery_time < self.awaited_time:
+            self.needs_wakeup = True
 
-    def first(self) -> Pending | None:
+    def peek(self) -> PendingEntry | None:
         """Return the entry that is claimed next, or None."""
-        ranks = self._ranks
-        while ranks:
-            rank = ranks[0]
-            note = self._pending.get(rank & GREATEST)
-            if note is not None and note.rank == rank:
-                return note
-            heappop(ranks)
+        heap = self._heap
+        while heap:
+            priority = heap[0]
+            pel_entry = self._pending.get(priority & MAX_ID)
+            if pel_entry is not None and pel_entry.priority == priority:
+                return pel_entry
+            heappop(heap)
         return None
 
-    def skip(self) -> None:
+    def pop(self) -> None:
         """Remove the first entry, which stays pending. There must be one."""
-        heappop(self._ranks)
+        heappop(self._heap)
 
     def drain(self, budget: int) -> int:
         """Remove up to `budget` places at the end, and return how many were removed."""
-        count = min(budget, len(self._ranks))
+        count = min(budget, len(self._heap))
         if count:
-            del self._ranks[-count:]
+            del self._heap[-count:]
         return count
 
 
@@ -277,131 +278,146 @@ class Consumer:
     in Unix milliseconds; `active` is UNKNOWN if it never did.
     """
 
-    __slots__ = ("active", "name", "pending", "seen")
+    __slots__ = ("active_time", "name", "pending", "seen_time")
 
     def __init__(self, name: bytes, seen: int) -> None:
         self.name = name
-        self.seen = seen
-        self.active = UNKNOWN
-        self.pending = Ledger()
+        self.seen_time = seen
+        self.active_time = UNKNOWN
+        self.pending = PendingList()
 
 
 class ConsumerGroup:
     """A group: its consumers share the entries of a stream.
 
-    `last` is the ID of the last entry that was delivered. `read` is the number of entries that the
+    `last_id` is the ID of the last entry that was delivered. `entries_read` is the number of
+    entries that the
     stream had received up to this one, or UNKNOWN. `free` is the number of pending entries without
     an owner. `queue` is None until XREADGROUP first claims entries.
     """
 
-    __slots__ = ("_turn", "consumers", "free", "last", "pending", "queue", "read")
+    __slots__ = (
+        "_delivery_order",
+        "consumers",
+        "nacked_count",
+        "last_id",
+        "pending",
+        "claim_queue",
+        "entries_read",
+    )
 
-    def __init__(self, last: int, read: int) -> None:
-        self.last = last
-        self.read = read
-        self.pending = Ledger()
+    def __init__(self, last_id: int, entries_read: int) -> None:
+        self.last_id = last_id
+        self.entries_read = entries_read
+        self.pending = PendingList()
         self.consumers: dict[bytes, Consumer] = {}
-        self.free = 0
-        self.queue: ClaimQueue | None = None
-        self._turn = 0  # that of the last delivery
+        self.nacked_count = 0
+        self.claim_queue: ClaimQueue | None = None
+        self._delivery_order = 0  # that of the last delivery
 
-    def deliver(self, identifier: int, consumer: Consumer, time: int, count: int) -> Pending:
+    def deliver(self, identifier: int, consumer: Consumer, time: int, count: int) -> PendingEntry:
         """Make an entry, which must not be pending, pending for a consumer."""
-        self._turn += 1
-        note = Pending(identifier, consumer.name, time, count, self._turn)
-        self.pending.add(note)
-        consumer.pending.add(note)
-        if self.queue is not None:
-            self.queue.add(note)
-        return note
+        self._delivery_order += 1
+        pel_entry = PendingEntry(identifier, consumer.name, time, count, self._delivery_order)
+        self.pending.add(pel_entry)
+        consumer.pending.add(pel_entry)
+        if self.claim_queue is not None:
+            self.claim_queue.add(pel_entry)
+        return pel_entry
 
     def acknowledge(self, identifier: int) -> bool:
         """Remove an entry from the pending ones. Return whether it was pending."""
-        note = self.pending.remove(identifier)
-        if note is None:
+        pel_entry = self.pending.remove(identifier)
+        if pel_entry is None:
             return False
-        if note.owner is None:
-            self.free -= 1
+        if pel_entry.owner is None:
+            self.nacked_count -= 1
         else:
-            self.consumers[note.owner].pending.remove(identifier)
+            self.consumers[pel_entry.owner].pending.remove(identifier)
         return True
 
-    def reassign(self, note: Pending, consumer: Consumer, time: int) -> None:
+    def reassign(self, pel_entry: PendingEntry, consumer: Consumer, time: int) -> None:
         """Deliver a pending entry to a consumer, which becomes its owner."""
-        if note.owner != consumer.name:
-            if note.owner is None:
-                self.free -= 1
+        if pel_entry.owner != consumer.name:
+            if pel_entry.owner is None:
+                self.nacked_count -= 1
             else:
-                self.consumers[note.owner].pending.remove(note.id)
-            note.owner = consumer.name
-            consumer.pending.add(note)
-        self.redeliver(note, time)
+                self.consumers[pel_entry.owner].pending.remove(pel_entry.id)
+            pel_entry.owner = consumer.name
+            consumer.pending.add(pel_entry)
+        self.redeliver(pel_entry, time)
 
-    def redeliver(self, note: Pending, time: int) -> None:
+    def redeliver(self, pel_entry: PendingEntry, time: int) -> None:
         """Deliver a pending entry to its owner again."""
-        note.time = time
-        self._turn += 1
-        note.turn = self._turn
-        if self.queue is not None:
-            self.queue.add(note)
+        pel_entry.delivery_time = time
+        self._delivery_order += 1
+        pel_entry.delivery_order = self._delivery_order
+        if self.claim_queue is not None:
+            self.claim_queue.add(pel_entry)
 
-    def release(self, identifier: int, count: int) -> Pending:
+    def nack(self, identifier: int, count: int) -> PendingEntry:
         """Take an entry from its owner, so that the next who claims entries gets it.
 
         If it is not pending, it becomes so, with this number of deliveries.
         """
-        note = self.pending.get(identifier)
-        if note is None:
-            note = Pending(identifier, None, 0, count)
-            self.pending.add(note)
-            self.free += 1
-        elif note.owner is not None:
-            self.consumers[note.owner].pending.remove(identifier)
-            note.owner = None
-            self.free += 1
-        self.redeliver(note, 0)
-        return note
+        pel_entry = self.pending.get(identifier)
+        if pel_entry is None:
+            pel_entry = PendingEntry(identifier, None, 0, count)
+            self.pending.add(pel_entry)
+            self.nacked_count += 1
+        elif pel_entry.owner is not None:
+            self.consumers[pel_entry.owner].pending.remove(identifier)
+            pel_entry.owner = None
+            self.nacked_count += 1
+        self.redeliver(pel_entry, 0)
+        return pel_entry
 
-    def list_free(self) -> list[Pending]:
+    def list_nacked(self) -> list[PendingEntry]:
         """Return the pending entries without an owner, in the order in which they are claimed."""
-        if not self.free:
+        if not self.nacked_count:
             return []
-        found = [note for note in self.pending if note.owner is None]
-        found.sort(key=_get_turn)
+        found = [pel_entry for pel_entry in self.pending if pel_entry.owner is None]
+        found.sort(key=_get_delivery_order)
         return found
 
-    def open_queue(self) -> ClaimQueue:
+    def ensure_claim_queue(self) -> ClaimQueue:
         """Return the order in which pending entries are claimed."""
-        if self.queue is None:
-            self.queue = ClaimQueue(self.pending)
-        return self.queue
+        if self.claim_queue is None:
+            self.claim_queue = ClaimQueue(self.pending)
+        return self.claim_queue
 
     def copy(self) -> ConsumerGroup:
         """Return an independent group with the same consumers and pending entries."""
-        other = ConsumerGroup(self.last, self.read)
+        other = ConsumerGroup(self.last_id, self.entries_read)
         for name, consumer in self.consumers.items():
-            fresh = Consumer(name, consumer.seen)
-            fresh.active = consumer.active
-            other.consumers[name] = fresh
-        for note in self.pending:
-            fellow = Pending(note.id, note.owner, note.time, note.count, note.turn)
-            other.pending.add(fellow)
-            if note.owner is not None:
-                other.consumers[note.owner].pending.add(fellow)
-        other.free = self.free
-        other._turn = self._turn
+            consumer_copy = Consumer(name, consumer.seen_time)
+            consumer_copy.active_time = consumer.active_time
+            other.consumers[name] = consumer_copy
+        for pel_entry in self.pending:
+            clone = PendingEntry(
+                pel_entry.id,
+                pel_entry.owner,
+                pel_entry.delivery_time,
+                pel_entry.delivery_count,
+                pel_entry.delivery_order,
+            )
+            other.pending.add(clone)
+            if pel_entry.owner is not None:
+                other.consumers[pel_entry.owner].pending.add(clone)
+        other.nacked_count = self.nacked_count
+        other._delivery_order = self._delivery_order
         return other
 
     @property
     def memory(self) -> int:
         """The memory of the group without its name, in bytes."""
         size = GROUP_BYTES + len(self.pending) * PENDING_BYTES
-        if self.queue is not None:
-            size += self.queue.accounted
+        if self.claim_queue is not None:
+            size += self.claim_queue.accounted
         for name in self.consumers:
             size += CONSUMER_BYTES + measure_name(name)
         return size
 
 
-def _get_turn(note: Pending) -> int:
-    return note.turn
+def _get_delivery_order(pel_entry: PendingEntry) -> int:
+    return pel_entry.delivery_order

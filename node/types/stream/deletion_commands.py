@@ -18,9 +18,9 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
 from sentrio.node.protocol.resp import Reply, ReplyError
-from sentrio.node.types.stream.commands import log_acknowledged, stream_id
+from sentrio.node.types.stream.commands import propagate_acks, stream_id
 from sentrio.node.types.stream.entry_id import format_id
-from sentrio.node.types.stream.references import KEEP_REFERENCES, POLICIES, References
+from sentrio.node.types.stream.references import KEEP_REFERENCES, POLICIES, ReferencePolicy
 from sentrio.node.types.stream.value import Stream
 
 GROUP: Final = Group("stream")
@@ -67,7 +67,7 @@ class _Deletion:
         self._ctx = ctx
         self._name = name
         self._value = value
-        self._references = References(value.groups, policy)
+        self._references = ReferencePolicy(value.groups, policy)
         self._deleted: list[bytes] = []
 
     def acknowledge(self, group: bytes, identifier: int) -> bool:
@@ -89,9 +89,9 @@ class _Deletion:
         name = self._name
         references = self._references
         self._ctx.propagate_nothing()
-        log_acknowledged(self._ctx, name, references)
+        propagate_acks(self._ctx, name, references)
         for identifiers in references.acknowledged.values():
-            self._value.settle_pending(-len(identifiers))
+            self._value.account_pending(-len(identifiers))
             db.adjusted(name, self._value, len(identifiers))
         if self._deleted:
             db.changed(name, self._value, EVENT_STREAM, b"xdel", len(self._deleted))

@@ -26,10 +26,10 @@ from sentrio.node.structures.listpack import (
     write_integer,
     write_text,
 )
-from sentrio.node.types.stream.entry_id import HALF
+from sentrio.node.types.stream.entry_id import MAX_UINT64
 
 DELETED: Final = 1
-SAME: Final = 2
+SAME_FIELDS: Final = 2
 
 FRAME_BYTES: Final = 7
 """The bytes of a listpack's head and end mark."""
@@ -37,18 +37,18 @@ FRAME_BYTES: Final = 7
 BLOCK_BYTES: Final = 112 + 8
 """The memory of a block without its data: the object, and the stream's reference."""
 
-LONG: Final = 16384
+LAZY_APPEND_BYTES: Final = 16384
 """New entries are appended to blocks of more bytes only when they are needed. Otherwise each would
 copy the whole block. By default, blocks are smaller."""
 
 UNKNOWN_COUNT: Final = 65535
 """The number of items that a listpack states if it has at least this many."""
 
-_SMALL: Final = (1 << 62) - 1
+_MAX_SMALL_INT: Final = (1 << 62) - 1
 
 
 @mypyc_attr(acyclic=True)
-class Entry:
+class StreamEntry:
     """An entry that was read from a stream. `words` alternates fields and values."""
 
     __slots__ = ("sequence", "time", "words")
@@ -66,10 +66,10 @@ class Entry:
 
 def _to_signed(difference: int) -> i64:
     """Return the difference of two unsigned 64-bit numbers as it is stored, with overflow."""
-    if -_SMALL <= difference <= _SMALL:
+    if -_MAX_SMALL_INT <= difference <= _MAX_SMALL_INT:
         return difference
-    difference &= HALF
-    return difference - (HALF + 1) if difference > HALF >> 1 else difference
+    difference &= MAX_UINT64
+    return difference - (MAX_UINT64 + 1) if difference > MAX_UINT64 >> 1 else difference
 
 
 def _add(base: int, difference: i64) -> int:
@@ -77,7 +77,7 @@ def _add(base: int, difference: i64) -> int:
     # The sum of an `int` and an `i64` would be an `i64`, which may be too small.
     unbounded: int = difference
     number = base + unbounded
-    return number if 0 <= number <= _SMALL else number & HALF
+    return number if 0 <= number <= _MAX_SMALL_INT else number & MAX_UINT64
 
 
 def measure_number(number: i64) -> i64:
@@ -91,12 +91,12 @@ def measure_number(number: i64) -> i64:
     return 5 if number < 8388608 else 6
 
 
-NOTHING: list[bytes] = []
+_NO_ENTRIES: list[bytes] = []
 """Shared by all blocks without new entries. It stays empty."""
 
 
 @mypyc_attr(acyclic=True)
-class Block:
+class EntryBlock:
     """Up to a few thousand bytes of consecutive entries.
 
     `data` are the listpack's entries, except for the two counts, which are `live` and `dead`.
@@ -106,39 +106,39 @@ class Block:
 
     __slots__ = (
         *("dead", "items", "live"),
-        *("_data", "_fresh", "_last_sequence", "_last_time", "_length", "_sequence", "_time"),
+        *("_data", "_buffered", "_last_sequence", "_last_time", "_length", "_sequence", "_time"),
     )
 
     def __init__(
         self, first: int, last: int, live: int, dead: int, items: int, data: bytes
     ) -> None:
         self._time = first >> 64
-        self._sequence = first & HALF
+        self._sequence = first & MAX_UINT64
         self._last_time = last >> 64
-        self._last_sequence = last & HALF
+        self._last_sequence = last & MAX_UINT64
         self.live = live
         self.dead = dead
         self.items = items
         self._data = data
-        self._fresh = NOTHING  # entries that follow `_data`
+        self._buffered = _NO_ENTRIES  # entries that follow `_data`
         self._length = len(data)  # with them
 
     @property
-    def first(self) -> int:
+    def first_id(self) -> int:
         """The ID of the first entry."""
         return self._time << 64 | self._sequence
 
     @property
-    def last(self) -> int:
+    def last_id(self) -> int:
         """The ID of the last entry."""
         return self._last_time << 64 | self._last_sequence
 
     @property
     def data(self) -> bytes:
         """The entries of the listpack, except for the two counts."""
-        if self._fresh:
-            self._data = b"".join([self._data, *self._fresh])
-            self._fresh = NOTHING
+        if self._buffered:
+            self._data = b"".join([self._data, *self._buffered])
+            self._buffered = _NO_ENTRIES
         return self._data
 
     @property
@@ -151,14 +151,14 @@ class Block:
         """The memory of the block, in bytes."""
         return BLOCK_BYTES + ((self._length + OBJECT_BYTES) & ALIGNED)
 
-    def end_at(self, last: int) -> None:
+    def set_last_id(self, last: int) -> None:
         """Set the ID of the last entry."""
         self._last_time = last >> 64
-        self._last_sequence = last & HALF
+        self._last_sequence = last & MAX_UINT64
 
-    def copy(self) -> Block:
+    def copy(self) -> EntryBlock:
         """Return an independent block with the same entries."""
-        return Block(self.first, self.last, self.live, self.dead, self.items, self.data)
+        return EntryBlock(self.first_id, self.last_id, self.live, self.dead, self.items, self.data)
 
     def pack(self) -> bytes:
         """Return the block as a listpack."""
@@ -177,16 +177,18 @@ class Block:
 
     # Adding.
 
-    def append(self, time: int, sequence: int, words: list[bytes], same: bool) -> None:
-        """Add an entry with a greater ID. `same` tells that its fields are those of the first."""
+    def append(self, time: int, sequence: int, words: list[bytes], same_fields: bool) -> None:
+        """Add an entry with a greater ID. `same_fields` tells that its fields are those of the
+        first.
+        """
         out = BytesWriter()
         count: i64 = len(words)
-        write_integer(out, SAME if same else 0)
+        write_integer(out, SAME_FIELDS if same_fields else 0)
         write_integer(out, _to_signed(time - self._time))
         write_integer(out, _to_signed(sequence - self._sequence))
         at: i64 = 0
         items: i64 = count // 2 + 3
-        if same:
+        if same_fields:
             while at < count:
                 write_text(out, words[at + 1])
                 at += 2
@@ -199,12 +201,12 @@ class Block:
         write_integer(out, items)
         entry = out.getvalue()
         self._length += len(entry)
-        if self._length < LONG:
+        if self._length < LAZY_APPEND_BYTES:
             self._data += entry
-        elif self._fresh:
-            self._fresh.append(entry)
+        elif self._buffered:
+            self._buffered.append(entry)
         else:
-            self._fresh = [entry]
+            self._buffered = [entry]
         self.items += items + 1
         self._last_time = time
         self._last_sequence = sequence
@@ -224,7 +226,7 @@ class Block:
             count -= 1
         return found
 
-    def _begin(self) -> i64:
+    def _first_offset(self) -> i64:
         """Return the position of the first entry."""
         data = self.data
         count: i64 = read_integer(data, 0) + 2
@@ -234,20 +236,20 @@ class Block:
             count -= 1
         return at
 
-    def _advance(self, at: i64, fields: i64) -> i64:
+    def _next_offset(self, at: i64, fields: i64) -> i64:
         """Return the position of the next entry. The first one has this number of fields."""
         data = self.data
         count: i64 = fields + 1
         flags: i64 = data[at]
         at = find_end(data, find_end(data, at + 2))
-        if not flags & SAME:
+        if not flags & SAME_FIELDS:
             count = read_integer(data, at) * 2 + 2
         while count > 0:
             at = find_end(data, at)
             count -= 1
         return at
 
-    def _retreat(self, at: i64) -> i64:
+    def _previous_offset(self, at: i64) -> i64:
         """Return the position of the previous entry."""
         data = self.data
         at = find_start(data, at)
@@ -257,7 +259,7 @@ class Block:
             count -= 1
         return at
 
-    def _identify(self, at: i64) -> int:
+    def _id_at(self, at: i64) -> int:
         """Return the ID of an entry."""
         data = self.data
         time = _add(self._time, read_integer(data, at + 2))
@@ -286,7 +288,7 @@ class Block:
         The search begins at the end that is probably nearer. Most readers want recent entries.
         """
         if self.begins_after(time, sequence):
-            return self._begin()
+            return self._first_offset()
         end: i64 = len(self.data)
         if self._ends_before(time, sequence):
             return end
@@ -295,14 +297,14 @@ class Block:
         else:
             from_start = time - self._time < self._last_time - time
         if from_start:
-            at: i64 = self._begin()
+            at: i64 = self._first_offset()
             while at < end and self._is_before(at, time, sequence):
-                at = self._advance(at, fields)
+                at = self._next_offset(at, fields)
             return at
-        start: i64 = self._begin()
+        start: i64 = self._first_offset()
         at = end
         while at > start:
-            before: i64 = self._retreat(at)
+            before: i64 = self._previous_offset(at)
             if self._is_before(before, time, sequence):
                 break
             at = before
@@ -311,45 +313,45 @@ class Block:
     def find(self, identifier: int) -> int:
         """Return the position of a live entry, or -1."""
         fields: i64 = read_integer(self.data, 0)
-        at: i64 = self._seek(identifier >> 64, identifier & HALF, fields)
-        if at < len(self.data) and self._identify(at) == identifier:
+        at: i64 = self._seek(identifier >> 64, identifier & MAX_UINT64, fields)
+        if at < len(self.data) and self._id_at(at) == identifier:
             return -1 if self.data[at] & DELETED else at
         return -1
 
     # Reading.
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[StreamEntry]:
         """Return the live entries."""
-        found: list[Entry] = []
-        self.read(self.first, self.last, self.live, found)
+        found: list[StreamEntry] = []
+        self.read(self.first_id, self.last_id, self.live, found)
         return found
 
-    def read(self, low: int, high: int, limit: int, found: list[Entry]) -> None:
+    def read(self, low: int, high: int, limit: int, found: list[StreamEntry]) -> None:
         """Append the live entries from `low` to `high` to `found`, until it has `limit` entries."""
         data = self.data
         fields = self.fields()
         count: i64 = len(fields)
-        at: i64 = self._seek(low >> 64, low & HALF, count)
+        at: i64 = self._seek(low >> 64, low & MAX_UINT64, count)
         end: i64 = len(data)
-        if high < self.last:
+        if high < self.last_id:
             high += 1
-            end = self._seek(high >> 64, high & HALF, count)
+            end = self._seek(high >> 64, high & MAX_UINT64, count)
         left: i64 = limit - len(found)
         time = self._time
         sequence = self._sequence
         while at < end and left > 0:
             if data[at] & DELETED:
-                at = self._advance(at, count)
+                at = self._next_offset(at, count)
                 continue
             # Like `_get`, but the next position is known afterwards.
-            same = data[at] & SAME != 0
+            same_fields = data[at] & SAME_FIELDS != 0
             at += 2
             own_time = _add(time, read_integer(data, at))
             at = find_end(data, at)
             own_sequence = _add(sequence, read_integer(data, at))
             at = find_end(data, at)
             words: list[bytes] = []
-            if same:
+            if same_fields:
                 for field in fields:
                     words.append(field)
                     words.append(read_text(data, at))
@@ -362,31 +364,31 @@ class Block:
                     at = find_end(data, at)
                     more -= 1
             at = find_end(data, at)
-            found.append(Entry(own_time, own_sequence, words))
+            found.append(StreamEntry(own_time, own_sequence, words))
             left -= 1
 
-    def read_back(self, low: int, high: int, limit: int, found: list[Entry]) -> None:
+    def read_reverse(self, low: int, high: int, limit: int, found: list[StreamEntry]) -> None:
         """Do the same in descending order."""
         fields = self.fields()
         count: i64 = len(fields)
         at: i64 = len(self.data)
-        if high < self.last:
+        if high < self.last_id:
             high += 1
-            at = self._seek(high >> 64, high & HALF, count)
-        start: i64 = self._seek(low >> 64, low & HALF, count)
+            at = self._seek(high >> 64, high & MAX_UINT64, count)
+        start: i64 = self._seek(low >> 64, low & MAX_UINT64, count)
         while at > start and len(found) < limit:
-            at = self._retreat(at)
+            at = self._previous_offset(at)
             if not self.data[at] & DELETED:
                 found.append(self._get(at, fields))
 
-    def _get(self, at: i64, fields: list[bytes]) -> Entry:
+    def _get(self, at: i64, fields: list[bytes]) -> StreamEntry:
         """Return the entry at a position."""
         data = self.data
-        identifier = self._identify(at)
-        same = data[at] & SAME != 0
+        identifier = self._id_at(at)
+        same_fields = data[at] & SAME_FIELDS != 0
         at = find_end(data, find_end(data, at + 2))
         words: list[bytes] = []
-        if same:
+        if same_fields:
             for field in fields:
                 words.append(field)
                 words.append(read_text(data, at))
@@ -397,7 +399,7 @@ class Block:
                 at = find_end(data, at)
                 words.append(read_text(data, at))
                 count -= 1
-        return Entry(identifier >> 64, identifier & HALF, words)
+        return StreamEntry(identifier >> 64, identifier & MAX_UINT64, words)
 
     # Deleting.
 
@@ -408,18 +410,18 @@ class Block:
         self.live -= 1
         self.dead += 1
 
-    def delete_first(self, most: int, before: int) -> int:
-        """Delete up to `most` live entries whose ID is lower than `before`. Return their number."""
+    def delete_first(self, limit: int, before: int) -> int:
+        """Delete up to `limit` live entries with IDs below `before`. Return their number."""
         data = self.data
         fields: i64 = read_integer(data, 0)
         out = BytesWriter()
-        at: i64 = self._begin()
+        at: i64 = self._first_offset()
         out.write(data[:at])
         deleted = 0
         time = before >> 64
-        sequence = before & HALF
-        while deleted < most and at < len(data) and self._is_before(at, time, sequence):
-            end: i64 = self._advance(at, fields)
+        sequence = before & MAX_UINT64
+        while deleted < limit and at < len(data) and self._is_before(at, time, sequence):
+            end: i64 = self._next_offset(at, fields)
             if not data[at] & DELETED:
                 deleted += 1
             out.append(u8(data[at] | DELETED))
@@ -431,28 +433,28 @@ class Block:
         self.dead += deleted
         return deleted
 
-    def cut_after(self, last: int) -> None:
+    def truncate_after(self, last: int) -> None:
         """Remove the entries after an ID. They must be deleted ones, and another must remain."""
         data = self.data
         end: i64 = len(data)
-        while self.last > last:
+        while self.last_id > last:
             self.items -= read_integer(data, find_start(data, end)) + 1
             self.dead -= 1
-            end = self._retreat(end)
-            self.end_at(self._identify(self._retreat(end)))
+            end = self._previous_offset(end)
+            self.set_last_id(self._id_at(self._previous_offset(end)))
         self._data = data[:end]
         self._length = end
 
-    def identify_live(self) -> list[int]:
+    def live_ids(self) -> list[int]:
         """Return the IDs of the live entries."""
         data = self.data
         fields: i64 = read_integer(data, 0)
-        at: i64 = self._begin()
+        at: i64 = self._first_offset()
         found: list[int] = []
         while at < len(data):
             if not data[at] & DELETED:
-                found.append(self._identify(at))
-            at = self._advance(at, fields)
+                found.append(self._id_at(at))
+            at = self._next_offset(at, fields)
         return found
 
     def delete_all(self, identifiers: list[int]) -> None:
@@ -460,14 +462,14 @@ class Block:
         data = self.data
         fields: i64 = read_integer(data, 0)
         out = BytesWriter()
-        at: i64 = self._begin()
+        at: i64 = self._first_offset()
         out.write(data[:at])
         count: i64 = len(identifiers)
         done: i64 = 0
         while done < count:
-            end: i64 = self._advance(at, fields)
+            end: i64 = self._next_offset(at, fields)
             flags: i64 = data[at]
-            if self._identify(at) == identifiers[done]:
+            if self._id_at(at) == identifiers[done]:
                 flags |= DELETED
                 done += 1
             out.append(u8(flags))
@@ -479,7 +481,7 @@ class Block:
         self.dead += len(identifiers)
 
 
-def begin_block(time: int, sequence: int, words: list[bytes], fields: list[bytes]) -> Block:
+def create_block(time: int, sequence: int, words: list[bytes], fields: list[bytes]) -> EntryBlock:
     """Return a block with its first entry."""
     out = BytesWriter()
     write_integer(out, len(fields))
@@ -487,12 +489,12 @@ def begin_block(time: int, sequence: int, words: list[bytes], fields: list[bytes
         write_text(out, field)
     write_integer(out, 0)
     identifier = time << 64 | sequence
-    block = Block(identifier, identifier, 0, 0, len(fields) + 2, out.getvalue())
+    block = EntryBlock(identifier, identifier, 0, 0, len(fields) + 2, out.getvalue())
     block.append(time, sequence, words, True)
     return block
 
 
-def read_block(first: int, packed: bytes, items: int) -> Block:
+def read_block(first: int, packed: bytes, items: int) -> EntryBlock:
     """Return the block in a listpack whose entries have been checked. `items` is their number.
 
     Raises ValueError unless they describe a block (``streamValidateListpackIntegrity``).
@@ -510,12 +512,12 @@ def read_block(first: int, packed: bytes, items: int) -> Block:
     fields = counts[2]
     if items < 4 or not 0 < fields <= items - 4:
         raise ValueError("Stream node with a wrong number of fields")
-    block = Block(first, first, counts[0], counts[1], items - 2, packed[start:end])
+    block = EntryBlock(first, first, counts[0], counts[1], items - 2, packed[start:end])
     _check(block, fields)
     return block
 
 
-def _check(block: Block, fields: i64) -> None:
+def _check(block: EntryBlock, fields: i64) -> None:
     """Check the entries of a block, and find the last one. Raises ValueError."""
     data = block.data
     end: i64 = len(data)
@@ -531,16 +533,16 @@ def _check(block: Block, fields: i64) -> None:
     dead = 0
     previous = -1
     while at < end:
-        if data[at] > DELETED | SAME or left < 5:
+        if data[at] > DELETED | SAME_FIELDS or left < 5:
             raise ValueError("Stream entry with unknown flags")
         flags: i64 = data[at]
-        identifier = block._identify(at)
-        if identifier <= previous or identifier < block.first:
+        identifier = block._id_at(at)
+        if identifier <= previous or identifier < block.first_id:
             raise ValueError("Stream entries are not in ascending order")
         previous = identifier
         at = find_end(data, find_end(data, at + 2))
         count: i64 = fields
-        if not flags & SAME:
+        if not flags & SAME_FIELDS:
             count = read_integer(data, at)
             # The double of a huge number could overflow.
             count = count * 2 + 1 if 0 < count < left else left
@@ -558,4 +560,4 @@ def _check(block: Block, fields: i64) -> None:
             live += 1
     if left or live != block.live or dead != block.dead or previous < 0:
         raise ValueError("Stream node with a wrong number of entries")
-    block.end_at(previous)
+    block.set_last_id(previous)

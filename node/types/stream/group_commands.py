@@ -25,30 +25,30 @@ from sentrio.node.protocol.resp import NULL_ARRAY, OK, Reply, ReplyError
 from sentrio.node.structures.collection import Value
 from sentrio.node.types.stream.commands import encode_entries, range_end, range_start, stream_id
 from sentrio.node.types.stream.consumer_group import UNKNOWN, ConsumerGroup
-from sentrio.node.types.stream.entry_block import Entry
-from sentrio.node.types.stream.entry_id import GREATEST, format_id, parse_id
+from sentrio.node.types.stream.entry_block import StreamEntry
+from sentrio.node.types.stream.entry_id import MAX_ID, format_id, parse_id
 from sentrio.node.types.stream.read_commands import (
-    log_claim,
-    log_position,
-    meet_consumer,
     notify_claimers,
+    propagate_claim,
+    propagate_group_position,
+    touch_consumer,
 )
 from sentrio.node.types.stream.value import Stream
 
 GROUP: Final = Group("stream")
 
-KEY_NEEDED: Final = (
+KEY_REQUIRED: Final = (
     b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to "
     b"use the MKSTREAM option to create an empty stream automatically."
 )
 
 # XAUTOCLAIM looks at this many times as many pending entries as it may return.
-ATTEMPTS: Final = 10
-CLAIMED: Final = 100  # XAUTOCLAIM's default
+AUTOCLAIM_ATTEMPTS_FACTOR: Final = 10
+DEFAULT_AUTOCLAIM_COUNT: Final = 100  # XAUTOCLAIM's default
 # Greater counts would overflow in Redis.
-MOST_CLAIMED: Final = MAX_INTEGER // 16
+MAX_AUTOCLAIM_COUNT: Final = MAX_INTEGER // 16
 
-NUMBER_OF_IDS: Final = b"ERR numids must be a positive integer"
+BAD_NUMIDS: Final = b"ERR numids must be a positive integer"
 
 
 def find_group(ctx: Session, name: bytes, group: bytes) -> tuple[Stream, ConsumerGroup]:
@@ -79,7 +79,7 @@ GROUP.container(
 def _find_stream(ctx: Session, argv: list[bytes]) -> Stream:
     value = find_typed_for_write(ctx.db, argv[2], Stream)
     if value is None:
-        raise ReplyError(KEY_NEEDED)
+        raise ReplyError(KEY_REQUIRED)
     return value
 
 
@@ -93,14 +93,14 @@ def _find_group(argv: list[bytes], value: Stream) -> ConsumerGroup:
     return group
 
 
-def _parse_options(argv: list[bytes], creates: bool) -> tuple[bool, int]:
+def _parse_options(argv: list[bytes], allow_mkstream: bool) -> tuple[bool, int]:
     """Return whether MKSTREAM is given, and the argument of ENTRIESREAD."""
     create = False
     read = UNKNOWN
     args = ArgumentCursor(argv, 5)
     while args.remaining():
         option = args.take_keyword()
-        if option == b"mkstream" and creates:
+        if option == b"mkstream" and allow_mkstream:
             create = True
         elif option == b"entriesread" and args.remaining():
             read = integer(args.take())
@@ -130,41 +130,41 @@ def xgroup_create(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[2]
     value = find_typed_for_write(db, name, Stream)
     if value is None and not create:
-        raise ReplyError(KEY_NEEDED)
+        raise ReplyError(KEY_REQUIRED)
     if len(argv) > 8:
         raise subcommand_error(argv)
     if argv[4] != b"$":
         last = stream_id(argv[4])
     else:
-        last = 0 if value is None else value.last
+        last = 0 if value is None else value.last_id
     if value is None:
         value = Stream(db.keyspace.limits)
         db.put(name, value)
         db.changed(name, value, 0, b"", 0)
     if not value.create_group(argv[3], last, read):
         raise ReplyError(b"BUSYGROUP Consumer Group name already exists")
-    _limit_read(ctx, argv, value)
+    _clamp_entries_read(ctx, argv, value)
     db.adjusted(name, value)
     db.notify(EVENT_STREAM, b"xgroup-create", name)
     return OK
 
 
-def _limit_read(ctx: Session, argv: list[bytes], value: Stream) -> None:
+def _clamp_entries_read(ctx: Session, argv: list[bytes], value: Stream) -> None:
     """Lower a group's ENTRIESREAD to the number of entries ever added, lest its lag be negative."""
     group = value.groups[argv[3]]
-    if group.read > value.added and not ctx.must_obey:
-        group.read = value.added
+    if group.entries_read > value.entries_added and not ctx.must_obey:
+        group.entries_read = value.entries_added
         ctx.propagate(*argv)
-        log_position(ctx, argv[2], argv[3], group)  # older servers do not lower it
+        propagate_group_position(ctx, argv[2], argv[3], group)  # older servers do not lower it
 
 
-def _find_position(argument: bytes, value: Stream) -> int:
+def _parse_setid(argument: bytes, value: Stream) -> int:
     """Return the ID that XGROUP SETID sets. Unlike XGROUP CREATE, it also takes "-" and "+"."""
     if argument == b"$":
-        return value.last
+        return value.last_id
     if argument == b"-":
         return 0
-    return GREATEST if argument == b"+" else stream_id(argument)
+    return MAX_ID if argument == b"+" else stream_id(argument)
 
 
 @GROUP.command(
@@ -184,9 +184,9 @@ def xgroup_setid(ctx: Session, argv: list[bytes]) -> Reply:
     group = _find_group(argv, value)
     if len(argv) not in (5, 7):
         raise subcommand_error(argv)
-    group.last = _find_position(argv[4], value)
-    group.read = read
-    _limit_read(ctx, argv, value)
+    group.last_id = _parse_setid(argv[4], value)
+    group.entries_read = read
+    _clamp_entries_read(ctx, argv, value)
     ctx.db.adjusted(argv[2], value)
     ctx.db.notify(EVENT_STREAM, b"xgroup-setid", argv[2])
     return OK
@@ -228,7 +228,7 @@ def xgroup_createconsumer(ctx: Session, argv: list[bytes]) -> Reply:
     group = _find_group(argv, value)
     if argv[4] in group.consumers:
         return 0
-    meet_consumer(ctx, argv[2], value, group, argv[4])
+    touch_consumer(ctx, argv[2], value, group, argv[4])
     return 1
 
 
@@ -305,12 +305,12 @@ def xack(ctx: Session, argv: list[bytes]) -> Reply:
         if group.acknowledge(identifier):
             acknowledged += 1
     if acknowledged:
-        value.settle_pending(-acknowledged)
+        value.account_pending(-acknowledged)
         ctx.db.adjusted(argv[1], value, acknowledged)
     return acknowledged
 
 
-class _Release:
+class _NackOptions:
     """The options of XNACK.
 
     ids     the entries to give back
@@ -332,7 +332,7 @@ class _Release:
         while args.remaining():
             option = args.take_keyword()
             if option == b"ids" and args.remaining():
-                number = bounded_integer(args.take(), 1, INT_MAX, NUMBER_OF_IDS)
+                number = bounded_integer(args.take(), 1, INT_MAX, BAD_NUMIDS)
                 words = args.take_many(number, b"ERR number of IDs doesn't match numids")
             elif option == b"retrycount" and args.remaining():
                 self.count = integer(args.take())
@@ -376,15 +376,17 @@ class _Release:
 def xnack(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     value, group = check_group(ctx.db.find_for_write(name), name, argv[2])
-    order = _Release(argv)
+    options = _NackOptions(argv)
     released = 0
-    for identifier in order.ids:
-        note = group.pending.get(identifier)
-        if note is not None:
-            group.release(identifier, 0).count = order.count_deliveries(note.count)
-        elif order.force and identifier in value:
-            group.release(identifier, order.count_deliveries(0))
-            value.settle_pending(1)
+    for identifier in options.ids:
+        pel_entry = group.pending.get(identifier)
+        if pel_entry is not None:
+            group.nack(identifier, 0).delivery_count = options.count_deliveries(
+                pel_entry.delivery_count
+            )
+        elif options.force and identifier in value:
+            group.nack(identifier, options.count_deliveries(0))
+            value.account_pending(1)
         else:
             continue
         released += 1
@@ -412,7 +414,7 @@ def xnack(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def xpending(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) == 3:
-        return _sum_up(find_group(ctx, argv[1], argv[2])[1])
+        return _summarize_pending(find_group(ctx, argv[1], argv[2])[1])
     if not 6 <= len(argv) <= 9:
         raise ReplyError(SYNTAX_ERROR)
     args = ArgumentCursor(argv, 3)
@@ -430,17 +432,24 @@ def xpending(ctx: Session, argv: list[bytes]) -> Reply:
         pending = consumer.pending
     found: list[Reply] = []
     now = ctx.now
-    note = pending.seek(start)
-    while note is not None and note.id <= end and len(found) < count:
-        if note.owner is None:
-            found.append([format_id(note.id), b"", -1, note.count])
-        elif now - note.time >= idle:
-            found.append([format_id(note.id), note.owner, max(now - note.time, 0), note.count])
-        note = pending.seek(note.id + 1)
+    pel_entry = pending.seek(start)
+    while pel_entry is not None and pel_entry.id <= end and len(found) < count:
+        if pel_entry.owner is None:
+            found.append([format_id(pel_entry.id), b"", -1, pel_entry.delivery_count])
+        elif now - pel_entry.delivery_time >= idle:
+            found.append(
+                [
+                    format_id(pel_entry.id),
+                    pel_entry.owner,
+                    max(now - pel_entry.delivery_time, 0),
+                    pel_entry.delivery_count,
+                ]
+            )
+        pel_entry = pending.seek(pel_entry.id + 1)
     return found
 
 
-def _sum_up(group: ConsumerGroup) -> Reply:
+def _summarize_pending(group: ConsumerGroup) -> Reply:
     """Return the number of pending entries, the first and the last, and the owners' numbers."""
     pending = group.pending
     first = pending.seek(0)
@@ -454,7 +463,7 @@ def _sum_up(group: ConsumerGroup) -> Reply:
     return [len(pending), format_id(first.id), format_id(pending.last.id), owners]
 
 
-class _Claim:
+class _ClaimOptions:
     """The options of XCLAIM.
 
     ids     the entries to claim
@@ -465,7 +474,7 @@ class _Claim:
     last    the ID up to which the group has received entries
     """
 
-    __slots__ = ("brief", "count", "force", "ids", "last", "time")
+    __slots__ = ("just_id", "count", "force", "ids", "last_id", "time")
 
     def __init__(self, ctx: Session, argv: list[bytes]) -> None:
         now = ctx.now
@@ -473,8 +482,8 @@ class _Claim:
         self.time = now
         self.count = -1
         self.force = False
-        self.brief = False
-        self.last = 0
+        self.just_id = False
+        self.last_id = 0
         args = ArgumentCursor(argv, 5)
         while args.remaining():
             identifier = parse_id(args.peek(), 0)
@@ -487,7 +496,7 @@ class _Claim:
             if option == b"force":
                 self.force = True
             elif option == b"justid":
-                self.brief = True
+                self.just_id = True
             elif option == b"idle" and args.remaining():
                 self.time = now - self._number(args.take(), b"IDLE")
             elif option == b"time" and args.remaining():
@@ -495,7 +504,7 @@ class _Claim:
             elif option == b"retrycount" and args.remaining():
                 self.count = self._number(args.take(), b"RETRYCOUNT")
             elif option == b"lastid" and args.remaining():
-                self.last = stream_id(args.take())
+                self.last_id = stream_id(args.take())
             else:
                 raise ReplyError(
                     b"ERR Unrecognized XCLAIM option '%b'" % cut_at_nul(args.previous())
@@ -529,56 +538,56 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
     value, group = find_group(ctx, name, argv[2])
     idle = integer(argv[4], b"ERR Invalid min-idle-time argument for XCLAIM")
     now = ctx.now
-    claim = _Claim(ctx, argv)
+    claim = _ClaimOptions(ctx, argv)
     ctx.propagate_nothing()
-    advanced = claim.last > group.last
+    advanced = claim.last_id > group.last_id
     if advanced:
-        group.last = claim.last
+        group.last_id = claim.last_id
     is_new = argv[3] not in group.consumers
-    consumer = meet_consumer(ctx, name, value, group, argv[3])
-    entries: list[Entry] = []
+    consumer = touch_consumer(ctx, name, value, group, argv[3])
+    entries: list[StreamEntry] = []
     ids: list[Reply] = []
     changes = 0
     for at, identifier in enumerate(claim.ids, 5):
-        note = group.pending.get(identifier)
-        if note is None and not claim.force:
+        pel_entry = group.pending.get(identifier)
+        if pel_entry is None and not claim.force:
             continue
         # A replica gets many requests with JUSTID, which need not read the entry.
-        entry = None if claim.brief else value.get(identifier)
-        if entry is None and not (claim.brief and identifier in value):
-            if note is not None:
-                log_claim(ctx, name, argv[2], group, note, argv[at])
+        entry = None if claim.just_id else value.get(identifier)
+        if entry is None and not (claim.just_id and identifier in value):
+            if pel_entry is not None:
+                propagate_claim(ctx, name, argv[2], group, pel_entry, argv[at])
                 group.acknowledge(identifier)
-                value.settle_pending(-1)
+                value.account_pending(-1)
                 changes += 1
             continue
-        if note is None:
-            note = group.deliver(identifier, consumer, claim.time, 1)
-            value.settle_pending(1)
-        elif idle > 0 and now - note.time < idle and note.owner is not None:
+        if pel_entry is None:
+            pel_entry = group.deliver(identifier, consumer, claim.time, 1)
+            value.account_pending(1)
+        elif idle > 0 and now - pel_entry.delivery_time < idle and pel_entry.owner is not None:
             continue
-        group.reassign(note, consumer, claim.time)
+        group.reassign(pel_entry, consumer, claim.time)
         if claim.count >= 0:
-            note.count = claim.count
-        elif not claim.brief:
-            note.count_delivery()
-        consumer.active = now
+            pel_entry.delivery_count = claim.count
+        elif not claim.just_id:
+            pel_entry.count_delivery()
+        consumer.active_time = now
         if entry is None:
             ids.append(format_id(identifier))
         else:
             entries.append(entry)
-        log_claim(ctx, name, argv[2], group, note, argv[at])
+        propagate_claim(ctx, name, argv[2], group, pel_entry, argv[at])
         changes += 1
     if not ids and not entries:  # otherwise XCLAIM creates the consumer, and sets the last ID
         if is_new:
             ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
         if advanced:
-            log_position(ctx, name, argv[2], group)
+            propagate_group_position(ctx, name, argv[2], group)
             changes = max(changes, 1)
     if changes:
         ctx.db.adjusted(name, value, changes)
         notify_claimers(ctx, name, group)
-    return ids if claim.brief else encode_entries(entries)
+    return ids if claim.just_id else encode_entries(entries)
 
 
 @GROUP.command(
@@ -597,57 +606,57 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def xautoclaim(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
-    content = ctx.db.find(name)
+    stored = ctx.db.find(name)
     idle = integer(argv[4], b"ERR Invalid min-idle-time argument for XAUTOCLAIM")
     start = range_start(argv[5])
-    count = CLAIMED
-    brief = False
+    count = DEFAULT_AUTOCLAIM_COUNT
+    just_id = False
     args = ArgumentCursor(argv, 6)
     while args.remaining():
         option = args.take_keyword()
         if option == b"count":
-            count = bounded_integer(args.take(), 1, MOST_CLAIMED, b"ERR COUNT must be > 0")
+            count = bounded_integer(args.take(), 1, MAX_AUTOCLAIM_COUNT, b"ERR COUNT must be > 0")
         elif option == b"justid":
-            brief = True
+            just_id = True
         else:
             raise ReplyError(SYNTAX_ERROR)
-    value, group = check_group(content, name, argv[2])
+    value, group = check_group(stored, name, argv[2])
     ctx.propagate_nothing()
     is_new = argv[3] not in group.consumers
-    consumer = meet_consumer(ctx, name, value, group, argv[3])
+    consumer = touch_consumer(ctx, name, value, group, argv[3])
     now = ctx.now
-    attempts = count * ATTEMPTS
-    entries: list[Entry] = []
+    attempts = count * AUTOCLAIM_ATTEMPTS_FACTOR
+    entries: list[StreamEntry] = []
     ids: list[Reply] = []
     deleted: list[Reply] = []
-    note = group.pending.seek(start)
-    while note is not None and attempts and count:
+    pel_entry = group.pending.seek(start)
+    while pel_entry is not None and attempts and count:
         attempts -= 1
-        identifier = note.id
-        entry = None if brief else value.get(identifier)
-        if entry is None and not (brief and identifier in value):
+        identifier = pel_entry.id
+        entry = None if just_id else value.get(identifier)
+        if entry is None and not (just_id and identifier in value):
             text = format_id(identifier)
-            log_claim(ctx, name, argv[2], group, note, text)
+            propagate_claim(ctx, name, argv[2], group, pel_entry, text)
             group.acknowledge(identifier)
-            value.settle_pending(-1)
+            value.account_pending(-1)
             deleted.append(text)
             count -= 1
-        elif idle <= 0 or now - note.time >= idle or note.owner is None:
-            group.reassign(note, consumer, now)
-            consumer.active = now
+        elif idle <= 0 or now - pel_entry.delivery_time >= idle or pel_entry.owner is None:
+            group.reassign(pel_entry, consumer, now)
+            consumer.active_time = now
             text = format_id(identifier)
             if entry is None:
                 ids.append(text)
             else:
-                note.count_delivery()
+                pel_entry.count_delivery()
                 entries.append(entry)
-            log_claim(ctx, name, argv[2], group, note, text)
+            propagate_claim(ctx, name, argv[2], group, pel_entry, text)
             count -= 1
-        note = group.pending.seek(identifier + 1) if identifier < GREATEST else None
+        pel_entry = group.pending.seek(identifier + 1) if identifier < MAX_ID else None
     if is_new and not ids and not entries:  # otherwise XCLAIM creates the consumer
         ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
     changes = len(ids) + len(entries) + len(deleted)
     if changes:
         ctx.db.adjusted(name, value, changes)
-    cursor = b"0-0" if note is None else format_id(note.id)
-    return [cursor, ids if brief else encode_entries(entries), deleted]
+    cursor = b"0-0" if pel_entry is None else format_id(pel_entry.id)
+    return [cursor, ids if just_id else encode_entries(entries), deleted]

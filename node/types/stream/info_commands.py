@@ -16,14 +16,14 @@ from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Map, Reply, ReplyError
 from sentrio.node.types.stream.commands import encode_entries
-from sentrio.node.types.stream.consumer_group import UNKNOWN, Consumer, ConsumerGroup, Ledger
-from sentrio.node.types.stream.entry_block import Entry
-from sentrio.node.types.stream.entry_id import GREATEST, format_id
+from sentrio.node.types.stream.consumer_group import UNKNOWN, Consumer, ConsumerGroup, PendingList
+from sentrio.node.types.stream.entry_block import StreamEntry
+from sentrio.node.types.stream.entry_id import MAX_ID, format_id
 from sentrio.node.types.stream.value import UNLIMITED, Stream
 
 GROUP: Final = Group("stream")
 
-LISTED: Final = 10
+DEFAULT_FULL_COUNT: Final = 10
 """How many entries XINFO STREAM FULL lists of each kind, unless COUNT is given."""
 
 GROUP.container("xinfo", since="5.0.0", summary="Contains the commands that describe streams.")
@@ -60,34 +60,34 @@ def xinfo_stream(ctx: Session, argv: list[bytes]) -> Reply:
         words = [word.lower() for word in argv[3:]]
         if words[0] != b"full" or len(words) not in (1, 3) or words[1:2] not in ([], [b"count"]):
             raise subcommand_error(argv)
-        count = integer(argv[5]) if len(words) == 3 else LISTED
+        count = integer(argv[5]) if len(words) == 3 else DEFAULT_FULL_COUNT
         if count < 0:
-            count = LISTED
+            count = DEFAULT_FULL_COUNT
         elif count == 0:
             count = UNLIMITED
     items: list[Reply] = [
         *(b"length", value.length),
         *(b"radix-tree-keys", len(value.blocks)),
         *(b"radix-tree-nodes", len(value.blocks) + 1),
-        *(b"last-generated-id", format_id(value.last)),
-        *(b"max-deleted-entry-id", format_id(value.deleted)),
-        *(b"entries-added", value.added),
-        *(b"recorded-first-entry-id", format_id(value.first)),
+        *(b"last-generated-id", format_id(value.last_id)),
+        *(b"max-deleted-entry-id", format_id(value.max_deleted_id)),
+        *(b"entries-added", value.entries_added),
+        *(b"recorded-first-entry-id", format_id(value.first_id)),
         *_describe_producers(value, ctx.now),
     ]
     if count:
-        items += (b"entries", encode_entries(value.read(0, GREATEST, count)))
+        items += (b"entries", encode_entries(value.read(0, MAX_ID, count)))
         items += (
             b"groups",
             [
-                _describe_whole(name, group, value, count)
+                _describe_group_full(name, group, value, count)
                 for name, group in sorted(value.groups.items())
             ],
         )
         return Map(items)
     items += (b"groups", len(value.groups))
-    items += (b"first-entry", _describe_entry(value.read(0, GREATEST, 1)))
-    items += (b"last-entry", _describe_entry(value.read_back(0, GREATEST, 1)))
+    items += (b"first-entry", _describe_entry(value.read(0, MAX_ID, 1)))
+    items += (b"last-entry", _describe_entry(value.read_reverse(0, MAX_ID, 1)))
     return Map(items)
 
 
@@ -97,7 +97,7 @@ def _describe_producers(value: Stream, now: int) -> list[Reply]:
     tracked, entries = producers.count(now)
     return [
         *(b"idmp-duration", producers.duration),
-        *(b"idmp-maxsize", producers.most),
+        *(b"idmp-maxsize", producers.max_size),
         *(b"pids-tracked", tracked),
         *(b"iids-tracked", entries),
         *(b"iids-added", producers.added),
@@ -105,34 +105,34 @@ def _describe_producers(value: Stream, now: int) -> list[Reply]:
     ]
 
 
-def _describe_entry(found: list[Entry]) -> Reply:
+def _describe_entry(found: list[StreamEntry]) -> Reply:
     return [format_id(found[0].id), found[0].words] if found else None
 
 
 def _describe_progress(group: ConsumerGroup, value: Stream) -> list[Reply]:
     """Return how many entries the group has read, and how many are left; None is unknown."""
-    read = group.read
-    if not value.added or not value.length:
+    read = group.entries_read
+    if not value.entries_added or not value.length:
         lag: Reply = 0
-    elif max(group.last, value.deleted) < value.first:
+    elif max(group.last_id, value.max_deleted_id) < value.first_id:
         lag = value.length  # trimming may have deleted entries that the group had not read
-    elif read != UNKNOWN and not value.has_gap(group.last):
-        lag = value.added - read
+    elif read != UNKNOWN and not value.has_tombstones(group.last_id):
+        lag = value.entries_added - read
     else:
-        passed = value.count_up_to(group.last)
-        lag = None if passed == UNKNOWN else value.added - passed
+        passed = value.estimate_entries_read(group.last_id)
+        lag = None if passed == UNKNOWN else value.entries_added - passed
     return [b"entries-read", None if read == UNKNOWN else read, b"lag", lag]
 
 
-def _describe_whole(name: bytes, group: ConsumerGroup, value: Stream, count: int) -> Reply:
+def _describe_group_full(name: bytes, group: ConsumerGroup, value: Stream, count: int) -> Reply:
     """Describe a group for XINFO STREAM FULL."""
     return Map(
         [
             *(b"name", name),
-            *(b"last-delivered-id", format_id(group.last)),
+            *(b"last-delivered-id", format_id(group.last_id)),
             *_describe_progress(group, value),
             *(b"pel-count", len(group.pending)),
-            *(b"nacked-count", group.free),
+            *(b"nacked-count", group.nacked_count),
             *(b"pending", _list_pending(group.pending, count, True)),
             b"consumers",
             [_describe_consumer(each, count) for _, each in sorted(group.consumers.items())],
@@ -144,23 +144,27 @@ def _describe_consumer(consumer: Consumer, count: int) -> Reply:
     return Map(
         [
             *(b"name", consumer.name),
-            *(b"seen-time", consumer.seen),
-            *(b"active-time", consumer.active),
+            *(b"seen-time", consumer.seen_time),
+            *(b"active-time", consumer.active_time),
             *(b"pel-count", len(consumer.pending)),
             *(b"pending", _list_pending(consumer.pending, count, False)),
         ]
     )
 
 
-def _list_pending(pending: Ledger, count: int, owned: bool) -> Reply:
+def _list_pending(pending: PendingList, count: int, with_owner: bool) -> Reply:
     found: list[Reply] = []
-    for note in pending:
+    for pel_entry in pending:
         if len(found) == count:
             break
-        about: list[Reply] = [format_id(note.id), note.time, note.count]
-        if owned:
-            about.insert(1, b"" if note.owner is None else note.owner)
-        found.append(about)
+        row: list[Reply] = [
+            format_id(pel_entry.id),
+            pel_entry.delivery_time,
+            pel_entry.delivery_count,
+        ]
+        if with_owner:
+            row.insert(1, b"" if pel_entry.owner is None else pel_entry.owner)
+        found.append(row)
     return found
 
 
@@ -183,7 +187,7 @@ def xinfo_groups(ctx: Session, argv: list[bytes]) -> Reply:
                 *(b"name", name),
                 *(b"consumers", len(group.consumers)),
                 *(b"pending", len(group.pending)),
-                *(b"last-delivered-id", format_id(group.last)),
+                *(b"last-delivered-id", format_id(group.last_id)),
                 *_describe_progress(group, value),
             ]
         )
@@ -216,8 +220,11 @@ def xinfo_consumers(ctx: Session, argv: list[bytes]) -> Reply:
             [
                 *(b"name", name),
                 *(b"pending", len(each.pending)),
-                *(b"idle", max(now - each.seen, 0)),
-                *(b"inactive", UNKNOWN if each.active == UNKNOWN else max(now - each.active, 0)),
+                *(b"idle", max(now - each.seen_time, 0)),
+                *(
+                    b"inactive",
+                    UNKNOWN if each.active_time == UNKNOWN else max(now - each.active_time, 0),
+                ),
             ]
         )
         for name, each in sorted(group.consumers.items())

@@ -13,7 +13,7 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 from sentrio.node.structures.collection import MAX_IDMP_DURATION_SECONDS, MAX_IDMP_SIZE
-from sentrio.node.types.stream.commands import log_producer_limits, stream_id
+from sentrio.node.types.stream.commands import propagate_producer_limits, stream_id
 from sentrio.node.types.stream.value import Stream
 
 GROUP: Final = Group("stream")
@@ -39,7 +39,7 @@ def _find_stream(ctx: Session, name: bytes) -> Stream:
 def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
     """Set the limits. The stream forgets all idempotent IDs if they change."""
     value = _find_stream(ctx, argv[1])
-    duration = most = 0
+    duration = max_size = 0
     args = ArgumentCursor(argv, 2)
     while args.remaining():
         option = args.take_keyword()
@@ -54,22 +54,22 @@ def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
                     % MAX_IDMP_DURATION_SECONDS
                 )
         elif option == b"idmp-maxsize":
-            if most:
+            if max_size:
                 raise ReplyError(b"ERR IDMP-MAXSIZE specified multiple times")
-            most = integer(argument)
-            if not 0 < most <= MAX_IDMP_SIZE:
+            max_size = integer(argument)
+            if not 0 < max_size <= MAX_IDMP_SIZE:
                 raise ReplyError(
                     b"ERR IDMP-MAXSIZE must be between 1 and %d entries" % MAX_IDMP_SIZE
                 )
         else:
             raise ReplyError(SYNTAX_ERROR)
-    if not duration and not most:
+    if not duration and not max_size:
         raise ReplyError(b"ERR At least one parameter must be specified")
     limits = value.get_producers()
-    if value.limit_producers(duration or limits.duration, most or limits.most):
+    if value.set_producer_limits(duration or limits.duration, max_size or limits.max_size):
         ctx.db.reindex(argv[1], value)
         ctx.db.adjusted(argv[1], value)
-        log_producer_limits(ctx, argv[1], value)
+        propagate_producer_limits(ctx, argv[1], value)
     return OK
 
 
@@ -84,21 +84,21 @@ def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key pid:string iid:string stream-id:string",
 )
 def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
-    name, producer, mark = argv[1:4]
+    name, producer, iid = argv[1:4]
     identifier = stream_id(argv[4])
     if not producer:
         raise ReplyError(b"ERR producer ID must be non-empty")
-    if not mark:
+    if not iid:
         raise ReplyError(b"ERR idempotent ID must be non-empty")
     value = _find_stream(ctx, name)
     if identifier not in value:
         raise ReplyError(b"ERR No such message in stream")
-    known = value.get_producers().find(producer, mark, 0)
+    known = value.get_producers().find(producer, iid, 0)
     if known is None or (known != identifier and ctx.must_obey):  # the master had forgotten it
         if value.producers is None and not ctx.must_obey:
-            log_producer_limits(ctx, name, value)
+            propagate_producer_limits(ctx, name, value)
             ctx.propagate(*argv)
-        value.remember(producer, mark, identifier, 0)
+        value.record_iid(producer, iid, identifier, 0)
         ctx.db.reindex(name, value)
         ctx.db.adjusted(name, value)
     elif known != identifier:

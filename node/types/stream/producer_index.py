@@ -34,7 +34,7 @@ class ProducerIndex(ValueIndex):
         """Let one of the streams forget what was added too long ago. Clients see no change."""
         value = db.stored(key)
         assert isinstance(value, Stream)
-        value.forget_old(db.keyspace.now)
+        value.expire_iids(db.keyspace.now)
         db.account(value)
         del self.keys[key]
         db.reindex(key, value)

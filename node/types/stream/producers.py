@@ -10,9 +10,9 @@ from itertools import islice
 from typing import Final
 
 from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
-from sentrio.node.types.stream.entry_id import HALF
+from sentrio.node.types.stream.entry_id import MAX_UINT64
 
-PORTION: Final = 512
+EXPIRE_BATCH_SIZE: Final = 512
 """About how many entries are forgotten at once."""
 
 BASE_BYTES: Final = 96 + 64 + 100
@@ -21,7 +21,7 @@ BASE_BYTES: Final = 96 + 64 + 100
 PRODUCER_BYTES: Final = 100 + 64
 """The memory of a producer without its name: a place in a dict, and a dict."""
 
-MARK_BYTES: Final = 100 + 48
+IID_BYTES: Final = 100 + 48
 """The memory of an entry without its idempotent ID: a place in a dict, and the entry's ID."""
 
 
@@ -44,100 +44,100 @@ class Producers:
     Times are in Unix milliseconds. At the time 0, no entry is too old.
     """
 
-    __slots__ = ("added", "duplicates", "duration", "marks", "memory", "most")
+    __slots__ = ("added", "duplicates", "duration", "iids", "memory", "max_size")
 
-    def __init__(self, duration: int, most: int) -> None:
+    def __init__(self, duration: int, max_size: int) -> None:
         self.duration = duration
-        self.most = most
+        self.max_size = max_size
         self.added = 0
         self.duplicates = 0
-        self.marks: dict[bytes, dict[bytes, int]] = {}
+        self.iids: dict[bytes, dict[bytes, int]] = {}
         self.memory = BASE_BYTES
 
-    def _is_old(self, identifier: int, now: int) -> bool:
+    def _is_expired(self, identifier: int, now: int) -> bool:
         return (identifier >> 64) + self.duration * 1000 <= now
 
     def count(self, now: int = 0) -> tuple[int, int]:
         """Return the number of producers and that of their entries, without those too old."""
         producers = entries = 0
-        for marks in self.marks.values():
-            left = len(marks)
-            for identifier in marks.values():
-                if not self._is_old(identifier, now):
+        for iids in self.iids.values():
+            left = len(iids)
+            for identifier in iids.values():
+                if not self._is_expired(identifier, now):
                     break
                 left -= 1
             entries += left
             producers += left > 0
         return producers, entries
 
-    def find(self, producer: bytes, mark: bytes, now: int) -> int | None:
+    def find(self, producer: bytes, iid: bytes, now: int) -> int | None:
         """Return the ID of the entry that a producer has added with an idempotent ID, or None."""
-        marks = self.marks.get(producer)
-        identifier = None if marks is None else marks.get(mark)
-        return None if identifier is None or self._is_old(identifier, now) else identifier
+        iids = self.iids.get(producer)
+        identifier = None if iids is None else iids.get(iid)
+        return None if identifier is None or self._is_expired(identifier, now) else identifier
 
-    def remember(self, producer: bytes, mark: bytes, identifier: int, now: int) -> None:
+    def record_iid(self, producer: bytes, iid: bytes, identifier: int, now: int) -> None:
         """Remember an entry, in place of an earlier one with the same idempotent ID."""
-        marks = self.marks.pop(producer, None)
-        if marks is None:
-            marks = {}
+        iids = self.iids.pop(producer, None)
+        if iids is None:
+            iids = {}
             self.memory += PRODUCER_BYTES + _measure(producer)
-        if mark in marks:
-            self._forget(marks, mark)
-        while marks:
-            first = next(iter(marks))
-            if len(marks) < self.most and not self._is_old(marks[first], now):
+        if iid in iids:
+            self._remove_iid(iids, iid)
+        while iids:
+            first = next(iter(iids))
+            if len(iids) < self.max_size and not self._is_expired(iids[first], now):
                 break
-            self._forget(marks, first)
-        self.marks[producer] = marks
-        marks[mark] = identifier
-        self.memory += MARK_BYTES + _measure(mark)
+            self._remove_iid(iids, first)
+        self.iids[producer] = iids
+        iids[iid] = identifier
+        self.memory += IID_BYTES + _measure(iid)
         self.added += 1
 
-    def _forget(self, marks: dict[bytes, int], mark: bytes) -> None:
-        del marks[mark]
-        self.memory -= MARK_BYTES + _measure(mark)
+    def _remove_iid(self, iids: dict[bytes, int], iid: bytes) -> None:
+        del iids[iid]
+        self.memory -= IID_BYTES + _measure(iid)
 
-    def forget_old(self, now: int) -> None:
+    def expire(self, now: int) -> None:
         """Forget some of the producers whose entries are all too old."""
-        budget = PORTION
-        for producer, marks in list(islice(self.marks.items(), PORTION)):
-            if budget <= 0 or not self._is_old(next(reversed(marks.values())), now):
+        budget = EXPIRE_BATCH_SIZE
+        for producer, iids in list(islice(self.iids.items(), EXPIRE_BATCH_SIZE)):
+            if budget <= 0 or not self._is_expired(next(reversed(iids.values())), now):
                 break
-            del self.marks[producer]
-            self._drop(producer, marks)
-            budget -= len(marks)
+            del self.iids[producer]
+            self._drop(producer, iids)
+            budget -= len(iids)
 
-    def _drop(self, producer: bytes, marks: dict[bytes, int]) -> None:
+    def _drop(self, producer: bytes, iids: dict[bytes, int]) -> None:
         """Account for a producer that was removed."""
         self.memory -= PRODUCER_BYTES + _measure(producer)
-        for mark in marks:
-            self.memory -= MARK_BYTES + _measure(mark)
+        for iid in iids:
+            self.memory -= IID_BYTES + _measure(iid)
 
     def drain(self, budget: int) -> int:
         """Forget producers with about `budget` entries, and return how many entries they had."""
         removed = 0
-        while self.marks and removed < budget:
-            producer, marks = self.marks.popitem()
-            self._drop(producer, marks)
-            removed += len(marks)
+        while self.iids and removed < budget:
+            producer, iids = self.iids.popitem()
+            self._drop(producer, iids)
+            removed += len(iids)
         return removed
 
     def copy(self) -> Producers:
         """Return an independent object that remembers the same."""
-        other = Producers(self.duration, self.most)
+        other = Producers(self.duration, self.max_size)
         other.added = self.added
         other.duplicates = self.duplicates
-        other.marks = {producer: marks.copy() for producer, marks in self.marks.items()}
+        other.iids = {producer: iids.copy() for producer, iids in self.iids.items()}
         other.memory = self.memory
         return other
 
 
 def _rotate(number: int) -> int:
-    return (number << 1 | number >> 63) & HALF
+    return (number << 1 | number >> 63) & MAX_UINT64
 
 
-def derive_mark(words: list[bytes]) -> bytes:
+def derive_iid(words: list[bytes]) -> bytes:
     """Return the idempotent ID that IDMPAUTO gives an entry with these fields and values.
 
     It is the same in Redis, so that a replica of the other kind knows the entry after a failover.
@@ -145,16 +145,16 @@ def derive_mark(words: list[bytes]) -> bytes:
     """
     import xxhash  # few servers need the library
 
-    low_sum = high_sum = low_difference = high_difference = 0
+    low_sum = high_sum = low_xor = high_xor = 0
     for at in range(0, len(words), 2):
         field = words[at]
         pair = xxhash.xxh3_128_intdigest(field + len(field).to_bytes(8, "little") + words[at + 1])
-        low = pair & HALF
+        low = pair & MAX_UINT64
         high = pair >> 64
         low_sum += low
         high_sum += high
-        low_difference ^= low
-        high_difference ^= high
-    first = low_sum & HALF ^ _rotate(high_difference)
-    second = high_sum & HALF ^ _rotate(low_difference)
+        low_xor ^= low
+        high_xor ^= high
+    first = low_sum & MAX_UINT64 ^ _rotate(high_xor)
+    second = high_sum & MAX_UINT64 ^ _rotate(low_xor)
     return (second << 64 | first).to_bytes(16, "little")

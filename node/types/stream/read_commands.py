@@ -32,19 +32,19 @@ from sentrio.node.types.stream.consumer_group import (
     UNKNOWN,
     Consumer,
     ConsumerGroup,
-    Pending,
+    PendingEntry,
 )
-from sentrio.node.types.stream.entry_block import Entry
-from sentrio.node.types.stream.entry_id import GREATEST, format_id
+from sentrio.node.types.stream.entry_block import StreamEntry
+from sentrio.node.types.stream.entry_id import MAX_ID, format_id
 from sentrio.node.types.stream.value import UNLIMITED, Stream
 
 GROUP: Final = Group("stream")
 
-NEW: Final = -1
+NEW_ENTRIES: Final = -1
 """In place of an ID: entries that were not yet delivered to the group."""
 
 
-class _Order:
+class _ReadOptions:
     """The arguments of XREAD or XREADGROUP.
 
     count     how many entries of each stream may be returned
@@ -59,27 +59,27 @@ class _Order:
 
     __slots__ = (
         "ack",
-        "at",
+        "ids_index",
         "consumer",
         "count",
         "group",
-        "idle",
+        "min_idle",
         "keys",
-        "most",
-        "size",
+        "max_count",
+        "max_size",
         "timeout",
     )
 
-    def __init__(self, argv: list[bytes], grouped: bool, now: int) -> None:
+    def __init__(self, argv: list[bytes], is_xreadgroup: bool, now: int) -> None:
         self.count = UNLIMITED
-        self.most = 0
-        self.size = 0
+        self.max_count = 0
+        self.max_size = 0
         self.timeout = -1
         self.ack = True
-        self.idle = -1
+        self.min_idle = -1
         self.group = b""
         self.consumer = b""
-        self.at = 0
+        self.ids_index = 0
         self.keys: list[bytes] = []
         has_group = False
         args = ArgumentCursor(argv, 1)
@@ -96,40 +96,40 @@ class _Order:
                     raise ReplyError(
                         b"ERR Unbalanced '%b' list of streams: for each stream key an ID%b must "
                         b"be specified."
-                        % (argv[0].lower(), b" or '>'" if grouped else b", '+', or '$'")
+                        % (argv[0].lower(), b" or '>'" if is_xreadgroup else b", '+', or '$'")
                     )
                 self.keys = args.take_many(more // 2)
-                self.at = args.position
+                self.ids_index = args.position
                 break
             elif option == b"group" and more >= 2:
-                if not grouped:
-                    raise _refuse(b"GROUP")
+                if not is_xreadgroup:
+                    raise _group_only_error(b"GROUP")
                 self.group = args.take()
                 self.consumer = args.take()
                 has_group = True
             elif option == b"noack":
-                if not grouped:
-                    raise _refuse(b"NOACK")
+                if not is_xreadgroup:
+                    raise _group_only_error(b"NOACK")
                 self.ack = False
             elif option == b"claim" and more:
-                if not grouped:
-                    raise _refuse(b"CLAIM")
-                self.idle = _parse_idle(args.take())
+                if not is_xreadgroup:
+                    raise _group_only_error(b"CLAIM")
+                self.min_idle = _parse_idle(args.take())
             elif option == b"maxcount":
-                self.most = _parse_limit(args.take(), b"MAXCOUNT")
+                self.max_count = _parse_limit(args.take(), b"MAXCOUNT")
             elif option == b"maxsize":
-                self.size = _parse_limit(args.take(), b"MAXSIZE")
+                self.max_size = _parse_limit(args.take(), b"MAXSIZE")
             else:
                 raise ReplyError(SYNTAX_ERROR)
         if not self.keys:
             raise ReplyError(SYNTAX_ERROR)
-        if grouped and not has_group:
+        if is_xreadgroup and not has_group:
             raise ReplyError(b"ERR Missing GROUP option for XREADGROUP")
-        if self.most and self.most < self.count < UNLIMITED:
+        if self.max_count and self.max_count < self.count < UNLIMITED:
             raise ReplyError(b"ERR MAXCOUNT must be greater than or equal to COUNT")
 
 
-def _refuse(option: bytes) -> ReplyError:
+def _group_only_error(option: bytes) -> ReplyError:
     return ReplyError(
         b"ERR The %b option is only supported by XREADGROUP. You called XREAD instead." % option
     )
@@ -158,47 +158,49 @@ def _parse_timeout(argument: bytes, now: int) -> int:
     return timeout
 
 
-class _Answer:
+class _ReadReply:
     """The entries found so far, encoded: a map from keys to entries, or an array of such pairs."""
 
-    __slots__ = ("_count", "_found", "_max_size", "_order", "_out", "_protocol")
+    __slots__ = ("_count", "_found", "_max_size", "_options", "_out", "_protocol")
 
-    def __init__(self, ctx: Session, order: _Order) -> None:
+    def __init__(self, ctx: Session, options: _ReadOptions) -> None:
         self._protocol = ctx.protocol
         self._max_size = ctx.engine.output_limits.find_reply_limit(
             ctx
         )  # a request may repeat a key many times
-        self._order = order
+        self._options = options
         self._count = 0  # streams
         self._found = 0  # entries
         self._out = BytesWriter()
 
     def limit(self, count: int) -> int:
         """Return how many entries of the next stream may be added, up to ``count``."""
-        if not self.has_room(0, 0):
+        if not self.can_add(0, 0):
             return 0
-        most = self._order.most
-        return min(count, most - self._found) if most else count
+        max_count = self._options.max_count
+        return min(count, max_count - self._found) if max_count else count
 
-    def has_room(self, found: int, size: int) -> bool:
+    def can_add(self, found: int, size: int) -> bool:
         """Return whether another entry may follow ``found`` entries of the next stream.
 
         These have ``size`` bytes. Like in Redis, the last entry may exceed MAXSIZE.
         """
-        limit = self._order.size
+        limit = self._options.max_size
         return not limit or not self._found + found or len(self._out) + size < limit
 
-    def read(self, value: Stream, start: int, count: int, found: int, size: int) -> list[Entry]:
+    def read(
+        self, value: Stream, start: int, count: int, found: int, size: int
+    ) -> list[StreamEntry]:
         """Return the entries from the ID ``start`` on that MAXSIZE permits after such entries."""
         out = BytesWriter()
-        entries: list[Entry] = []
-        while len(entries) < count and self.has_room(found + len(entries), size + len(out)):
-            following = value.read(start, GREATEST, 1)
-            if not following:
+        entries: list[StreamEntry] = []
+        while len(entries) < count and self.can_add(found + len(entries), size + len(out)):
+            next_entries = value.read(start, MAX_ID, 1)
+            if not next_entries:
                 break
-            write_entry(out, following[0])
-            entries += following
-            start = following[0].id + 1
+            write_entry(out, next_entries[0])
+            entries += next_entries
+            start = next_entries[0].id + 1
         return entries
 
     def add(self, name: bytes, entries: Encoded, found: int) -> None:
@@ -237,25 +239,29 @@ class _Answer:
     history=[("8.10.0", "New options `MAXCOUNT` and `MAXSIZE`.")],
 )
 def xread(ctx: Session, argv: list[bytes]) -> Reply:
-    order = _Order(argv, False, ctx.now)
+    options = _ReadOptions(argv, False, ctx.now)
     db = ctx.db
-    at = order.at
+    at = options.ids_index
     waiting = argv
-    answer = _Answer(ctx, order)
-    for name in order.keys:
+    response = _ReadReply(ctx, options)
+    for name in options.keys:
         value = find_typed(db, name, Stream)
         argument = argv[at]
-        count = answer.limit(order.count) if order.most or order.size else order.count
+        count = (
+            response.limit(options.count)
+            if options.max_count or options.max_size
+            else options.count
+        )
         start = 0
         if argument == b"$":
             # After the wait, this must still be the last ID of now.
             if waiting is argv:
                 waiting = argv.copy()
-            start = 0 if value is None else value.last
+            start = 0 if value is None else value.last_id
             waiting[at] = format_id(start)
         elif argument == b"+":
             if value is not None and value.length and count:
-                answer.add(name, encode_entries(value.read_back(0, GREATEST, 1)), 1)
+                response.add(name, encode_entries(value.read_reverse(0, MAX_ID, 1)), 1)
             count = 0
         elif argument == b">":
             raise ReplyError(
@@ -264,21 +270,21 @@ def xread(ctx: Session, argv: list[bytes]) -> Reply:
             )
         else:
             start = stream_id(argument)
-        if value is not None and count and start < value.last:
-            if order.size:
-                entries = answer.read(value, start + 1, count, 0, 0)
+        if value is not None and count and start < value.last_id:
+            if options.max_size:
+                entries = response.read(value, start + 1, count, 0, 0)
             else:
-                entries = value.read(start + 1, GREATEST, count)
+                entries = value.read(start + 1, MAX_ID, count)
             if entries:
-                answer.add(name, encode_entries(entries), len(entries))
+                response.add(name, encode_entries(entries), len(entries))
         at += 1
-    reply = answer.finish()
+    reply = response.finish()
     if reply is not None:
         return reply
-    if order.timeout < 0:
+    if options.timeout < 0:
         return NULL_ARRAY
     return ctx.engine.blocking.wait_for_keys(
-        ctx, waiting, order.keys, Stream, order.timeout, NULL_ARRAY
+        ctx, waiting, options.keys, Stream, options.timeout, NULL_ARRAY
     )
 
 
@@ -305,67 +311,71 @@ def xread(ctx: Session, argv: list[bytes]) -> Reply:
     ],
 )
 def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
-    order = _Order(argv, True, ctx.now)
+    options = _ReadOptions(argv, True, ctx.now)
     db = ctx.db
-    at = order.at
+    at = options.ids_index
     # Nothing may change before all arguments have been checked.
     streams: list[Stream] = []
     starts: list[int] = []
-    for name in order.keys:
+    for name in options.keys:
         value = find_typed(db, name, Stream)
-        if value is None or order.group not in value.groups:
+        if value is None or options.group not in value.groups:
             raise ReplyError(
                 b"NOGROUP No such key '%b' or consumer group '%b' in XREADGROUP with GROUP option"
-                % (cut_at_nul(name), cut_at_nul(order.group))
+                % (cut_at_nul(name), cut_at_nul(options.group))
             )
         streams.append(value)
-        starts.append(_find_start(argv[at]))
+        starts.append(_parse_start(argv[at]))
         at += 1
     ctx.propagate_nothing()
-    answer = _Answer(ctx, order)
-    for name, value, start in zip(order.keys, streams, starts, strict=True):
-        count = answer.limit(order.count) if order.most or order.size else order.count
+    response = _ReadReply(ctx, options)
+    for name, value, start in zip(options.keys, streams, starts, strict=True):
+        count = (
+            response.limit(options.count)
+            if options.max_count or options.max_size
+            else options.count
+        )
         if not count:
             break
-        group = value.groups[order.group]
+        group = value.groups[options.group]
         known = len(group.consumers)
-        consumer = meet_consumer(ctx, name, value, group, order.consumer)
+        consumer = touch_consumer(ctx, name, value, group, options.consumer)
         owned = 0
-        if start != NEW:
-            _read_history(ctx, name, order, value, group, consumer, start, count, answer)
+        if start != NEW_ENTRIES:
+            _read_history(ctx, name, options, value, group, consumer, start, count, response)
             db.adjusted(name, value)
-        elif order.idle >= 0:
-            owned = _read_both(ctx, name, order, value, group, consumer, count, answer)
-        elif group.last < value.last:
-            if order.size:
-                entries = answer.read(value, group.last + 1, count, 0, 0)
+        elif options.min_idle >= 0:
+            owned = _claim_and_read(ctx, name, options, value, group, consumer, count, response)
+        elif group.last_id < value.last_id:
+            if options.max_size:
+                entries = response.read(value, group.last_id + 1, count, 0, 0)
             else:
-                entries = value.read(group.last + 1, GREATEST, count)
+                entries = value.read(group.last_id + 1, MAX_ID, count)
             if entries:
-                _deliver(ctx, name, order, value, group, consumer, entries)
-                answer.add(name, encode_entries(entries), len(entries))
+                _deliver(ctx, name, options, value, group, consumer, entries)
+                response.add(name, encode_entries(entries), len(entries))
                 db.adjusted(name, value)
-                owned = len(entries) if order.ack else 0
+                owned = len(entries) if options.ack else 0
         if not owned and len(group.consumers) > known:
             # Otherwise XCLAIM creates the consumer.
-            ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, order.group, order.consumer)
-    reply = answer.finish()
+            ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, options.group, options.consumer)
+    reply = response.finish()
     if reply is not None:
         return reply
-    if order.timeout < 0:
+    if options.timeout < 0:
         return NULL_ARRAY
     reply = ctx.engine.blocking.wait_for_keys(
-        ctx, argv, order.keys, Stream, order.timeout, NULL_ARRAY, True
+        ctx, argv, options.keys, Stream, options.timeout, NULL_ARRAY, True
     )
-    if order.idle >= 0 and ctx.blocked is not None:
-        _return_when_due(ctx, order, streams)
+    if options.min_idle >= 0 and ctx.blocked is not None:
+        _schedule_claim_retry(ctx, options, streams)
     return reply
 
 
-def _find_start(argument: bytes) -> int:
+def _parse_start(argument: bytes) -> int:
     """Return the ID after which a consumer's pending entries are returned, or NEW."""
     if argument == b">":
-        return NEW
+        return NEW_ENTRIES
     if argument == b"$" or argument == b"+":
         raise ReplyError(
             b"ERR The %b ID is meaningless in the context of XREADGROUP: you want to read the "
@@ -374,10 +384,10 @@ def _find_start(argument: bytes) -> int:
         )
     identifier = stream_id(argument)
     # Nothing can follow the greatest ID, which Redis does not distinguish from ">".
-    return NEW if identifier == GREATEST else identifier
+    return NEW_ENTRIES if identifier == MAX_ID else identifier
 
 
-def meet_consumer(
+def touch_consumer(
     ctx: Session, name: bytes, value: Stream, group: ConsumerGroup, consumer_name: bytes
 ) -> Consumer:
     """Return a consumer of the stream ``value`` at the key ``name``, which is seen now.
@@ -389,20 +399,20 @@ def meet_consumer(
         consumer = value.create_consumer(group, consumer_name, ctx.now)
         ctx.db.adjusted(name, value)
         ctx.db.notify(EVENT_STREAM, b"xgroup-createconsumer", name)
-    consumer.seen = ctx.now
+    consumer.seen_time = ctx.now
     return consumer
 
 
 def _read_history(
     ctx: Session,
     name: bytes,
-    order: _Order,
+    options: _ReadOptions,
     value: Stream,
     group: ConsumerGroup,
     consumer: Consumer,
     start: int,
     count: int,
-    answer: _Answer,
+    response: _ReadReply,
 ) -> None:
     """Add entries to the answer that are pending for a consumer, which counts as another delivery.
 
@@ -411,76 +421,80 @@ def _read_history(
     out = BytesWriter()
     found = 0
     pending = consumer.pending
-    note = pending.seek(start + 1)
-    while note is not None and found < count and answer.has_room(found, len(out)):
-        entry = value.get(note.id)
+    pel_entry = pending.seek(start + 1)
+    while pel_entry is not None and found < count and response.can_add(found, len(out)):
+        entry = value.get(pel_entry.id)
         if entry is None:
             out.write(b"*2\r\n")
-            out.write(encode(format_id(note.id), 2))
+            out.write(encode(format_id(pel_entry.id), 2))
             out.write(encode(NULL_ARRAY, ctx.protocol))
         else:
             write_entry(out, entry)
-            group.redeliver(note, ctx.now)
-            note.count_delivery()
+            group.redeliver(pel_entry, ctx.now)
+            pel_entry.count_delivery()
             if ctx.engine.command_log.readers:
-                log_claim(ctx, name, order.group, group, note, format_id(note.id))
+                propagate_claim(ctx, name, options.group, group, pel_entry, format_id(pel_entry.id))
         found += 1
-        note = pending.seek(note.id + 1)
-    answer.add(name, Encoded(b"*%d\r\n" % found + out.getvalue()), found)
+        pel_entry = pending.seek(pel_entry.id + 1)
+    response.add(name, Encoded(b"*%d\r\n" % found + out.getvalue()), found)
 
 
 def _deliver(
     ctx: Session,
     name: bytes,
-    order: _Order,
+    options: _ReadOptions,
     value: Stream,
     group: ConsumerGroup,
     consumer: Consumer,
-    entries: list[Entry],
+    entries: list[StreamEntry],
 ) -> None:
     """Advance a group over new entries, and make them pending for a consumer."""
     now = ctx.now
-    logs = bool(ctx.engine.command_log.readers)
-    fresh = 0
-    consumer.active = now
+    should_propagate = bool(ctx.engine.command_log.readers)
+    newly_pending = 0
+    consumer.active_time = now
     for entry in entries:
         identifier = entry.id
         # Entries that were trimmed before the group got them count as read.
-        if group.read != UNKNOWN and group.last >= value.first and not value.has_gap(group.last):
-            group.read += 1
+        if (
+            group.entries_read != UNKNOWN
+            and group.last_id >= value.first_id
+            and not value.has_tombstones(group.last_id)
+        ):
+            group.entries_read += 1
         else:
-            group.read = value.count_up_to(identifier)
-        group.last = identifier
-        if order.ack:
+            group.entries_read = value.estimate_entries_read(identifier)
+        group.last_id = identifier
+        if options.ack:
             # It is already pending if XGROUP SETID has set the group back.
-            note = group.pending.get(identifier)
-            if note is None:
-                note = group.deliver(identifier, consumer, now, 1)
-                fresh += 1
+            pel_entry = group.pending.get(identifier)
+            if pel_entry is None:
+                pel_entry = group.deliver(identifier, consumer, now, 1)
+                newly_pending += 1
             else:
-                group.reassign(note, consumer, now)
-                note.count = 1
-            if logs:
-                log_claim(ctx, name, order.group, group, note, format_id(identifier))
-    value.settle_pending(fresh)
-    if logs:
-        log_position(ctx, name, order.group, group)
-    if group.queue is not None:
+                group.reassign(pel_entry, consumer, now)
+                pel_entry.delivery_count = 1
+            if should_propagate:
+                propagate_claim(ctx, name, options.group, group, pel_entry, format_id(identifier))
+    value.account_pending(newly_pending)
+    if should_propagate:
+        propagate_group_position(ctx, name, options.group, group)
+    if group.claim_queue is not None:
         notify_claimers(ctx, name, group)
 
 
 # CLAIM.
 
 
-def _read_both(
+def _claim_and_read(
     ctx: Session,
     name: bytes,
-    order: _Order,
+    options: _ReadOptions,
     value: Stream,
     group: ConsumerGroup,
     consumer: Consumer,
     count: int,
-    answer: _Answer,
+    response: _ReadReply,
 ) -> int:
     """Add pending entries that are old enough to the answer, then new ones.
 
@@ -488,34 +502,34 @@ def _read_both(
     Return how many entries have become the consumer's.
     """
     out = BytesWriter()
-    claimed = _claim(ctx, name, order, value, group, consumer, count, answer, out)
-    entries: list[Entry] = []
-    if claimed < count and group.last < value.last:
-        if order.size:
-            entries = answer.read(value, group.last + 1, count - claimed, claimed, len(out))
+    claimed = _claim(ctx, name, options, value, group, consumer, count, response, out)
+    entries: list[StreamEntry] = []
+    if claimed < count and group.last_id < value.last_id:
+        if options.max_size:
+            entries = response.read(value, group.last_id + 1, count - claimed, claimed, len(out))
         else:
-            entries = value.read(group.last + 1, GREATEST, count - claimed)
+            entries = value.read(group.last_id + 1, MAX_ID, count - claimed)
         if entries:
-            _deliver(ctx, name, order, value, group, consumer, entries)
+            _deliver(ctx, name, options, value, group, consumer, entries)
             for entry in entries:
                 _write_delivery(out, entry, 0, 0)
-    value.settle_queue(group)
+    value.account_claim_queue(group)
     found = claimed + len(entries)
     if found:
-        answer.add(name, Encoded(b"*%d\r\n" % found + out.getvalue()), found)
+        response.add(name, Encoded(b"*%d\r\n" % found + out.getvalue()), found)
         ctx.db.adjusted(name, value)
-    return found if order.ack else claimed
+    return found if options.ack else claimed
 
 
 def _claim(
     ctx: Session,
     name: bytes,
-    order: _Order,
+    options: _ReadOptions,
     value: Stream,
     group: ConsumerGroup,
     consumer: Consumer,
     count: int,
-    answer: _Answer,
+    response: _ReadReply,
     out: BytesWriter,
 ) -> int:
     """Deliver pending entries that are old enough to a consumer, and return their number.
@@ -523,29 +537,31 @@ def _claim(
     Entries that were deleted meanwhile stay pending.
     """
     now = ctx.now
-    queue = group.open_queue()
-    notes: list[Pending] = []
-    while len(notes) < count and answer.has_room(len(notes), len(out)):
-        note = queue.first()
-        if note is None or now - note.time < order.idle:
+    queue = group.ensure_claim_queue()
+    pel_entries: list[PendingEntry] = []
+    while len(pel_entries) < count and response.can_add(len(pel_entries), len(out)):
+        pel_entry = queue.peek()
+        if pel_entry is None or now - pel_entry.delivery_time < options.min_idle:
             break
-        queue.skip()
-        entry = value.get(note.id)
+        queue.pop()
+        entry = value.get(pel_entry.id)
         if entry is not None:
-            _write_delivery(out, entry, max(now - note.time, 0), note.count)
-            notes.append(note)
+            _write_delivery(
+                out, entry, max(now - pel_entry.delivery_time, 0), pel_entry.delivery_count
+            )
+            pel_entries.append(pel_entry)
     # With an idle time of 0, they would be found again if they were delivered at once.
-    for note in notes:
-        group.reassign(note, consumer, now)
-        note.count_delivery()
-        log_claim(ctx, name, order.group, group, note, format_id(note.id))
-    if notes:
-        consumer.active = now
+    for pel_entry in pel_entries:
+        group.reassign(pel_entry, consumer, now)
+        pel_entry.count_delivery()
+        propagate_claim(ctx, name, options.group, group, pel_entry, format_id(pel_entry.id))
+    if pel_entries:
+        consumer.active_time = now
         notify_claimers(ctx, name, group)
-    return len(notes)
+    return len(pel_entries)
 
 
-def _write_delivery(out: BytesWriter, entry: Entry, idle: int, count: int) -> None:
+def _write_delivery(out: BytesWriter, entry: StreamEntry, idle: int, count: int) -> None:
     own = BytesWriter()
     write_entry(own, entry)
     # An array of four elements in place of two.
@@ -554,50 +570,73 @@ def _write_delivery(out: BytesWriter, entry: Entry, idle: int, count: int) -> No
     out.write(b":%d\r\n:%d\r\n" % (idle, count))
 
 
-def _return_when_due(ctx: Session, order: _Order, streams: list[Stream]) -> None:
+def _schedule_claim_retry(ctx: Session, options: _ReadOptions, streams: list[Stream]) -> None:
     """Let the blocked command run again as soon as a pending entry is old enough."""
-    soonest = NEVER
+    earliest = NEVER
     for value in streams:
-        queue = value.groups[order.group].open_queue()
-        note = queue.first()
-        while note is not None and note.id not in value:
-            queue.skip()
-            note = queue.first()
-        queue.promised = NEVER if note is None else note.time
-        soonest = min(soonest, queue.promised)
-    if soonest != NEVER:
+        queue = value.groups[options.group].ensure_claim_queue()
+        pel_entry = queue.peek()
+        while pel_entry is not None and pel_entry.id not in value:
+            queue.pop()
+            pel_entry = queue.peek()
+        queue.awaited_time = NEVER if pel_entry is None else pel_entry.delivery_time
+        earliest = min(earliest, queue.awaited_time)
+    if earliest != NEVER:
         wait = ctx.blocked
         assert wait is not None
-        ctx.engine.blocking.resume_after(wait, max(soonest + order.idle - ctx.now, 1))
+        ctx.engine.blocking.resume_after(wait, max(earliest + options.min_idle - ctx.now, 1))
 
 
 def notify_claimers(ctx: Session, name: bytes, group: ConsumerGroup) -> None:
     """Let blocked readers look again if an entry will be old enough earlier than they expect."""
-    queue = group.queue
-    if queue is not None and queue.hastened:
-        queue.hastened = False
+    queue = group.claim_queue
+    if queue is not None and queue.needs_wakeup:
+        queue.needs_wakeup = False
         ctx.db.signal_ready(name)
 
 
-def log_claim(
-    ctx: Session, name: bytes, group_name: bytes, group: ConsumerGroup, note: Pending, text: bytes
+def propagate_claim(
+    ctx: Session,
+    name: bytes,
+    group_name: bytes,
+    group: ConsumerGroup,
+    pel_entry: PendingEntry,
+    text: bytes,
 ) -> None:
     """Log the state of a pending entry. ``text`` is its ID.
 
     If it has no owner, it was deleted, and is no longer pending now.
     """
-    if note.owner is None:
+    if pel_entry.owner is None:
         ctx.propagate(b"XACK", name, group_name, text)
         return
     ctx.propagate(
-        *(b"XCLAIM", name, group_name, note.owner, b"0", text, b"TIME", b"%d" % note.time),
-        *(b"RETRYCOUNT", b"%d" % note.count, b"FORCE", b"JUSTID", b"LASTID", format_id(group.last)),
+        *(
+            b"XCLAIM",
+            name,
+            group_name,
+            pel_entry.owner,
+            b"0",
+            text,
+            b"TIME",
+            b"%d" % pel_entry.delivery_time,
+        ),
+        *(
+            b"RETRYCOUNT",
+            b"%d" % pel_entry.delivery_count,
+            b"FORCE",
+            b"JUSTID",
+            b"LASTID",
+            format_id(group.last_id),
+        ),
     )
 
 
-def log_position(ctx: Session, name: bytes, group_name: bytes, group: ConsumerGroup) -> None:
+def propagate_group_position(
+    ctx: Session, name: bytes, group_name: bytes, group: ConsumerGroup
+) -> None:
     """Log how far a group has read."""
     ctx.propagate(
-        *(b"XGROUP", b"SETID", name, group_name, format_id(group.last)),
-        *(b"ENTRIESREAD", b"%d" % group.read),
+        *(b"XGROUP", b"SETID", name, group_name, format_id(group.last_id)),
+        *(b"ENTRIESREAD", b"%d" % group.entries_read),
     )

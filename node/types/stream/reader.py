@@ -15,9 +15,9 @@ from sentrio.node.rdb.format import STREAM, STREAM_2, STREAM_4, STREAM_5
 from sentrio.node.rdb.input import RdbInput
 from sentrio.node.rdb.packed import decode_listpack
 from sentrio.node.structures.collection import Limits
-from sentrio.node.types.stream.consumer_group import Consumer, ConsumerGroup, Pending
+from sentrio.node.types.stream.consumer_group import Consumer, ConsumerGroup, PendingEntry
 from sentrio.node.types.stream.entry_block import read_block
-from sentrio.node.types.stream.entry_id import GREATEST, HALF
+from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64
 from sentrio.node.types.stream.value import Stream
 
 # What is read next, unless none of it is left.
@@ -26,7 +26,7 @@ GROUPS: Final = 1
 PENDING: Final = 2
 CONSUMERS: Final = 3
 OWNED: Final = 4
-FREE: Final = 5
+NACKED: Final = 5
 PRODUCERS: Final = 6
 
 
@@ -35,22 +35,22 @@ class StreamReader(ValueReader):
 
     __slots__ = (
         "_consumer",
-        "_consumers",
+        "_remaining_consumers",
         "_group",
-        "_groups",
-        "_kind",
-        "_left",
+        "_remaining_groups",
+        "_rdb_type",
+        "_remaining",
         "_phase",
         "_stream",
     )
 
-    def __init__(self, limits: Limits, kind: int, nodes: int) -> None:
-        self._kind = kind
+    def __init__(self, limits: Limits, rdb_type: int, nodes: int) -> None:
+        self._rdb_type = rdb_type
         self._stream = Stream(limits)
         self._phase = NODES
-        self._left = nodes  # nodes or pending entries that are left
-        self._groups = 0  # that are left
-        self._consumers = 0  # that are left in the group
+        self._remaining = nodes  # nodes or pending entries that are left
+        self._remaining_groups = 0  # that are left
+        self._remaining_consumers = 0  # that are left in the group
         self._group = ConsumerGroup(0, 0)
         self._consumer = Consumer(b"", 0)
 
@@ -59,41 +59,41 @@ class StreamReader(ValueReader):
         while True:
             source.begin_step()
             if self._phase == NODES:
-                if self._left:
+                if self._remaining:
                     self._read_node(source)
                 else:
                     self._read_counters(source)
             elif self._phase == GROUPS:
-                if self._groups:
+                if self._remaining_groups:
                     self._read_group(source)
-                elif self._kind in (STREAM_4, STREAM_5):
+                elif self._rdb_type in (STREAM_4, STREAM_5):
                     self._begin_producers(source)
                 else:
                     return self._stream
             elif self._phase == PRODUCERS:
-                if not self._left:
+                if not self._remaining:
                     self._end_producers(source)
                     return self._stream
                 self._read_producer(source)
             elif self._phase == PENDING:
-                if self._left:
+                if self._remaining:
                     self._read_pending(source)
                 else:
-                    self._consumers = source.read_length()
+                    self._remaining_consumers = source.read_length()
                     self._phase = CONSUMERS
             elif self._phase == CONSUMERS:
-                if self._consumers:
+                if self._remaining_consumers:
                     self._read_consumer(source)
-                elif self._kind == STREAM_5:
-                    self._begin_free(source)
+                elif self._rdb_type == STREAM_5:
+                    self._begin_nacked(source)
                 else:
                     self._end_group()
-            elif self._phase == FREE:
-                if self._left:
-                    self._read_free(source)
+            elif self._phase == NACKED:
+                if self._remaining:
+                    self._read_nacked(source)
                 else:
                     self._end_group()
-            elif self._left:
+            elif self._remaining:
                 self._read_owned(source)
             else:
                 self._phase = CONSUMERS
@@ -104,8 +104,8 @@ class StreamReader(ValueReader):
             raise ValueError("Stream node key entry is not the size of a stream ID")
         packed = source.read_string()
         items = len(decode_listpack(packed))
-        self._stream.attach(read_block(int.from_bytes(key, "big"), packed, items))
-        self._left -= 1
+        self._stream.append_block(read_block(int.from_bytes(key, "big"), packed, items))
+        self._remaining -= 1
 
     def _read_id(self, source: RdbInput) -> int:
         upper = source.read_length()
@@ -121,7 +121,7 @@ class StreamReader(ValueReader):
         last = self._read_id(source)
         deleted = 0
         added = length
-        if self._kind != STREAM:
+        if self._rdb_type != STREAM:
             self._read_id(source)  # of the first entry, which is known from the nodes
             deleted = self._read_id(source)
             added = self._read_count(source)
@@ -129,29 +129,29 @@ class StreamReader(ValueReader):
         if length != stream.length:
             raise ValueError("Stream length inconsistent with its nodes")
         # Deleted entries may follow it, if XSETID has lowered it.
-        if stream.blocks and stream.blocks[-1].last > last and stream.read(last + 1, GREATEST, 1):
+        if stream.blocks and stream.blocks[-1].last_id > last and stream.read(last + 1, MAX_ID, 1):
             raise ValueError("Stream entry after the last ID")
-        stream.set_last(last)
-        stream.deleted = deleted
-        stream.added = added
-        self._groups = groups
+        stream.set_last_id(last)
+        stream.max_deleted_id = deleted
+        stream.entries_added = added
+        self._remaining_groups = groups
         self._phase = GROUPS
 
     def _read_group(self, source: RdbInput) -> None:
         stream = self._stream
         name = source.read_string()
         last = self._read_id(source)
-        if self._kind == STREAM:
-            read = stream.count_up_to(last)
+        if self._rdb_type == STREAM:
+            read = stream.estimate_entries_read(last)
         else:
             read = source.read_length()
-            if read > HALF >> 1:
-                read -= HALF + 1
+            if read > MAX_UINT64 >> 1:
+                read -= MAX_UINT64 + 1
         left = source.read_length()
         if not stream.create_group(name, last, read):
             raise ValueError("Duplicated consumer group name")
         self._group = stream.groups[name]
-        self._left = left
+        self._remaining = left
         self._phase = PENDING
 
     def _read_pending(self, source: RdbInput) -> None:
@@ -161,83 +161,83 @@ class StreamReader(ValueReader):
         pending = self._group.pending
         if pending.get(identifier) is not None:
             raise ValueError("Duplicated global PEL entry loading stream consumer group")
-        pending.add(Pending(identifier, None, time, count))
-        self._group.free += 1
-        self._stream.settle_pending(1)
-        self._left -= 1
+        pending.add(PendingEntry(identifier, None, time, count))
+        self._group.nacked_count += 1
+        self._stream.account_pending(1)
+        self._remaining -= 1
 
     def _read_consumer(self, source: RdbInput) -> None:
         name = source.read_string()
         seen = source.read_time()
         # Older versions know only one time.
         active = seen
-        if self._kind not in (STREAM, STREAM_2):
+        if self._rdb_type not in (STREAM, STREAM_2):
             active = source.read_time()
         left = source.read_length()
         if name in self._group.consumers:
             raise ValueError("Duplicate stream consumer detected")
         self._consumer = self._stream.create_consumer(self._group, name, seen)
-        self._consumer.active = active
-        self._left = left
-        self._consumers -= 1
+        self._consumer.active_time = active
+        self._remaining = left
+        self._remaining_consumers -= 1
         self._phase = OWNED
 
     def _read_owned(self, source: RdbInput) -> None:
         identifier = int.from_bytes(source.read_bytes(16), "big")
-        note = self._group.pending.get(identifier)
-        if note is None:
+        pel_entry = self._group.pending.get(identifier)
+        if pel_entry is None:
             raise ValueError("Consumer entry not found in group global PEL")
-        if note.owner is not None:
+        if pel_entry.owner is not None:
             raise ValueError("Duplicated consumer PEL entry loading a stream consumer group")
-        note.owner = self._consumer.name
-        self._consumer.pending.add(note)
-        self._group.free -= 1
-        self._left -= 1
+        pel_entry.owner = self._consumer.name
+        self._consumer.pending.add(pel_entry)
+        self._group.nacked_count -= 1
+        self._remaining -= 1
 
-    def _begin_free(self, source: RdbInput) -> None:
+    def _begin_nacked(self, source: RdbInput) -> None:
         """Begin the entries that XNACK has taken from their consumers, which are in their order."""
-        self._left = source.read_length()
-        if self._left != self._group.free:
+        self._remaining = source.read_length()
+        if self._remaining != self._group.nacked_count:
             raise ValueError("Pending entry without a consumer")
-        self._phase = FREE
+        self._phase = NACKED
 
-    def _read_free(self, source: RdbInput) -> None:
-        note = self._group.pending.get(int.from_bytes(source.read_bytes(16), "big"))
-        if note is None or note.owner is not None or note.turn:
+    def _read_nacked(self, source: RdbInput) -> None:
+        pel_entry = self._group.pending.get(int.from_bytes(source.read_bytes(16), "big"))
+        if pel_entry is None or pel_entry.owner is not None or pel_entry.delivery_order:
             raise ValueError("Entry without a consumer not found in group global PEL")
-        self._group.redeliver(note, note.time)
-        self._left -= 1
+        self._group.redeliver(pel_entry, pel_entry.delivery_time)
+        self._remaining -= 1
 
     def _begin_producers(self, source: RdbInput) -> None:
         duration = source.read_length()
-        most = source.read_length()
-        self._left = source.read_length()
+        max_size = source.read_length()
+        self._remaining = source.read_length()
         # Every stream of Redis has limits of its own, but most are those of the directives.
-        self._stream.limit_producers(duration, most)
+        self._stream.set_producer_limits(duration, max_size)
         self._phase = PRODUCERS
 
     def _read_producer(self, source: RdbInput) -> None:
         producer = source.read_string()
-        marks = [(source.read_string(), self._read_id(source)) for _ in range(source.read_length())]
+        iids = [(source.read_string(), self._read_id(source)) for _ in range(source.read_length())]
         known = self._stream.producers
-        if known is not None and producer in known.marks:
+        if known is not None and producer in known.iids:
             raise ValueError("Duplicated idempotent producer")
-        for mark, identifier in marks:
-            if self._stream.open_producers().find(producer, mark, 0) is not None:
+        for iid, identifier in iids:
+            if self._stream.ensure_producers().find(producer, iid, 0) is not None:
                 raise ValueError("Duplicated idempotent ID")
-            self._stream.remember(producer, mark, identifier, 0)
-        self._left -= 1
+            self._stream.record_iid(producer, iid, identifier, 0)
+        self._remaining -= 1
 
     def _end_producers(self, source: RdbInput) -> None:
         added = self._read_count(source)
         duplicates = self._read_count(source)
         if added or duplicates or self._stream.producers is not None:
-            producers = self._stream.open_producers()
+            producers = self._stream.ensure_producers()
             producers.added = added
             producers.duplicates = duplicates
 
     def _end_group(self) -> None:
-        if self._group.free and self._kind != STREAM_5:
+        if self._group.nacked_count and self._rdb_type != STREAM_5:
             raise ValueError("Pending entry without a consumer")
-        self._groups -= 1
+        self._remaining_groups -= 1
         self._phase = GROUPS

@@ -19,7 +19,7 @@ ACKNOWLEDGED: Final = b"acked"
 POLICIES: Final = (KEEP_REFERENCES, DELETE_REFERENCES, ACKNOWLEDGED)
 
 
-class References:
+class ReferencePolicy:
     """Applies one of these policies to entries, and notes what that changed.
 
     acknowledged  the IDs that are no longer pending, by group
@@ -27,15 +27,15 @@ class References:
     spared        an entry was not released, although a later one was
     """
 
-    __slots__ = ("_groups", "_held", "acknowledged", "last", "policy", "spared")
+    __slots__ = ("_groups", "_seen_referenced", "acknowledged", "last_id", "policy", "has_skipped")
 
     def __init__(self, groups: dict[bytes, ConsumerGroup], policy: bytes) -> None:
         self._groups = groups
         self.policy = policy
         self.acknowledged: dict[bytes, list[int]] = {}
-        self.last = 0
-        self.spared = False
-        self._held = False
+        self.last_id = 0
+        self.has_skipped = False
+        self._seen_referenced = False
 
     def acknowledge(self, group: bytes, identifier: int) -> bool:
         """Remove an entry from a group's pending ones. Return whether it was pending.
@@ -53,14 +53,14 @@ class References:
             for name in self._groups:
                 self.acknowledge(name, identifier)
         elif self.policy == ACKNOWLEDGED and self._is_referenced(identifier):
-            self._held = True
+            self._seen_referenced = True
             return False
-        self.last = identifier
-        self.spared = self._held
+        self.last_id = identifier
+        self.has_skipped = self._seen_referenced
         return True
 
     def _is_referenced(self, identifier: int) -> bool:
         for group in self._groups.values():
-            if group.last < identifier or group.pending.get(identifier) is not None:
+            if group.last_id < identifier or group.pending.get(identifier) is not None:
                 return True
         return False

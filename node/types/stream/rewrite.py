@@ -9,7 +9,7 @@ from itertools import groupby, islice
 from typing import Final
 
 from sentrio.node.keyspace.data_type import ELEMENTS_PER_REQUEST, batch_requests
-from sentrio.node.types.stream.consumer_group import Pending
+from sentrio.node.types.stream.consumer_group import PendingEntry
 from sentrio.node.types.stream.entry_id import format_id
 from sentrio.node.types.stream.producers import Producers
 from sentrio.node.types.stream.value import Stream
@@ -31,32 +31,32 @@ def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
     if not value.length and not deleted:
         # This leaves an empty stream.
         yield ([b"XADD", key, b"MAXLEN", b"0", b"0-1", *PLACEHOLDER])
-    yield _rewrite_counters(key, value, max(value.added, value.length + len(deleted)))
+    yield _rewrite_counters(key, value, max(value.entries_added, value.length + len(deleted)))
     if value.producers is not None:
         yield from _rewrite_producers(key, value, value.producers)
     yield from _rewrite_groups(key, value)
     if deleted:
         # Unlike XDEL, trimming does not raise the greatest deleted ID.
-        trimmed = bisect_left(deleted, value.first) if value.length else len(deleted)
+        trimmed = bisect_left(deleted, value.first_id) if value.length else len(deleted)
         kept = value.length + len(deleted) - trimmed
         yield ([b"XTRIM", key, b"MAXLEN", b"%d" % kept])
         yield from batch_requests(b"XDEL", key, ([format_id(each)] for each in deleted[trimmed:]))
-        yield _rewrite_counters(key, value, value.added)
+        yield _rewrite_counters(key, value, value.entries_added)
 
 
 def _list_deleted(value: Stream) -> list[int]:
     """Return the sorted IDs of deleted entries that groups or producers still refer to."""
-    found = {note.id for group in value.groups.values() for note in group.pending}
+    found = {pel_entry.id for group in value.groups.values() for pel_entry in group.pending}
     if value.producers is not None:
-        for marks in value.producers.marks.values():
-            found.update(marks.values())
-    return sorted([each for each in found if each <= value.last and each not in value])
+        for iids in value.producers.iids.values():
+            found.update(iids.values())
+    return sorted([each for each in found if each <= value.last_id and each not in value])
 
 
 def _rewrite_counters(key: bytes, value: Stream, added: int) -> list[bytes]:
     return [
-        *(b"XSETID", key, format_id(value.last), b"ENTRIESADDED", b"%d" % added),
-        *(b"MAXDELETEDID", format_id(value.deleted)),
+        *(b"XSETID", key, format_id(value.last_id), b"ENTRIESADDED", b"%d" % added),
+        *(b"MAXDELETEDID", format_id(value.max_deleted_id)),
     ]
 
 
@@ -64,26 +64,33 @@ def _rewrite_groups(key: bytes, value: Stream) -> Iterator[list[bytes]]:
     for name, group in value.groups.items():
         yield (
             [
-                *(b"XGROUP", b"CREATE", key, name, format_id(group.last)),
-                *(b"ENTRIESREAD", b"%d" % group.read),
+                *(b"XGROUP", b"CREATE", key, name, format_id(group.last_id)),
+                *(b"ENTRIESREAD", b"%d" % group.entries_read),
             ]
         )
         for owner in group.consumers:
             yield ([b"XGROUP", b"CREATECONSUMER", key, name, owner])
-        for note in group.pending:
-            if note.owner is None:
+        for pel_entry in group.pending:
+            if pel_entry.owner is None:
                 continue
             yield (
                 [
-                    *(b"XCLAIM", key, name, note.owner, b"0", format_id(note.id)),
-                    *(b"TIME", b"%d" % note.time, b"RETRYCOUNT", b"%d" % note.count),
+                    *(b"XCLAIM", key, name, pel_entry.owner, b"0", format_id(pel_entry.id)),
+                    *(
+                        b"TIME",
+                        b"%d" % pel_entry.delivery_time,
+                        b"RETRYCOUNT",
+                        b"%d" % pel_entry.delivery_count,
+                    ),
                     *(b"JUSTID", b"FORCE"),
                 ]
             )
         # They are claimed in the order in which they were given back.
-        for count, notes in groupby(group.list_free(), _get_count):
-            free = iter(notes)
-            while batch := [format_id(note.id) for note in islice(free, ELEMENTS_PER_REQUEST)]:
+        for count, pel_entries in groupby(group.list_nacked(), _get_count):
+            free = iter(pel_entries)
+            while batch := [
+                format_id(pel_entry.id) for pel_entry in islice(free, ELEMENTS_PER_REQUEST)
+            ]:
                 yield (
                     [
                         *(b"XNACK", key, name, b"FAIL", b"IDS", b"%d" % len(batch), *batch),
@@ -92,8 +99,8 @@ def _rewrite_groups(key: bytes, value: Stream) -> Iterator[list[bytes]]:
                 )
 
 
-def _get_count(note: Pending) -> int:
-    return note.count
+def _get_count(pel_entry: PendingEntry) -> int:
+    return pel_entry.delivery_count
 
 
 def _rewrite_producers(key: bytes, value: Stream, producers: Producers) -> Iterator[list[bytes]]:
@@ -101,10 +108,10 @@ def _rewrite_producers(key: bytes, value: Stream, producers: Producers) -> Itera
     yield (
         [
             *(b"XCFGSET", key, b"IDMP-DURATION", b"%d" % producers.duration),
-            *(b"IDMP-MAXSIZE", b"%d" % producers.most),
+            *(b"IDMP-MAXSIZE", b"%d" % producers.max_size),
         ]
     )
-    for producer, marks in producers.marks.items():
-        for mark, identifier in marks.items():
-            if identifier <= value.last:  # XSETID may have gone back
-                yield [b"XIDMPRECORD", key, producer, mark, format_id(identifier)]
+    for producer, iids in producers.iids.items():
+        for iid, identifier in iids.items():
+            if identifier <= value.last_id:  # XSETID may have gone back
+                yield [b"XIDMPRECORD", key, producer, iid, format_id(identifier)]

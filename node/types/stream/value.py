@@ -14,26 +14,26 @@ from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.types.stream.consumer_group import (
     CONSUMER_BYTES,
     PENDING_BYTES,
-    RANK_BYTES,
+    QUEUE_ITEM_BYTES,
     UNKNOWN,
     Consumer,
     ConsumerGroup,
     measure_name,
 )
-from sentrio.node.types.stream.entry_block import Block, Entry, begin_block
-from sentrio.node.types.stream.entry_id import GREATEST, HALF
+from sentrio.node.types.stream.entry_block import EntryBlock, StreamEntry, create_block
+from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64
 from sentrio.node.types.stream.producers import Producers
-from sentrio.node.types.stream.references import References
+from sentrio.node.types.stream.references import ReferencePolicy
 
 BASE_BYTES: Final = 112 + 2 * 56 + 64 + 3 * 48
 """The memory of an empty stream: the object, two lists, a dict and three IDs."""
 
-LARGEST_BLOCK: Final = 1 << 30
+MAX_BLOCK_BYTES: Final = 1 << 30
 """The limit of a block's size if none is configured (STREAM_LISTPACK_MAX_SIZE), and of an entry."""
 
 UNLIMITED: Final = 1 << 62
 
-EVERY_ID: Final = GREATEST + 1
+BEYOND_MAX_ID: Final = MAX_ID + 1
 """All IDs are lower than this."""
 
 
@@ -53,7 +53,16 @@ class Stream(Collection):
     """
 
     __slots__ = (
-        *("_fields", "added", "blocks", "deleted", "first", "groups", "last", "length"),
+        *(
+            "_fields",
+            "entries_added",
+            "blocks",
+            "max_deleted_id",
+            "first_id",
+            "groups",
+            "last_id",
+            "length",
+        ),
         "producers",
     )
 
@@ -62,12 +71,12 @@ class Stream(Collection):
         self.accounted = 0
         self.memory = BASE_BYTES
         self.length = 0
-        self.first = 0
-        self.last = 0
-        self.deleted = 0
-        self.added = 0
+        self.first_id = 0
+        self.last_id = 0
+        self.max_deleted_id = 0
+        self.entries_added = 0
         self.groups: dict[bytes, ConsumerGroup] = {}
-        self.blocks: list[Block] = []
+        self.blocks: list[EntryBlock] = []
         self.producers: Producers | None = None
         # The fields of the last block. Empty: not known.
         self._fields: list[bytes] = []
@@ -87,58 +96,60 @@ class Stream(Collection):
     # Entries.
 
     def add(self, identifier: int, words: list[bytes]) -> bool:
-        """Add an entry with these fields and values, in turn. Its ID must exceed `last`.
+        """Add an entry with these fields and values, in turn. Its ID must exceed `last_id`.
 
         Returns False if it is too large.
         """
         time = identifier >> 64
-        sequence = identifier & HALF
+        sequence = identifier & MAX_UINT64
         limits = self.limits
         fits = False
         blocks = self.blocks
         size: i64 = 0
         for word in words:
             size += len(word)
-        if size > LARGEST_BLOCK:
+        if size > MAX_BLOCK_BYTES:
             return False
         if blocks:
             block = blocks[-1]
-            most: i64 = limits.stream_node_max_bytes
-            if most == 0 or most > LARGEST_BLOCK:
-                most = LARGEST_BLOCK
-            entries: i64 = limits.stream_node_max_entries
-            fits = block.size + size < most and (entries == 0 or block.live + block.dead < entries)
+            max_bytes: i64 = limits.stream_node_max_bytes
+            if max_bytes == 0 or max_bytes > MAX_BLOCK_BYTES:
+                max_bytes = MAX_BLOCK_BYTES
+            max_entries: i64 = limits.stream_node_max_entries
+            fits = block.size + size < max_bytes and (
+                max_entries == 0 or block.live + block.dead < max_entries
+            )
             if fits:
                 if not self._fields:
                     self._fields = block.fields()
-                same = self._has_fields(words)
-                before = block.memory
-                block.append(time, sequence, words, same)
-                self.memory += block.memory - before
+                same_fields = self._has_fields(words)
+                old_memory = block.memory
+                block.append(time, sequence, words, same_fields)
+                self.memory += block.memory - old_memory
         if not fits:
             self._fields = words[::2]
-            fresh = begin_block(time, sequence, words, self._fields)
-            blocks.append(fresh)
-            self.memory += fresh.memory
-        self.last = identifier
-        self.added += 1
+            new_block = create_block(time, sequence, words, self._fields)
+            blocks.append(new_block)
+            self.memory += new_block.memory
+        self.last_id = identifier
+        self.entries_added += 1
         self.length += 1
         if self.length == 1:
-            self.first = identifier
+            self.first_id = identifier
         return True
 
-    def attach(self, block: Block) -> None:
+    def append_block(self, block: EntryBlock) -> None:
         """Add a block that was read from a file. Raises ValueError if it is out of order.
 
-        The caller sets `last`, `deleted` and `added` afterwards.
+        The caller sets `last_id`, `deleted` and `added` afterwards.
         """
-        if self.blocks and block.first <= self.blocks[-1].last:
+        if self.blocks and block.first_id <= self.blocks[-1].last_id:
             raise ValueError("Stream nodes are not in ascending order")
         self.blocks.append(block)
         self.memory += block.memory
         self.length += block.live
         if self.length == block.live:
-            self._find_first()
+            self._update_first_id()
 
     def _has_fields(self, words: list[bytes]) -> bool:
         """Return whether these are the fields of the last block's first entry."""
@@ -157,7 +168,7 @@ class Stream(Collection):
         """Return the index of the last block that begins at or before an ID, or -1."""
         blocks = self.blocks
         time = identifier >> 64
-        sequence = identifier & HALF
+        sequence = identifier & MAX_UINT64
         high = len(blocks) - 1
         if high >= 0 and not blocks[high].begins_after(time, sequence):
             return high
@@ -170,27 +181,27 @@ class Stream(Collection):
                 low = middle
         return low
 
-    def read(self, low: int, high: int, limit: int = UNLIMITED) -> list[Entry]:
+    def read(self, low: int, high: int, limit: int = UNLIMITED) -> list[StreamEntry]:
         """Return up to `limit` entries with IDs from `low` to `high`."""
-        found: list[Entry] = []
+        found: list[StreamEntry] = []
         blocks = self.blocks
         at = max(self._locate(low), 0)
-        while at < len(blocks) and len(found) < limit and blocks[at].first <= high:
+        while at < len(blocks) and len(found) < limit and blocks[at].first_id <= high:
             blocks[at].read(low, high, limit, found)
             at += 1
         return found
 
-    def read_back(self, low: int, high: int, limit: int = UNLIMITED) -> list[Entry]:
+    def read_reverse(self, low: int, high: int, limit: int = UNLIMITED) -> list[StreamEntry]:
         """Return up to `limit` entries with IDs from `high` down to `low`."""
-        found: list[Entry] = []
+        found: list[StreamEntry] = []
         blocks = self.blocks
         at = self._locate(high)
-        while at >= 0 and len(found) < limit and blocks[at].last >= low:
-            blocks[at].read_back(low, high, limit, found)
+        while at >= 0 and len(found) < limit and blocks[at].last_id >= low:
+            blocks[at].read_reverse(low, high, limit, found)
             at -= 1
         return found
 
-    def get(self, identifier: int) -> Entry | None:
+    def get(self, identifier: int) -> StreamEntry | None:
         """Return the entry with an ID, or None."""
         found = self.read(identifier, identifier, 1)
         return found[0] if found else None
@@ -213,9 +224,9 @@ class Stream(Collection):
         else:
             block.delete(place)
             self.length -= 1
-        self.deleted = max(self.deleted, identifier)
-        if identifier == self.first:
-            self._find_first()
+        self.max_deleted_id = max(self.max_deleted_id, identifier)
+        if identifier == self.first_id:
+            self._update_first_id()
         return True
 
     def _drop(self, start: int, stop: int) -> None:
@@ -228,28 +239,30 @@ class Stream(Collection):
             self._fields = []
         del blocks[start:stop]
 
-    def _find_first(self) -> None:
-        found = self.read(0, GREATEST, 1)
-        self.first = found[0].id if found else 0
+    def _update_first_id(self) -> None:
+        found = self.read(0, MAX_ID, 1)
+        self.first_id = found[0].id if found else 0
 
-    def trim(self, most: int, before: int, exact: bool, limit: int) -> int:
+    def trim(self, max_length: int, min_id: int, exact: bool, limit: int) -> int:
         """Delete the oldest entries, and return their number (``streamTrim``).
 
-        Either keep `most` entries, or delete all with IDs lower than `before`; the other argument
-        is 0 or EVERY_ID. Unless `exact`, only whole blocks are deleted. Blocks are skipped once
+        Either keep `max_length` entries, or delete all with IDs lower than `min_id`; the other
+        argument
+        is 0 or BEYOND_MAX_ID. Unless `exact`, only whole blocks are deleted. Blocks are skipped
+        once
         they would bring the number of deleted entries above `limit`, if that is not 0.
         """
         blocks = self.blocks
         deleted = 0
         left = self.length
         count = 0
-        while count < len(blocks) and left > most:
+        while count < len(blocks) and left > max_length:
             block = blocks[count]
             if limit and deleted + block.live > limit:
                 break
-            if left - block.live < most or block.last >= before:
+            if left - block.live < max_length or block.last_id >= min_id:
                 if exact:
-                    size = block.delete_first(left - most, before)
+                    size = block.delete_first(left - max_length, min_id)
                     deleted += size
                     self.length -= size
                 break
@@ -259,10 +272,12 @@ class Stream(Collection):
         if count:
             self._drop(0, count)
         if deleted:
-            self._find_first()
+            self._update_first_id()
         return deleted
 
-    def trim_released(self, most: int, before: int, limit: int, references: References) -> int:
+    def trim_with_policy(
+        self, max_length: int, min_id: int, limit: int, references: ReferencePolicy
+    ) -> int:
         """Delete the oldest entries that may be deleted, as `trim` does, and return their number.
 
         Whole blocks are not preferred. They only decide where `limit` takes effect, and that a
@@ -271,15 +286,15 @@ class Stream(Collection):
         blocks = self.blocks
         deleted = 0
         at = 0
-        while at < len(blocks) and self.length > most:
+        while at < len(blocks) and self.length > max_length:
             block = blocks[at]
             live = block.live
             if limit and deleted + live > limit:
                 break
-            whole = self.length - live >= most and block.last < before
+            whole = self.length - live >= max_length and block.last_id < min_id
             released: list[int] = []
-            for identifier in block.identify_live():
-                if self.length - len(released) <= most or identifier >= before:
+            for identifier in block.live_ids():
+                if self.length - len(released) <= max_length or identifier >= min_id:
                     break
                 if references.release(identifier):
                     released.append(identifier)
@@ -294,24 +309,24 @@ class Stream(Collection):
                 break
             at += 1
         for acknowledged in references.acknowledged.values():
-            self.settle_pending(-len(acknowledged))
+            self.account_pending(-len(acknowledged))
         if deleted:
-            self._find_first()
+            self._update_first_id()
         return deleted
 
-    def set_last(self, identifier: int) -> None:
+    def set_last_id(self, identifier: int) -> None:
         """Set the greatest ID that was ever used. It must not be lower than that of any entry."""
         blocks = self.blocks
         # The IDs of deleted entries may be used again, so the entries would not be in order.
-        while blocks and blocks[-1].last > identifier:
+        while blocks and blocks[-1].last_id > identifier:
             block = blocks[-1]
             if block.live:
-                before = block.memory
-                block.cut_after(identifier)
-                self.memory += block.memory - before
+                old_memory = block.memory
+                block.truncate_after(identifier)
+                self.memory += block.memory - old_memory
             else:
                 self._drop(len(blocks) - 1, len(blocks))
-        self.last = identifier
+        self.last_id = identifier
 
     # Idempotent producers.
 
@@ -321,51 +336,51 @@ class Stream(Collection):
             return self.producers
         return Producers(self.limits.stream_idmp_duration, self.limits.stream_idmp_maxsize)
 
-    def open_producers(self) -> Producers:
+    def ensure_producers(self) -> Producers:
         """Return what is remembered of the producers, for a change."""
         if self.producers is None:
             self.producers = self.get_producers()
             self.memory += self.producers.memory
         return self.producers
 
-    def remember(self, producer: bytes, mark: bytes, identifier: int, now: int) -> None:
+    def record_iid(self, producer: bytes, iid: bytes, identifier: int, now: int) -> None:
         """Remember an entry that a producer has added with an idempotent ID."""
-        producers = self.open_producers()
-        before = producers.memory
-        producers.remember(producer, mark, identifier, now)
-        self.memory += producers.memory - before
+        producers = self.ensure_producers()
+        old_memory = producers.memory
+        producers.record_iid(producer, iid, identifier, now)
+        self.memory += producers.memory - old_memory
 
-    def forget_old(self, now: int) -> None:
+    def expire_iids(self, now: int) -> None:
         """Forget some of what producers have added too long ago."""
         producers = self.producers
-        if producers is not None and producers.marks:
-            before = producers.memory
-            producers.forget_old(now)
-            self.memory += producers.memory - before
+        if producers is not None and producers.iids:
+            old_memory = producers.memory
+            producers.expire(now)
+            self.memory += producers.memory - old_memory
 
-    def limit_producers(self, duration: int, most: int) -> bool:
+    def set_producer_limits(self, duration: int, max_size: int) -> bool:
         """Set the limits. If they differ, forget all entries, and return True."""
         producers = self.get_producers()
-        if duration == producers.duration and most == producers.most:
+        if duration == producers.duration and max_size == producers.max_size:
             return False
-        producers = self.open_producers()
+        producers = self.ensure_producers()
         producers.duration = duration
-        producers.most = most
+        producers.max_size = max_size
         self._drain_producers(producers, UNLIMITED)
         return True
 
     def _drain_producers(self, producers: Producers, budget: int) -> None:
-        before = producers.memory
+        old_memory = producers.memory
         producers.drain(budget)
-        self.memory += producers.memory - before
+        self.memory += producers.memory - old_memory
 
     # Consumer groups.
 
-    def create_group(self, name: bytes, last: int, read: int) -> bool:
+    def create_group(self, name: bytes, last_id: int, entries_read: int) -> bool:
         """Create a group. Return False if there is one with this name."""
         if name in self.groups:
             return False
-        group = ConsumerGroup(last, read)
+        group = ConsumerGroup(last_id, entries_read)
         self.groups[name] = group
         self.memory += group.memory + measure_name(name)
         return True
@@ -393,50 +408,50 @@ class Stream(Collection):
         consumer = group.consumers.pop(name, None)
         if consumer is None:
             return UNKNOWN
-        for note in consumer.pending:
-            group.pending.remove(note.id)
+        for pel_entry in consumer.pending:
+            group.pending.remove(pel_entry.id)
         count = len(consumer.pending)
         self.memory -= CONSUMER_BYTES + measure_name(name) + count * PENDING_BYTES
         return count
 
-    def settle_pending(self, change: int) -> None:
+    def account_pending(self, change: int) -> None:
         """Account for this many more pending entries."""
         self.memory += change * PENDING_BYTES
 
-    def settle_queue(self, group: ConsumerGroup) -> None:
+    def account_claim_queue(self, group: ConsumerGroup) -> None:
         """Account for the memory of a group's claim queue."""
-        queue = group.queue
+        queue = group.claim_queue
         if queue is not None:
-            size = len(queue) * RANK_BYTES
+            size = len(queue) * QUEUE_ITEM_BYTES
             self.memory += size - queue.accounted
             queue.accounted = size
 
-    def has_gap(self, low: int) -> bool:
+    def has_tombstones(self, low: int) -> bool:
         """Return whether an entry from the ID `low` on was deleted (``streamRangeHasTombstones``).
 
         Trimming does not count, because it leaves no gap.
         """
-        return self.length != 0 and self.deleted != 0 and low <= self.deleted
+        return self.length != 0 and self.max_deleted_id != 0 and low <= self.max_deleted_id
 
-    def count_up_to(self, identifier: int) -> int:
+    def estimate_entries_read(self, identifier: int) -> int:
         """Return how many entries were ever added up to this ID, or UNKNOWN.
 
         See ``streamEstimateDistanceFromFirstEverEntry``. Only the numbers at both ends are known,
         and deleted entries may hide the first one.
         """
-        if not self.added:
+        if not self.entries_added:
             return 0
-        if not self.length and identifier <= self.last:
-            return self.added
-        if identifier and identifier < self.deleted:
+        if not self.length and identifier <= self.last_id:
+            return self.entries_added
+        if identifier and identifier < self.max_deleted_id:
             return UNKNOWN
-        if identifier >= self.last:
-            return self.added if identifier == self.last else UNKNOWN
-        if self.deleted == 0 or self.deleted < self.first:
-            if identifier < self.first:
-                return self.added - self.length
-            if identifier == self.first:
-                return self.added - self.length + 1
+        if identifier >= self.last_id:
+            return self.entries_added if identifier == self.last_id else UNKNOWN
+        if self.max_deleted_id == 0 or self.max_deleted_id < self.first_id:
+            if identifier < self.first_id:
+                return self.entries_added - self.length
+            if identifier == self.first_id:
+                return self.entries_added - self.length + 1
         return UNKNOWN
 
     # The whole.
@@ -444,18 +459,18 @@ class Stream(Collection):
     def copy(self) -> Stream:
         other = Stream(self.limits)
         other.length = self.length
-        other.first = self.first
-        other.last = self.last
-        other.deleted = self.deleted
-        other.added = self.added
+        other.first_id = self.first_id
+        other.last_id = self.last_id
+        other.max_deleted_id = self.max_deleted_id
+        other.entries_added = self.entries_added
         other.blocks = [block.copy() for block in self.blocks]
         other.groups = {name: group.copy() for name, group in self.groups.items()}
         if self.producers is not None:
             other.producers = self.producers.copy()
         other.memory = self.memory
         for group in self.groups.values():
-            if group.queue is not None:
-                other.memory -= group.queue.accounted
+            if group.claim_queue is not None:
+                other.memory -= group.claim_queue.accounted
         return other
 
     def needs_index(self) -> bool:
@@ -473,15 +488,15 @@ class Stream(Collection):
         producers = self.producers
         if producers is not None and budget > 0:
             self._drain_producers(producers, budget)
-        rest = producers is not None and len(producers.marks) > 0
-        return not self.blocks and not self.groups and not rest
+        has_iids = producers is not None and len(producers.iids) > 0
+        return not self.blocks and not self.groups and not has_iids
 
     def _drain_group(self, group: ConsumerGroup, budget: int) -> int:
         """Delete consumers and pending entries, and return about how many, at least 1."""
         removed = 1
-        if group.queue is not None:
-            removed += group.queue.drain(budget)
-            self.settle_queue(group)
+        if group.claim_queue is not None:
+            removed += group.claim_queue.drain(budget)
+            self.account_claim_queue(group)
         consumers = group.consumers
         while consumers and removed < budget:
             name, consumer = consumers.popitem()
@@ -493,7 +508,7 @@ class Stream(Collection):
         if removed < budget:
             # Only now, the objects are freed.
             count = group.pending.drain(budget)
-            self.settle_pending(-count)
+            self.account_pending(-count)
             removed += count
             if len(group.pending):
                 return budget

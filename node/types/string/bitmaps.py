@@ -14,7 +14,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STRING
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.types.string.bitwise import count_bits
-from sentrio.node.types.string.commands import edit
+from sentrio.node.types.string.commands import make_mutable
 from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("bitmap")
@@ -24,11 +24,11 @@ BAD_BIT: Final = b"ERR bit is not an integer or out of range"
 
 # The number of bytes that are converted to one integer: about the fastest size, without a large
 # copy.
-_PORTION: Final = 8192
+_CHUNK_BYTES: Final = 8192
 
-_BLANKS: Final = (bytes(_PORTION), b"\xff" * _PORTION)
+_UNIFORM_CHUNKS: Final = (bytes(_CHUNK_BYTES), b"\xff" * _CHUNK_BYTES)
 """Portions in which no bit is set, and in which all bits are set."""
-_OTHERS: Final = (re.compile(rb"[^\x00]", re.DOTALL), re.compile(rb"[^\xff]", re.DOTALL))
+_MISMATCH_PATTERNS: Final = (re.compile(rb"[^\x00]", re.DOTALL), re.compile(rb"[^\xff]", re.DOTALL))
 """Find a byte that differs from those of the blank portion."""
 
 
@@ -51,7 +51,7 @@ def _bit_offset(ctx: Session, argument: bytes) -> int:
     summary="Sets or clears a bit of the string at a key, extending the string if necessary.",
     syntax="key offset value:integer",
 )
-def set_bit(ctx: Session, argv: list[bytes]) -> Reply:
+def setbit(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     offset = _bit_offset(ctx, argv[2])
     bit = integer(argv[3], BAD_BIT)
@@ -62,14 +62,14 @@ def set_bit(ctx: Session, argv: list[bytes]) -> Reply:
     mask = 128 >> (offset & 7)
     value = find_string_for_write(db, name)
     if value is None:
-        fresh = bytearray(at + 1)
+        new_value = bytearray(at + 1)
         if bit:
-            fresh[at] = mask
-        db.put(name, fresh)
+            new_value[at] = mask
+        db.put(name, new_value)
         db.changed(name, None, EVENT_STRING, b"setbit")
         return 0
     grown = at >= len(value)
-    target = edit(ctx, name, value, at + 1)
+    target = make_mutable(ctx, name, value, at + 1)
     old = 1 if target[at] & mask else 0
     if old != bit:
         target[at] ^= mask
@@ -88,7 +88,7 @@ def set_bit(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns a bit of the string at a key.",
     syntax="key offset",
 )
-def get_bit(ctx: Session, argv: list[bytes]) -> Reply:
+def getbit(ctx: Session, argv: list[bytes]) -> Reply:
     offset = _bit_offset(ctx, argv[2])
     value = find_string(ctx.db, argv[1])
     at = offset >> 3
@@ -127,7 +127,7 @@ def _clamp(start: int, end: int, total: int) -> tuple[int, int]:
     syntax="key range=[start end unit=[BYTE | BIT]@7.0.0]",
     history=[("7.0.0", "New option `BYTE|BIT`.")],
 )
-def count(ctx: Session, argv: list[bytes]) -> Reply:
+def bitcount(ctx: Session, argv: list[bytes]) -> Reply:
     argc = len(argv)
     if argc == 2:
         value = find_string(ctx.db, argv[1])
@@ -157,17 +157,17 @@ def count(ctx: Session, argv: list[bytes]) -> Reply:
 
 def find_bit(value: bytes | bytearray, bit: int, start: int, end: int) -> int:
     """Return the first ``bit`` from bit ``start`` to ``end`` inclusive, or -1 if there is none."""
-    blank = _BLANKS[1 - bit]
-    other = _OTHERS[1 - bit]
+    uniform = _UNIFORM_CHUNKS[1 - bit]
+    mismatch = _MISMATCH_PATTERNS[1 - bit]
     at = start >> 3
     last = end >> 3
     # The first byte, without the bits before the range.
     head = (value[at] if bit else ~value[at]) & 0xFF >> (start & 7)
     if not head:
         at += 1
-        while at + _PORTION <= last and value.startswith(blank, at):
-            at += _PORTION
-        match = other.search(value, at, last + 1)
+        while at + _CHUNK_BYTES <= last and value.startswith(uniform, at):
+            at += _CHUNK_BYTES
+        match = mismatch.search(value, at, last + 1)
         if match is None:
             return -1
         at = match.start()
@@ -187,7 +187,7 @@ def find_bit(value: bytes | bytearray, bit: int, start: int, end: int) -> int:
     syntax="key bit range=[start end-unit-block=[end unit=[BYTE | BIT]@7.0.0]]",
     history=[("7.0.0", "New option `BYTE|BIT`.")],
 )
-def find_position(ctx: Session, argv: list[bytes]) -> Reply:
+def bitpos(ctx: Session, argv: list[bytes]) -> Reply:
     argc = len(argv)
     bit = integer(argv[2])
     if bit not in (0, 1):

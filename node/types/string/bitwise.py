@@ -23,8 +23,8 @@ ONE: Final = 7  # set in exactly one source
 
 # The number of bytes that are converted to one integer: about the fastest size, without a large
 # copy.
-_PORTION: Final = 8192
-_BLANK: Final = bytes(_PORTION)
+_CHUNK_BYTES: Final = 8192
+_ZERO_CHUNK: Final = bytes(_CHUNK_BYTES)
 
 _FACTOR: Final = 0xC6A4A7935BD1E995
 _MASK: Final = (1 << 64) - 1
@@ -33,11 +33,11 @@ _SEED: Final = 0xADC83B19
 
 def _count(value: bytes | bytearray, start: int, stop: int) -> int:
     total = 0
-    for at in range(start, min(stop, len(value)), _PORTION):
+    for at in range(start, min(stop, len(value)), _CHUNK_BYTES):
         # Large bitmaps are often sparse, and comparing is much faster than counting.
-        if not value.startswith(_BLANK, at, stop):
-            portion = value[at : min(at + _PORTION, stop)]
-            total += int.from_bytes(portion, "little").bit_count()
+        if not value.startswith(_ZERO_CHUNK, at, stop):
+            chunk = value[at : min(at + _CHUNK_BYTES, stop)]
+            total += int.from_bytes(chunk, "little").bit_count()
     return total
 
 
@@ -143,7 +143,7 @@ def _read_estimate(value: bytes | bytearray) -> int:
 
 
 # The versions in Python, for tests.
-PURE: Final[tuple[Callable[..., object], ...]] = (
+PYTHON_FALLBACKS: Final[tuple[Callable[..., object], ...]] = (
     _count,
     _combine,
     _locate_element,

@@ -29,7 +29,7 @@ from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.protocol.long_double import MAX_TEXT, add_long_double
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
-from sentrio.node.types.string import lcs as subsequence
+from sentrio.node.types.string import lcs
 from sentrio.node.types.string.comparisons import COMPARISON, COMPARISONS, satisfies
 from sentrio.node.types.string.value import find_string, find_string_for_write
 
@@ -38,9 +38,9 @@ GROUP: Final = Group("string")
 OVERFLOW: Final = b"ERR increment or decrement would overflow"
 
 # The lowest possible value of proto-max-bulk-len; shorter strings need no check.
-SMALLEST_BULK_LIMIT: Final = 1024 * 1024
+MIN_BULK_LIMIT_BYTES: Final = 1024 * 1024
 # Strings are extended with zeros in portions, which avoids a second large string.
-_PORTION: Final = 1024 * 1024
+_CHUNK_BYTES: Final = 1024 * 1024
 
 # Options of SET, MSETEX and GETEX, as bits beside those of EXPIRY and COMPARISON.
 NX: Final = 1 << 4
@@ -70,20 +70,20 @@ _GETEX_OPTIONS: Final[dict[bytes, tuple[int, int]]] = {
 def check_length(ctx: Session, length: int) -> None:
     """Refuse a string longer than proto-max-bulk-len, unless the command is replayed."""
     if (
-        length > SMALLEST_BULK_LIMIT
+        length > MIN_BULK_LIMIT_BYTES
         and not ctx.must_obey
         and length > ctx.engine.config.integer("proto-max-bulk-len")
     ):
         raise ReplyError(TOO_LONG)
 
 
-def lengthen(value: bytearray, length: int) -> None:
+def pad_with_zeros(value: bytearray, length: int) -> None:
     """Append zero bytes to ``value`` until it has ``length`` bytes."""
     missing = length - len(value)
-    zeros = bytes(max(0, min(missing, _PORTION)))
+    zeros = bytes(max(0, min(missing, _CHUNK_BYTES)))
     while missing > 0:
         value += zeros[:missing]
-        missing -= _PORTION
+        missing -= _CHUNK_BYTES
 
 
 def snapshot(ctx: Session, value: bytes | bytearray) -> bytes | bytearray:
@@ -123,7 +123,7 @@ def snapshot(ctx: Session, value: bytes | bytearray) -> bytes | bytearray:
         ("8.4.0", "New options `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`."),
     ],
 )
-def set_value(ctx: Session, argv: list[bytes]) -> Reply:
+def set_command(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) == 3:
         name = argv[1]
         db = ctx.db
@@ -219,7 +219,7 @@ def _set(
     replaced_by="`SET` with the `NX` argument",
     doc_flags=["deprecated"],
 )
-def set_if_missing(ctx: Session, argv: list[bytes]) -> Reply:
+def setnx(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     db = ctx.db
     if db.find_for_write(name) is not None:
@@ -242,7 +242,7 @@ def set_if_missing(ctx: Session, argv: list[bytes]) -> Reply:
     replaced_by="`SET` with the `EX` argument",
     doc_flags=["deprecated"],
 )
-def set_with_seconds(ctx: Session, argv: list[bytes]) -> Reply:
+def setex(ctx: Session, argv: list[bytes]) -> Reply:
     return _set(ctx, argv, argv[1], argv[3], EX, argv[2], OK, None)
 
 
@@ -259,7 +259,7 @@ def set_with_seconds(ctx: Session, argv: list[bytes]) -> Reply:
     replaced_by="`SET` with the `PX` argument",
     doc_flags=["deprecated"],
 )
-def set_with_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
+def psetex(ctx: Session, argv: list[bytes]) -> Reply:
     return _set(ctx, argv, argv[1], argv[3], PX, argv[2], OK, None)
 
 
@@ -276,7 +276,7 @@ def set_with_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
     replaced_by="`SET` with the `!GET` argument",
     doc_flags=["deprecated"],
 )
-def get_and_set(ctx: Session, argv: list[bytes]) -> Reply:
+def getset(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     db = ctx.db
     old = find_string(db, name)
@@ -318,7 +318,7 @@ def get(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the string at a key and deletes the key.",
     syntax="key",
 )
-def get_and_delete(ctx: Session, argv: list[bytes]) -> Reply:
+def getdel(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     db = ctx.db
     value = find_string(db, name)
@@ -340,7 +340,7 @@ def get_and_delete(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key [EX seconds | PX milliseconds | EXAT unix-time-seconds | "
     "PXAT unix-time-milliseconds | PERSIST]",
 )
-def get_and_expire(ctx: Session, argv: list[bytes]) -> Reply:
+def getex(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     db = ctx.db
     flags, time, _ = _parse_options(argv, 2, _GETEX_OPTIONS)
@@ -377,7 +377,7 @@ def get_and_expire(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key [key ...]",
     tips=["request_policy:multi_shard"],
 )
-def get_many(ctx: Session, argv: list[bytes]) -> Reply:
+def mget(ctx: Session, argv: list[bytes]) -> Reply:
     replies: list[Reply] = []
     copies: dict[int, Reply] | None = None  # one for each value, however often its key is named
     for value in ctx.db.find_many(argv):
@@ -404,7 +404,7 @@ def get_many(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key value [key value ...]",
     tips=["request_policy:multi_shard", "response_policy:all_succeeded"],
 )
-def set_many(ctx: Session, argv: list[bytes]) -> Reply:
+def mset(ctx: Session, argv: list[bytes]) -> Reply:
     if not len(argv) & 1:
         raise arity_error(b"mset")
     ctx.db.put_many(argv, EVENT_STRING, b"set")
@@ -421,7 +421,7 @@ def set_many(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Sets several keys to strings atomically, only if none of them exists.",
     syntax="key value [key value ...]",
 )
-def set_many_if_missing(ctx: Session, argv: list[bytes]) -> Reply:
+def msetnx(ctx: Session, argv: list[bytes]) -> Reply:
     if not len(argv) & 1:
         raise arity_error(b"msetnx")
     db = ctx.db
@@ -445,7 +445,7 @@ def set_many_if_missing(ctx: Session, argv: list[bytes]) -> Reply:
     "PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
     tips=["request_policy:multi_shard", "response_policy:all_succeeded"],
 )
-def set_many_with_options(ctx: Session, argv: list[bytes]) -> Reply:
+def msetex(ctx: Session, argv: list[bytes]) -> Reply:
     end = 2 + 2 * bounded_integer(argv[1], 1, INT_MAX, b"ERR invalid numkeys value")
     if end > len(argv):
         raise ReplyError(b"ERR wrong number of key-value pairs")
@@ -509,7 +509,7 @@ def _add(ctx: Session, name: bytes, increment: int) -> int:
     summary="Adds one to the integer at a key; a missing key counts as 0.",
     syntax="key",
 )
-def increment(ctx: Session, argv: list[bytes]) -> Reply:
+def incr(ctx: Session, argv: list[bytes]) -> Reply:
     return _add(ctx, argv[1], 1)
 
 
@@ -523,7 +523,7 @@ def increment(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Subtracts one from the integer at a key; a missing key counts as 0.",
     syntax="key",
 )
-def decrement(ctx: Session, argv: list[bytes]) -> Reply:
+def decr(ctx: Session, argv: list[bytes]) -> Reply:
     return _add(ctx, argv[1], -1)
 
 
@@ -537,7 +537,7 @@ def decrement(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Adds a number to the integer at a key; a missing key counts as 0.",
     syntax="key increment",
 )
-def increment_by(ctx: Session, argv: list[bytes]) -> Reply:
+def incrby(ctx: Session, argv: list[bytes]) -> Reply:
     return _add(ctx, argv[1], integer(argv[2]))
 
 
@@ -551,7 +551,7 @@ def increment_by(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Subtracts a number from the integer at a key; a missing key counts as 0.",
     syntax="key decrement",
 )
-def decrement_by(ctx: Session, argv: list[bytes]) -> Reply:
+def decrby(ctx: Session, argv: list[bytes]) -> Reply:
     number = integer(argv[2])
     if number == MIN_INTEGER:
         raise ReplyError(b"ERR decrement would overflow")
@@ -568,7 +568,7 @@ def decrement_by(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Adds a floating point number to the number at a key; a missing key counts as 0.",
     syntax="key increment:double",
 )
-def increment_by_float(ctx: Session, argv: list[bytes]) -> Reply:
+def incrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     db = ctx.db
     value = find_string_for_write(db, name)
@@ -640,7 +640,7 @@ def append(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the length of the string at a key.",
     syntax="key",
 )
-def measure(ctx: Session, argv: list[bytes]) -> Reply:
+def strlen(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_string(ctx.db, argv[1])
     return 0 if value is None else len(value)
 
@@ -655,7 +655,7 @@ def measure(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Overwrites part of the string at a key, padding it with zeros if it is too short.",
     syntax="key offset value",
 )
-def set_range(ctx: Session, argv: list[bytes]) -> Reply:
+def setrange(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     part = argv[3]
     db = ctx.db
@@ -668,30 +668,30 @@ def set_range(ctx: Session, argv: list[bytes]) -> Reply:
     end = offset + len(part)
     check_length(ctx, end)
     if value is None:
-        fresh = bytearray(end)
-        fresh[offset:] = part
-        db.put(name, fresh)
+        new_value = bytearray(end)
+        new_value[offset:] = part
+        db.put(name, new_value)
         length = end
     else:
-        target = edit(ctx, name, value, end)
+        target = make_mutable(ctx, name, value, end)
         target[offset:end] = part
         length = len(target)
     db.changed(name, None, EVENT_STRING, b"setrange")
     return length
 
 
-def edit(ctx: Session, name: bytes, value: bytes | bytearray, length: int) -> bytearray:
+def make_mutable(ctx: Session, name: bytes, value: bytes | bytearray, length: int) -> bytearray:
     """Return the existing string at ``name`` for editing, with at least ``length`` bytes."""
     if type(value) is bytearray:
         if len(value) < length:
             before = object_memory(value)
-            lengthen(value, length)
+            pad_with_zeros(value, length)
             ctx.db.grow(object_memory(value) - before)
         return value
-    fresh = bytearray(value)
-    lengthen(fresh, length)
-    ctx.db.replace(name, fresh)
-    return fresh
+    new_value = bytearray(value)
+    pad_with_zeros(new_value, length)
+    ctx.db.replace(name, new_value)
+    return new_value
 
 
 def _get_range(ctx: Session, argv: list[bytes]) -> Reply:
@@ -723,7 +723,7 @@ def _get_range(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns a part of the string at a key.",
     syntax="key start end",
 )
-def get_range(ctx: Session, argv: list[bytes]) -> Reply:
+def getrange(ctx: Session, argv: list[bytes]) -> Reply:
     return _get_range(ctx, argv)
 
 
@@ -740,7 +740,7 @@ def get_range(ctx: Session, argv: list[bytes]) -> Reply:
     replaced_by="`GETRANGE`",
     doc_flags=["deprecated"],
 )
-def get_substring(ctx: Session, argv: list[bytes]) -> Reply:
+def substr(ctx: Session, argv: list[bytes]) -> Reply:
     return _get_range(ctx, argv)
 
 
@@ -757,7 +757,7 @@ def get_substring(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Finds the longest common subsequence of the strings at two keys.",
     syntax="key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len:integer] [WITHMATCHLEN]",
 )
-def find_common(ctx: Session, argv: list[bytes]) -> Reply:
+def lcs_command(ctx: Session, argv: list[bytes]) -> Reply:
     strings: list[bytes] = []
     for value in (ctx.db.find(argv[1]), ctx.db.find(argv[2])):
         if value is None:
@@ -768,7 +768,7 @@ def find_common(ctx: Session, argv: list[bytes]) -> Reply:
             raise ReplyError(b"ERR The specified keys must contain string values")
     a, b = strings
     with_indexes = only_length = with_lengths = False
-    least = 0
+    min_match_length = 0
     args = ArgumentCursor(argv, 3)
     while args.remaining():
         option = args.take_keyword()
@@ -779,7 +779,7 @@ def find_common(ctx: Session, argv: list[bytes]) -> Reply:
         elif option == b"withmatchlen":
             with_lengths = True
         elif option == b"minmatchlen":
-            least = integer(args.take())
+            min_match_length = integer(args.take())
         else:
             raise ReplyError(SYNTAX_ERROR)
     if with_indexes and only_length:
@@ -790,13 +790,13 @@ def find_common(ctx: Session, argv: list[bytes]) -> Reply:
             b"ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
         )
     if only_length:
-        return subsequence.measure(a, b)
-    common, runs = subsequence.find(a, b)
+        return lcs.measure(a, b)
+    common, runs = lcs.find(a, b)
     if not with_indexes:
         return common
     matches: list[Reply] = []
     for i, j, length in runs:
-        if length >= least:
+        if length >= min_match_length:
             match: list[Reply] = [[i, i + length - 1], [j, j + length - 1]]
             if with_lengths:
                 match.append(length)

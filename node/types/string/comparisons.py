@@ -69,7 +69,7 @@ def satisfies(value: bytes | bytearray | None, flags: int, operand: bytes) -> bo
     summary="Returns a hash of the string at a key, for comparisons by SET and DELEX.",
     syntax="key",
 )
-def get_digest(ctx: Session, argv: list[bytes]) -> Reply:
+def digest_command(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_string(ctx.db, argv[1])
     return None if value is None else digest(value)
 
@@ -99,7 +99,7 @@ def _delex_key_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
     "the given one.",
     syntax="key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest]",
 )
-def delete_conditionally(ctx: Session, argv: list[bytes]) -> Reply:
+def delex(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) != 2 and len(argv) != 4:
         raise arity_error(b"delex")
     name = argv[1]
@@ -128,7 +128,7 @@ def delete_conditionally(ctx: Session, argv: list[bytes]) -> Reply:
     "has DELEX.",
     syntax="key value",
 )
-def delete_if_equal(ctx: Session, argv: list[bytes]) -> Reply:
+def delifeq(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     value = find_string_for_write(ctx.db, name)
     if value is None or value != argv[2]:

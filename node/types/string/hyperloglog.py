@@ -26,65 +26,65 @@ from sentrio.node.types.string.bitwise import find_run, locate_element
 MAGIC: Final = b"HYLL"
 DENSE: Final = 0
 SPARSE: Final = 1
-HEAD: Final = 16
+HEADER_BYTES: Final = 16
 REGISTERS: Final = 16384
 REGISTER_BITS: Final = 50  # the other bits of a hash, which determine a register's value
-DENSE_SIZE: Final = HEAD + REGISTERS * 6 // 8
+DENSE_BYTES: Final = HEADER_BYTES + REGISTERS * 6 // 8
 
 ALPHA: Final = 0.721347520444481703680  # 1 / (2 ln 2)
 
-LONGEST_VALUES: Final = 4  # registers in a run of values
-LONGEST_SHORT: Final = 64  # zeros in a run of one byte
-PLACE: Final = (1 << 20) - 1  # a place in the result of find_run
-HIGHEST_VALUE: Final = 32  # in the sparse form
+MAX_VAL_RUN: Final = 4  # registers in a run of values
+MAX_ZERO_RUN: Final = 64  # zeros in a run of one byte
+OFFSET_MASK: Final = (1 << 20) - 1  # a place in the result of find_run
+MAX_SPARSE_VALUE: Final = 32  # in the sparse form
 
 # An empty one.
-EMPTY: Final = MAGIC + bytes((SPARSE,)) + bytes(HEAD - 5) + b"\x7f\xff"
+EMPTY: Final = MAGIC + bytes((SPARSE,)) + bytes(HEADER_BYTES - 5) + b"\x7f\xff"
 
 
-class CorruptError(Exception):
+class CorruptHllError(Exception):
     """The registers are not well formed."""
 
 
 def is_dense(value: bytes | bytearray) -> bool:
     """Return whether a string is a HyperLogLog in the dense form."""
-    return len(value) == DENSE_SIZE and value.startswith(MAGIC) and value[4] == DENSE
+    return len(value) == DENSE_BYTES and value.startswith(MAGIC) and value[4] == DENSE
 
 
 def read_registers(value: bytes | bytearray) -> bytearray:
-    """Return one byte for each register. Raises CorruptError."""
+    """Return one byte for each register. Raises CorruptHllError."""
     if value[4] == DENSE:
         registers = bytearray(REGISTERS)
         # Three bytes hold four registers.
-        first = value[HEAD::3]
-        second = value[HEAD + 1 :: 3]
-        third = value[HEAD + 2 :: 3]
+        first = value[HEADER_BYTES::3]
+        second = value[HEADER_BYTES + 1 :: 3]
+        third = value[HEADER_BYTES + 2 :: 3]
         for at in range(REGISTERS // 4):
             word = first[at] | second[at] << 8 | third[at] << 16
-            place = at * 4
-            registers[place] = word & 63
-            registers[place + 1] = word >> 6 & 63
-            registers[place + 2] = word >> 12 & 63
-            registers[place + 3] = word >> 18
+            index = at * 4
+            registers[index] = word & 63
+            registers[index + 1] = word >> 6 & 63
+            registers[index + 2] = word >> 12 & 63
+            registers[index + 3] = word >> 18
         return registers
     registers = bytearray()
-    at = HEAD
+    at = HEADER_BYTES
     while at < len(value):
         code = value[at]
         if code & 0x80:
             registers += bytes((_value_of(code),)) * ((code & 3) + 1)
         elif code & 0x40:
             if at + 1 == len(value):
-                raise CorruptError
+                raise CorruptHllError
             at += 1
             registers += bytes(((code & 0x3F) << 8 | value[at]) + 1)
         else:
             registers += bytes(code + 1)
         at += 1
         if len(registers) > REGISTERS:
-            raise CorruptError
+            raise CorruptHllError
     if len(registers) != REGISTERS:
-        raise CorruptError
+        raise CorruptHllError
     return registers
 
 
@@ -132,7 +132,7 @@ def locate(element: bytes) -> tuple[int, int]:
     return found >> 6, found & 63
 
 
-class Editor:
+class HllEditor:
     """A HyperLogLog that is being changed. ``value`` has the new bytes."""
 
     __slots__ = ("value", "_limit")
@@ -146,34 +146,34 @@ class Editor:
         self.value: bytearray = value if in_place else bytearray(value)  # type: ignore[assignment]
         self._limit = sparse_limit
 
-    def raise_register(self, index: int, count: int) -> bool:
-        """Let a register be at least ``count``. Return whether it changes. Raises CorruptError."""
+    def update_register(self, index: int, count: int) -> bool:
+        """Raise a register to ``count``. Return whether it changed. Raises CorruptHllError."""
         if self.value[4] == DENSE:
             return self._raise_dense(index, count)
         return self._raise_sparse(index, count)
 
-    def forget_estimate(self) -> None:
+    def invalidate_cache(self) -> None:
         """Mark the estimate in the head as outdated."""
         self.value[15] |= 0x80
 
     def make_dense(self) -> None:
-        """Change to the dense form. Raises CorruptError."""
+        """Change to the dense form. Raises CorruptHllError."""
         if self.value[4] == DENSE:
             return
         registers = read_registers(self.value)
-        dense = bytearray(DENSE_SIZE)
-        dense[:HEAD] = self.value[:HEAD]
+        dense = bytearray(DENSE_BYTES)
+        dense[:HEADER_BYTES] = self.value[:HEADER_BYTES]
         dense[4] = DENSE
-        at = HEAD
-        for place in range(0, REGISTERS, 4):
-            if registers.startswith(b"\0\0\0\0", place):
+        at = HEADER_BYTES
+        for index in range(0, REGISTERS, 4):
+            if registers.startswith(b"\0\0\0\0", index):
                 at += 3
                 continue
             word = (
-                registers[place]
-                | registers[place + 1] << 6
-                | registers[place + 2] << 12
-                | registers[place + 3] << 18
+                registers[index]
+                | registers[index + 1] << 6
+                | registers[index + 2] << 12
+                | registers[index + 3] << 18
             )
             dense[at] = word & 255
             dense[at + 1] = word >> 8 & 255
@@ -183,7 +183,7 @@ class Editor:
 
     def _raise_dense(self, index: int, count: int) -> bool:
         value = self.value
-        at = HEAD + index * 6 // 8
+        at = HEADER_BYTES + index * 6 // 8
         shift = index * 6 & 7
         # The last register ends with the string.
         word = value[at] | (value[at + 1] << 8 if shift > 2 else 0)
@@ -196,16 +196,16 @@ class Editor:
         return True
 
     def _raise_sparse(self, index: int, count: int) -> bool:
-        if count > HIGHEST_VALUE:
+        if count > MAX_SPARSE_VALUE:
             self.make_dense()
             return self._raise_dense(index, count)
         value = self.value
         size = len(value)
         found = find_run(value, index)
         if found < 0:
-            raise CorruptError
-        at = found & PLACE
-        before = found >> 20 & PLACE
+            raise CorruptHllError
+        at = found & OFFSET_MASK
+        before = found >> 20 & OFFSET_MASK
         first = found >> 40
         width, span = _measure_run(value, at)
         code = value[at]
@@ -215,15 +215,15 @@ class Editor:
         if span == 1:
             value[at] = _run(count, 1)
         else:
-            fresh = bytearray()
-            _append(fresh, old, index - first)
-            fresh.append(_run(count, 1))
-            _append(fresh, old, first + span - 1 - index)
-            grown = len(fresh) - width
+            replacement = bytearray()
+            _append(replacement, old, index - first)
+            replacement.append(_run(count, 1))
+            _append(replacement, old, first + span - 1 - index)
+            grown = len(replacement) - width
             if grown > 0 and size + grown > self._limit:
                 self.make_dense()
                 return self._raise_dense(index, count)
-            value[at : at + width] = fresh
+            value[at : at + width] = replacement
         self._merge(before)
         return True
 
@@ -238,10 +238,10 @@ class Editor:
                 at += 2 if code & 0x40 else 1
                 continue
             if at + 1 < len(value):
-                following = value[at + 1]
-                length = (code & 3) + (following & 3) + 2
+                next_code = value[at + 1]
+                length = (code & 3) + (next_code & 3) + 2
                 # The same value, in a run of values.
-                if following & 0xFC == code & 0xFC and length <= LONGEST_VALUES:
+                if next_code & 0xFC == code & 0xFC and length <= MAX_VAL_RUN:
                     value[at + 1] = _run(_value_of(code), length)
                     del value[at]
                     continue
@@ -274,7 +274,7 @@ def _append(target: bytearray, value: int, length: int) -> None:
         return
     if value:
         target.append(_run(value, length))
-    elif length > LONGEST_SHORT:
+    elif length > MAX_ZERO_RUN:
         target.append(0x40 | length - 1 >> 8)
         target.append(length - 1 & 255)
     else:

@@ -13,10 +13,10 @@ from sentrio.node.types.string.bitwise import raise_dense, read_estimate
 from sentrio.node.types.string.hyperloglog import (
     DENSE,
     EMPTY,
-    HEAD,
+    HEADER_BYTES,
     REGISTERS,
-    CorruptError,
-    Editor,
+    CorruptHllError,
+    HllEditor,
     estimate,
     is_dense,
     locate,
@@ -41,16 +41,16 @@ def _check(value: bytes | bytearray | None) -> bytes | bytearray | None:
 def _registers(value: bytes | bytearray) -> bytearray:
     try:
         return read_registers(value)
-    except CorruptError:
+    except CorruptHllError:
         raise ReplyError(CORRUPT) from None
 
 
-def _edit(ctx: Session, value: bytes | bytearray | None) -> Editor:
+def _edit(ctx: Session, value: bytes | bytearray | None) -> HllEditor:
     limit = ctx.engine.config.integer("hll-sparse-max-bytes")
-    return Editor(EMPTY if value is None else value, limit)
+    return HllEditor(EMPTY if value is None else value, limit)
 
 
-def _store(db: Database, name: bytes, old: bytes | bytearray | None, editor: Editor) -> None:
+def _store(db: Database, name: bytes, old: bytes | bytearray | None, editor: HllEditor) -> None:
     if old is None:
         db.put(name, editor.value)
     elif editor.value is not old:
@@ -67,7 +67,7 @@ def _store(db: Database, name: bytes, old: bytes | bytearray | None, editor: Edi
     summary="Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.",
     syntax="key [element [element ...]]",
 )
-def add(ctx: Session, argv: list[bytes]) -> Reply:
+def pfadd(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     db = ctx.db
     value = find_string_for_write(db, name)
@@ -78,12 +78,12 @@ def add(ctx: Session, argv: list[bytes]) -> Reply:
     try:
         for element in argv[2:]:
             index, count = locate(element)
-            changes += editor.raise_register(index, count)
-    except CorruptError:
+            changes += editor.update_register(index, count)
+    except CorruptHllError:
         raise ReplyError(CORRUPT) from None
     if not changes:
         return 0
-    editor.forget_estimate()
+    editor.invalidate_cache()
     _store(db, name, value, editor)
     db.changed(name, None, EVENT_STRING, b"pfadd", changes)
     return 1
@@ -126,14 +126,14 @@ def _add_to_dense(db: Database, argv: list[bytes], value: bytes | bytearray) -> 
     "key(s).",
     syntax="key [key ...]",
 )
-def count(ctx: Session, argv: list[bytes]) -> Reply:
+def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     if len(argv) > 2:
         registers = bytearray(REGISTERS)
         for name in argv[1:]:
             value = _check(find_string(db, name))
             if value is not None:
-                registers = _unite(registers, _registers(value))
+                registers = _merge_registers(registers, _registers(value))
         return estimate(registers)
     name = argv[1]
     value = find_string(db, name)
@@ -147,14 +147,14 @@ def count(ctx: Session, argv: list[bytes]) -> Reply:
         if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.must_obey:
             return found  # the bytes must stay those of the master
         target = bytearray(value)
-        target[8:HEAD] = found.to_bytes(8, "little")
+        target[8:HEADER_BYTES] = found.to_bytes(8, "little")
         db.replace(name, target)
         # Replicas store the estimate, too.
         db.changed(name, None, 0, b"")
     return found
 
 
-def _unite(one: bytearray, other: bytearray) -> bytearray:
+def _merge_registers(one: bytearray, other: bytearray) -> bytearray:
     """Return the higher value of each register."""
     return bytearray(map(max, one, other))
 
@@ -169,7 +169,7 @@ def _unite(one: bytearray, other: bytearray) -> bytearray:
     summary="Merges one or more HyperLogLog values into a single key.",
     syntax="destkey [sourcekey [sourcekey ...]]",
 )
-def merge(ctx: Session, argv: list[bytes]) -> Reply:
+def pfmerge(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     registers = bytearray(REGISTERS)
     is_dense = False
@@ -177,7 +177,7 @@ def merge(ctx: Session, argv: list[bytes]) -> Reply:
         value = _check(find_string(db, name))
         if value is not None:
             is_dense = is_dense or value[4] == DENSE
-            registers = _unite(registers, _registers(value))
+            registers = _merge_registers(registers, _registers(value))
     name = argv[1]
     old = _check(find_string_for_write(db, name))
     editor = _edit(ctx, old)
@@ -186,8 +186,8 @@ def merge(ctx: Session, argv: list[bytes]) -> Reply:
     # mypyc cannot iterate over a bytearray.
     for index in range(len(registers)):
         if registers[index]:
-            editor.raise_register(index, registers[index])
-    editor.forget_estimate()
+            editor.update_register(index, registers[index])
+    editor.invalidate_cache()
     _store(db, name, old, editor)
     db.changed(name, None, EVENT_STRING, b"pfadd")
     return OK
@@ -204,7 +204,7 @@ def merge(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="subcommand key",
     doc_flags=["syscmd"],
 )
-def debug(ctx: Session, argv: list[bytes]) -> Reply:
+def pfdebug(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     value = find_string_for_write(db, argv[2])
     if value is None:
@@ -223,7 +223,7 @@ def debug(ctx: Session, argv: list[bytes]) -> Reply:
     editor = _edit(ctx, value)
     try:
         editor.make_dense()
-    except CorruptError:
+    except CorruptHllError:
         raise ReplyError(CORRUPT) from None
     if not was_dense:
         db.replace(argv[2], editor.value)
@@ -237,7 +237,7 @@ def debug(ctx: Session, argv: list[bytes]) -> Reply:
 def _describe_runs(value: bytes | bytearray) -> bytes:
     """Return the runs of a sparse HyperLogLog as text."""
     words = []
-    at = HEAD
+    at = HEADER_BYTES
     while at < len(value):
         code = value[at]
         if code & 0x80:
@@ -260,12 +260,12 @@ def _describe_runs(value: bytes | bytearray) -> bytes:
     summary="An internal command for testing HyperLogLog values.",
     doc_flags=["syscmd"],
 )
-def examine(ctx: Session, argv: list[bytes]) -> Reply:
+def pfselftest(ctx: Session, argv: list[bytes]) -> Reply:
     """Check that estimates stay within the expected error, in both forms."""
-    editor = Editor(EMPTY, 3000)
+    editor = HllEditor(EMPTY, 3000)
     expected_error = 1.04 / REGISTERS**0.5
     for number in range(1, 10_001):
-        editor.raise_register(*locate(b"%d" % number))
+        editor.update_register(*locate(b"%d" % number))
         if number in (10, 100, 1000, 10_000):
             found = estimate(read_registers(editor.value))
             if abs(found - number) > max(1, number * expected_error * 6):

@@ -22,7 +22,7 @@ def measure(a: bytes, b: bytes) -> int:
     """Return the length of the longest common subsequence."""
     if len(a) < len(b):
         a, b = b, a
-    rows = _fill(a, b, keep=False)
+    rows = _compute_rows(a, b, keep=False)
     return rows[-1].bit_count() if rows else 0
 
 
@@ -35,24 +35,24 @@ def find(a: bytes, b: bytes) -> tuple[bytes, list[Match]]:
     return found, _join(ends)
 
 
-def _fill(long: bytes, short: bytes, *, keep: bool) -> list[int]:
+def _compute_rows(long: bytes, short: bytes, *, keep: bool) -> list[int]:
     """Return a row per byte of ``short`` with a bit per byte of ``long``, or only the last row."""
     if not long or not short:
         return []
     size = len(long)
     full = (1 << size) - 1
-    places: dict[int, int] = {byte: _find_places(long, byte) for byte in set(short)}
+    masks: dict[int, int] = {byte: _match_mask(long, byte) for byte in set(short)}
     rows: list[int] = []
     flat = full  # 1 where the length does not grow
     for byte in short:
-        matching = flat & places[byte]
+        matching = flat & masks[byte]
         flat = (flat + matching | flat - matching) & full
         if keep:
             rows.append(flat ^ full)
     return rows if keep else [flat ^ full]
 
 
-def _find_places(text: bytes, byte: int) -> int:
+def _match_mask(text: bytes, byte: int) -> int:
     """Return an integer whose bit i is set if ``text[i]`` is ``byte``."""
     table = bytearray(b"0" * 256)
     table[byte] = 49
@@ -61,7 +61,7 @@ def _find_places(text: bytes, byte: int) -> int:
 
 def _walk_long_b(a: bytes, b: bytes) -> list[tuple[int, int]]:
     """Return the matched pairs of indexes, the last pair first, using a row per byte of ``a``."""
-    rows = _fill(b, a, keep=True)
+    rows = _compute_rows(b, a, keep=True)
     pairs: list[tuple[int, int]] = []
     i = len(a)
     j = len(b)
@@ -86,7 +86,7 @@ def _walk_long_b(a: bytes, b: bytes) -> list[tuple[int, int]]:
 
 def _walk_long_a(a: bytes, b: bytes) -> list[tuple[int, int]]:
     """Do the same with a row per byte of ``b``: bits say where the length grows along ``a``."""
-    rows = _fill(a, b, keep=True)
+    rows = _compute_rows(a, b, keep=True)
     pairs: list[tuple[int, int]] = []
     i = len(a)
     j = len(b)

@@ -6,13 +6,13 @@ from typing import Final
 
 from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.types.string import (
-    bit_fields,
+    bitfield,
     bitmaps,
-    bounded_increments,
     codec,
     commands,
     comparisons,
     hyperloglog_commands,
+    increx,
 )
 from sentrio.node.types.string.value import copy, encoding
 
@@ -22,9 +22,9 @@ STRING_TYPE: Final = DataType(
     groups=[
         commands.GROUP,
         comparisons.GROUP,
-        bounded_increments.GROUP,
+        increx.GROUP,
         bitmaps.GROUP,
-        bit_fields.GROUP,
+        bitfield.GROUP,
         hyperloglog_commands.GROUP,
     ],
     titles={"string": "Strings", "bitmap": "Bitmaps", "hyperloglog": "HyperLogLogs"},

@@ -9,7 +9,7 @@ from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol.number import is_integer
 from sentrio.node.protocol.resp import ReplyError
 
-EMBEDDED: Final = 44
+MAX_EMBSTR_BYTES: Final = 44
 """The longest string that Redis allocates together with its header ("embstr"), in bytes."""
 
 
@@ -19,7 +19,7 @@ def encoding(value: bytes | bytearray) -> str:
         return "raw"
     if len(value) <= 20 and is_integer(value):
         return "int"
-    return "embstr" if len(value) <= EMBEDDED else "raw"
+    return "embstr" if len(value) <= MAX_EMBSTR_BYTES else "raw"
 
 
 def copy(value: bytes | bytearray) -> bytes | bytearray:

@@ -45,7 +45,7 @@ from sentrio.node.types.zset.value import SortedSet
 OBJECT_TYPE: Final = 3
 """Redis's number for the type, which is part of a digest."""
 
-EIGHTHS: Final = 1e9
+MAX_EXACT_EIGHTHS: Final = 1e9
 """Up to this value, a multiple of 1/8 has few enough digits for "%.17g" to print it exactly."""
 
 _FRACTIONS: Final = (b"", b".125", b".25", b".375", b".5", b".625", b".75", b".875")
@@ -54,13 +54,13 @@ _FRACTIONS: Final = (b"", b".125", b".25", b".375", b".5", b".625", b".75", b".8
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> SortedSet | ValueReader:
     """Read a value that is stored as one string, or return a reader for its elements."""
     if rdb_type == ZSET_LISTPACK:
-        return _from_texts(limits, decode_listpack(source.read_string()))
+        return _from_pairs(limits, decode_listpack(source.read_string()))
     if rdb_type == ZSET_ZIPLIST:
-        return _from_texts(limits, decode_ziplist(source.read_string()))
+        return _from_pairs(limits, decode_ziplist(source.read_string()))
     return _ScoreReader(limits, rdb_type, source.read_length())
 
 
-def _from_texts(limits: Limits, entries: list[bytes]) -> SortedSet:
+def _from_pairs(limits: Limits, entries: list[bytes]) -> SortedSet:
     count = len(entries)
     if count & 1:
         raise ValueError("Zset with a member without a score")
@@ -76,17 +76,17 @@ def _from_texts(limits: Limits, entries: list[bytes]) -> SortedSet:
 
 
 class _ScoreReader(ValueReader):
-    __slots__ = ("_limits", "_rdb_type", "_left", "_scores")
+    __slots__ = ("_limits", "_rdb_type", "_remaining", "_scores")
 
     def __init__(self, limits: Limits, rdb_type: int, count: int) -> None:
         self._limits = limits
         self._rdb_type = rdb_type
-        self._left = count
+        self._remaining = count
         self._scores: dict[bytes, float] = {}
 
     def read(self, source: RdbInput) -> Collection:
         scores = self._scores
-        while self._left:
+        while self._remaining:
             source.begin_step()
             member = source.read_string()
             score = source.read_double() if self._rdb_type == ZSET_2 else _read_text_score(source)
@@ -95,7 +95,7 @@ class _ScoreReader(ValueReader):
             if member in scores:
                 raise ValueError("Duplicate zset members detected")
             scores[member] = score
-            self._left -= 1
+            self._remaining -= 1
         return SortedSet.from_scores(self._limits, scores)
 
 
@@ -141,7 +141,7 @@ def _list_scores(value: SortedSet) -> list[bytes]:
 
 def _format_score(score: float) -> bytes:
     """Return a score as Redis 7.0 writes it into a listpack."""
-    if -EIGHTHS <= score <= EIGHTHS:
+    if -MAX_EXACT_EIGHTHS <= score <= MAX_EXACT_EIGHTHS:
         eighths: i64 = int(score * 8.0)
         if float(eighths) == score * 8.0:
             # The number is short enough for all of its digits to be printed.

@@ -1,6 +1,6 @@
 """The commands of sorted sets (Redis's ``t_zset.c``), except those that pop or combine.
 
-Every kind of range is first converted to a range of ranks (:class:`Selection`). So the same slicing
+Every kind of range is first converted to a range of ranks (:class:`RangeSpec`). So the same slicing
 serves ZRANGE and its older variants, ZRANGESTORE, ZREMRANGEBY… and ZCOUNT.
 """
 
@@ -33,14 +33,14 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_ZSET
 from sentrio.node.protocol.number import format_double, parse_bound, parse_float
 from sentrio.node.protocol.resp import NULL_ARRAY, Encoded, Reply, ReplyError
-from sentrio.node.types.zset.member_range import Bound
-from sentrio.node.types.zset.ranking import MOVED, Entry
+from sentrio.node.types.zset.lex_range import LexBound
+from sentrio.node.types.zset.ranking import UPDATED, Entry
 from sentrio.node.types.zset.value import ADDED, SortedSet
 
 GROUP: Final = Group("sorted-set")
 
-BAD_SCORES: Final = b"ERR min or max is not a float"
-BAD_MEMBERS: Final = b"ERR min or max not valid string range item"
+BAD_SCORE_RANGE: Final = b"ERR min or max is not a float"
+BAD_LEX_RANGE: Final = b"ERR min or max not valid string range item"
 
 
 def reply_entries(entries: Sequence[Entry], protocol: int) -> Reply:
@@ -100,7 +100,7 @@ def zadd(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) > 4:
         if len(argv) % 2:
             raise ReplyError(SYNTAX_ERROR)
-        return _add_several(ctx, argv)
+        return _add_many(ctx, argv)
     if score is None:
         raise ReplyError(NOT_A_FLOAT)
     db = ctx.db
@@ -120,30 +120,30 @@ def zadd(ctx: Session, argv: list[bytes]) -> Reply:
     return 1
 
 
-def _add_several(ctx: Session, argv: list[bytes]) -> Reply:
+def _add_many(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     name = argv[1]
     limits = db.keyspace.limits
-    most, longest = limits.zset_max_listpack_entries, limits.zset_max_listpack_value
-    created = db.create(SortedSet, argv, most, longest)
+    max_entries, max_value_bytes = limits.zset_max_listpack_entries, limits.zset_max_listpack_value
+    created = db.create(SortedSet, argv, max_entries, max_value_bytes)
     if created:
         db.changed(name, None, EVENT_ZSET, b"zadd", created)
         return created
     scores = list(map(double, argv[2::2]))
     value = find_typed_for_write(db, name, SortedSet)
-    fresh = value is None
+    is_new = value is None
     if value is None:
         value = SortedSet(limits, argv[3], len(scores))
     else:
-        value.expect(len(scores))
+        value.prepare_for_insert(len(scores))
     added = updated = 0
     for member, score in zip(argv[3::2], scores, strict=True):
         change = value.add(member, score)
         if change == ADDED:
             added += 1
-        elif change == MOVED:
+        elif change == UPDATED:
             updated += 1
-    if fresh:
+    if is_new:
         db.put(name, value)
     if added or updated:
         db.changed(name, value, EVENT_ZSET, b"zadd", added + updated)
@@ -174,14 +174,14 @@ def _apply(
     """Add ``members`` with ``scores``, or increment their scores, as ZADD's options allow."""
     db = ctx.db
     value = find_typed_for_write(db, name, SortedSet)
-    fresh = value is None
+    is_new = value is None
     increment = options & _INCR
     if value is None:
         if options & _XX:
             return None if increment else 0
         value = SortedSet(db.keyspace.limits, members[0], len(members))
     else:
-        value.expect(len(members))
+        value.prepare_for_insert(len(members))
     added = updated = 0
     result: float | None = None
     for member, score in zip(members, scores, strict=True):
@@ -199,9 +199,9 @@ def _apply(
         change = value.add(member, score)
         if change == ADDED:
             added += 1
-        elif change == MOVED:
+        elif change == UPDATED:
             updated += 1
-    if fresh:
+    if is_new:
         db.put(name, value)
     if added or updated:
         db.changed(name, value, EVENT_ZSET, b"zincr" if increment else b"zadd", added + updated)
@@ -388,18 +388,18 @@ def zscan(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return scan_reply(0, [])
     options = scan_options(argv, 3, flag=b"noscores")
-    following, members = value.scan(cursor, options.count)
+    next_cursor, members = value.scan(cursor, options.count)
     if options.match is not None:
         members = list(filter(options.match, members))
     if options.names_only:
-        return scan_reply(following, [*members])
+        return scan_reply(next_cursor, [*members])
     scores = value.scores
     found: list[Reply] = []
     for member in members:
         found.append(member)
         # ZSCAN returns scores as bulk strings even in RESP3.
         found.append(format_double(scores[member]))
-    return scan_reply(following, found)
+    return scan_reply(next_cursor, found)
 
 
 @GROUP.command(
@@ -437,16 +437,16 @@ def zrandmember(ctx: Session, argv: list[bytes]) -> Reply:
 
 BY_RANK: Final = 0
 BY_SCORE: Final = 1
-BY_MEMBER: Final = 2
+BY_LEX: Final = 2
 
 
-class Selection:
+class RangeSpec:
     """The range of entries that a command selects.
 
     - ``first`` and ``last``: ranks, both inclusive; negative ones count from the end, and with
       ``reverse`` all count from the highest.
     - ``low`` and ``high``: pairs (score, exclusive).
-    - ``least`` and ``most``: pairs (member, exclusive), or None for no bound.
+    - ``lex_min`` and ``lex_max``: pairs (member, exclusive), or None for no bound.
     - ``offset`` and ``count``: the arguments of LIMIT; a ``count`` of -1 means no limit.
     """
 
@@ -460,8 +460,8 @@ class Selection:
         "last",
         "low",
         "high",
-        "least",
-        "most",
+        "lex_min",
+        "lex_max",
     )
 
     def __init__(self, by: int, reverse: bool = False) -> None:
@@ -474,10 +474,10 @@ class Selection:
         self.last = 0
         self.low = (0.0, False)
         self.high = (0.0, False)
-        self.least: Bound = None
-        self.most: Bound = None
+        self.lex_min: LexBound = None
+        self.lex_max: LexBound = None
 
-    def read_bounds(self, first: bytes, last: bytes) -> bool:
+    def parse_bounds(self, first: bytes, last: bytes) -> bool:
         """Parse both ends in the order in which they were given.
 
         With ``reverse``, the upper end is first. Returns False if the range is empty whatever the
@@ -493,12 +493,12 @@ class Selection:
             low = parse_bound(first)
             high = parse_bound(last)
             if low is None or high is None:
-                raise ReplyError(BAD_SCORES)
+                raise ReplyError(BAD_SCORE_RANGE)
             self.low = low
             self.high = high
             return True
-        lowest, self.least = read_member_bound(first)
-        highest, self.most = read_member_bound(last)
+        lowest, self.lex_min = parse_lex_bound(first)
+        highest, self.lex_max = parse_lex_bound(last)
         return lowest <= 0 <= highest
 
     def find_span(self, value: SortedSet) -> tuple[int, int]:
@@ -507,11 +507,11 @@ class Selection:
             low, low_open = self.low
             high, high_open = self.high
             return value.span_scores(low, high, low_open, high_open)
-        if self.by == BY_MEMBER:
-            found = value.unordered_range(self.least, self.most)
+        if self.by == BY_LEX:
+            found = value.mixed_score_lex_range(self.lex_min, self.lex_max)
             if found is not None:
                 return found.forward(0, -1)
-            return value.span_members(self.least, self.most)
+            return value.span_members(self.lex_min, self.lex_max)
         size = len(value.scores)
         first = self.first
         last = self.last
@@ -529,11 +529,11 @@ class Selection:
 
     def find_limited_span(self, value: SortedSet) -> tuple[int, int]:
         """Return the selected ascending ranks (start, stop) after LIMIT is applied."""
-        if self.by == BY_MEMBER:
-            found = value.unordered_range(self.least, self.most)
+        if self.by == BY_LEX:
+            found = value.mixed_score_lex_range(self.lex_min, self.lex_max)
             if found is not None:
-                walk = found.backward if self.reverse else found.forward
-                return walk(self.offset, self.count)
+                traverse = found.backward if self.reverse else found.forward
+                return traverse(self.offset, self.count)
         start, stop = self.find_span(value)
         if self.offset < 0:
             return 0, 0
@@ -553,66 +553,66 @@ class Selection:
         return value.range(start, stop, self.reverse)
 
 
-def read_member_bound(text: bytes) -> tuple[int, Bound]:
+def parse_lex_bound(text: bytes) -> tuple[int, LexBound]:
     """Return one end of a range of members: -1 for ``-``, 1 for ``+``, else 0 with the bound."""
-    mark = text[:1]
-    if mark == b"[":
+    prefix = text[:1]
+    if prefix == b"[":
         return 0, (text[1:], False)
-    if mark == b"(":
+    if prefix == b"(":
         return 0, (text[1:], True)
     # Redis compares these as C strings, which end at a zero byte.
-    if mark in (b"-", b"+") and (len(text) == 1 or text[1] == 0):
-        return (-1 if mark == b"-" else 1), None
-    raise ReplyError(BAD_MEMBERS)
+    if prefix in (b"-", b"+") and (len(text) == 1 or text[1] == 0):
+        return (-1 if prefix == b"-" else 1), None
+    raise ReplyError(BAD_LEX_RANGE)
 
 
-def _read_options(
+def _parse_options(
     argv: list[bytes], start: int, by: int | None, reverse: bool | None, store: bool
-) -> Selection:
+) -> RangeSpec:
     """Parse the options of ZRANGE and its variants, from ``argv[start]`` on.
 
     ``by`` and ``reverse`` are None if the options determine them.
     """
-    selection = Selection(by or BY_RANK, bool(reverse))
+    spec = RangeSpec(by or BY_RANK, bool(reverse))
     if start == len(argv):
-        return selection
+        return spec
     chosen = by is not None
     args = ArgumentCursor(argv, start)
     while args.remaining():
         option = args.take_keyword()
         if option == b"withscores" and not store:
-            selection.with_scores = True
+            spec.with_scores = True
         elif option == b"limit":
-            selection.offset, selection.count = take_limit(args)
-        elif option == b"rev" and reverse is None and not selection.reverse:
-            selection.reverse = True
+            spec.offset, spec.count = take_limit(args)
+        elif option == b"rev" and reverse is None and not spec.reverse:
+            spec.reverse = True
         elif option in (b"bylex", b"byscore") and not chosen:
-            selection.by = BY_MEMBER if option == b"bylex" else BY_SCORE
+            spec.by = BY_LEX if option == b"bylex" else BY_SCORE
             chosen = True
         else:
             raise ReplyError(SYNTAX_ERROR)
-    if selection.by == BY_RANK:
-        if selection.count != -1:
+    if spec.by == BY_RANK:
+        if spec.count != -1:
             raise ReplyError(
                 b"ERR syntax error, LIMIT is only supported in combination with either BYSCORE or"
                 b" BYLEX"
             )
-        selection.offset = 0
-    if selection.with_scores and selection.by == BY_MEMBER:
+        spec.offset = 0
+    if spec.with_scores and spec.by == BY_LEX:
         raise ReplyError(b"ERR syntax error, WITHSCORES not supported in combination with BYLEX")
-    return selection
+    return spec
 
 
 def _range(ctx: Session, argv: list[bytes], by: int | None, reverse: bool | None) -> Reply:
-    selection = _read_options(argv, 4, by, reverse, False)
-    possible = selection.read_bounds(argv[2], argv[3])
+    spec = _parse_options(argv, 4, by, reverse, False)
+    can_match = spec.parse_bounds(argv[2], argv[3])
     value = find_typed(ctx.db, argv[1], SortedSet)
-    if value is None or not possible:
+    if value is None or not can_match:
         return []
-    start, stop = selection.find_limited_span(value)
-    if selection.with_scores:
-        return reply_entries(value.range(start, stop, selection.reverse), ctx.protocol)
-    return reply_members(value, start, stop, selection.reverse)
+    start, stop = spec.find_limited_span(value)
+    if spec.with_scores:
+        return reply_entries(value.range(start, stop, spec.reverse), ctx.protocol)
+    return reply_members(value, start, stop, spec.reverse)
 
 
 @GROUP.command(
@@ -719,7 +719,7 @@ def zrevrangebyscore(ctx: Session, argv: list[bytes]) -> Reply:
     doc_flags=["deprecated"],
 )
 def zrangebylex(ctx: Session, argv: list[bytes]) -> Reply:
-    return _range(ctx, argv, BY_MEMBER, False)
+    return _range(ctx, argv, BY_LEX, False)
 
 
 @GROUP.command(
@@ -736,7 +736,7 @@ def zrangebylex(ctx: Session, argv: list[bytes]) -> Reply:
     doc_flags=["deprecated"],
 )
 def zrevrangebylex(ctx: Session, argv: list[bytes]) -> Reply:
-    return _range(ctx, argv, BY_MEMBER, True)
+    return _range(ctx, argv, BY_LEX, True)
 
 
 @GROUP.command(
@@ -750,12 +750,12 @@ def zrevrangebylex(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="dst src min:string max:string [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
 )
 def zrangestore(ctx: Session, argv: list[bytes]) -> Reply:
-    selection = _read_options(argv, 5, None, None, True)
-    possible = selection.read_bounds(argv[3], argv[4])
+    spec = _parse_options(argv, 5, None, None, True)
+    can_match = spec.parse_bounds(argv[3], argv[4])
     value = find_typed(ctx.db, argv[2], SortedSet)
     entries: list[Entry] = []
-    if value is not None and possible:
-        entries = selection.find_entries(value)
+    if value is not None and can_match:
+        entries = spec.find_entries(value)
     scores = {member: score for score, member in entries}
     return store_scores(ctx, argv[1], scores, b"zrangestore")
 
@@ -775,16 +775,16 @@ def store_scores(ctx: Session, name: bytes, scores: dict[bytes, float], event: b
 
 
 def _count(ctx: Session, argv: list[bytes], by: int) -> Reply:
-    selection = Selection(by)
-    possible = selection.read_bounds(argv[2], argv[3])
+    spec = RangeSpec(by)
+    can_match = spec.parse_bounds(argv[2], argv[3])
     value = find_typed(ctx.db, argv[1], SortedSet)
-    if value is None or not possible:
+    if value is None or not can_match:
         return 0
-    if by == BY_MEMBER:
-        found = value.unordered_range(selection.least, selection.most)
+    if by == BY_LEX:
+        found = value.mixed_score_lex_range(spec.lex_min, spec.lex_max)
         if found is not None:
             return found.size()
-    start, stop = selection.find_span(value)
+    start, stop = spec.find_span(value)
     return stop - start
 
 
@@ -813,18 +813,18 @@ def zcount(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key min:string max:string",
 )
 def zlexcount(ctx: Session, argv: list[bytes]) -> Reply:
-    return _count(ctx, argv, BY_MEMBER)
+    return _count(ctx, argv, BY_LEX)
 
 
 def _remove_range(ctx: Session, argv: list[bytes], by: int, event: bytes) -> Reply:
-    selection = Selection(by)
-    possible = selection.read_bounds(argv[2], argv[3])
+    spec = RangeSpec(by)
+    can_match = spec.parse_bounds(argv[2], argv[3])
     db = ctx.db
     name = argv[1]
     value = find_typed_for_write(db, name, SortedSet)
-    if value is None or not possible:
+    if value is None or not can_match:
         return 0
-    start, stop = selection.find_span(value)
+    start, stop = spec.find_span(value)
     removed = value.delete(start, stop)
     if removed:
         db.changed(name, value, EVENT_ZSET, event, removed)
@@ -871,4 +871,4 @@ def zremrangebyscore(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key min:string max:string",
 )
 def zremrangebylex(ctx: Session, argv: list[bytes]) -> Reply:
-    return _remove_range(ctx, argv, BY_MEMBER, b"zremrangebylex")
+    return _remove_range(ctx, argv, BY_LEX, b"zremrangebylex")

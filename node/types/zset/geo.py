@@ -15,9 +15,9 @@ from sentrio.node.types.zset.geohash import (
     Shape,
     decode,
     encode,
-    is_on_map,
-    measure,
-    name_place,
+    haversine_distance,
+    is_valid_position,
+    to_geohash_string,
 )
 from sentrio.node.types.zset.value import SortedSet
 
@@ -31,7 +31,7 @@ FOR_STORE: Final = 1  # GEOSEARCHSTORE
 BY_RADIUS: Final = 2  # GEORADIUS and GEORADIUSBYMEMBER
 READ_ONLY: Final = 4  # their variants that only read
 
-Found = tuple[bytes, float, float]  # member, score, distance in metres
+GeoMatch = tuple[bytes, float, float]  # member, score, distance in metres
 
 
 def _unit(word: bytes) -> float:
@@ -42,19 +42,19 @@ def _unit(word: bytes) -> float:
     return size
 
 
-def _take_place(args: ArgumentCursor) -> tuple[float, float]:
+def _take_coordinates(args: ArgumentCursor) -> tuple[float, float]:
     """Take a longitude and a latitude."""
     if args.remaining() < 2:
         raise ReplyError(SYNTAX_ERROR)
     longitude = double(args.take())
     latitude = double(args.take())
-    if not is_on_map(longitude, latitude):
+    if not is_valid_position(longitude, latitude):
         raise ReplyError(b"ERR invalid longitude,latitude pair %f,%f" % (longitude, latitude))
     return longitude, latitude
 
 
-def _distance(metres: float) -> bytes:
-    return b"%.4f" % metres
+def _format_distance(meters: float) -> bytes:
+    return b"%.4f" % meters
 
 
 def _coordinates(ctx: Session, score: float) -> Reply:
@@ -78,7 +78,7 @@ def _coordinates(ctx: Session, score: float) -> Reply:
     "[longitude latitude member ...]",
     history=[("6.2.0", "Added the `CH`, `NX` and `XX` options.")],
 )
-def add(ctx: Session, argv: list[bytes]) -> Reply:
+def geoadd(ctx: Session, argv: list[bytes]) -> Reply:
     """Add members by ZADD, which is also what is logged."""
     args = ArgumentCursor(argv, 2)
     options: set[bytes] = set()
@@ -88,7 +88,7 @@ def add(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(SYNTAX_ERROR)
     request = [b"zadd", *argv[1 : args.position]]
     while args.remaining():
-        request += (b"%d" % encode(*_take_place(args)), args.take())
+        request += (b"%d" % encode(*_take_coordinates(args)), args.take())
     keyspace = ctx.engine.keyspace
     before = keyspace.dirty
     reply = zadd(ctx, request)
@@ -107,11 +107,11 @@ def add(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the longitude and latitude of members from a geospatial index.",
     syntax="key [member [member ...]]",
 )
-def find_places(ctx: Session, argv: list[bytes]) -> Reply:
-    places = find_typed(ctx.db, argv[1], SortedSet)
+def geopos(ctx: Session, argv: list[bytes]) -> Reply:
+    zset = find_typed(ctx.db, argv[1], SortedSet)
     replies: list[Reply] = []
     for member in argv[2:]:
-        score = None if places is None else places.score(member)
+        score = None if zset is None else zset.score(member)
         replies.append(NULL_ARRAY if score is None else _coordinates(ctx, score))
     return replies
 
@@ -126,12 +126,12 @@ def find_places(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns members from a geospatial index as geohash strings.",
     syntax="key [member [member ...]]",
 )
-def name_places(ctx: Session, argv: list[bytes]) -> Reply:
-    places = find_typed(ctx.db, argv[1], SortedSet)
+def geohash(ctx: Session, argv: list[bytes]) -> Reply:
+    zset = find_typed(ctx.db, argv[1], SortedSet)
     replies: list[Reply] = []
     for member in argv[2:]:
-        score = None if places is None else places.score(member)
-        replies.append(None if score is None else name_place(*decode(score)))
+        score = None if zset is None else zset.score(member)
+        replies.append(None if score is None else to_geohash_string(*decode(score)))
     return replies
 
 
@@ -145,27 +145,27 @@ def name_places(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the distance between two members of a geospatial index.",
     syntax="key member1 member2 [M | KM | FT | MI]",
 )
-def measure_distance(ctx: Session, argv: list[bytes]) -> Reply:
+def geodist(ctx: Session, argv: list[bytes]) -> Reply:
     size = 1.0
     if len(argv) == 5:
         size = _unit(argv[4])
     elif len(argv) > 5:
         raise ReplyError(SYNTAX_ERROR)
-    places = find_typed(ctx.db, argv[1], SortedSet)
-    if places is None:
+    zset = find_typed(ctx.db, argv[1], SortedSet)
+    if zset is None:
         return None
-    one = places.score(argv[2])
-    other = places.score(argv[3])
+    one = zset.score(argv[2])
+    other = zset.score(argv[3])
     if one is None or other is None:
         return None
-    return _distance(measure(*decode(one), *decode(other)) / size)
+    return _format_distance(haversine_distance(*decode(one), *decode(other)) / size)
 
 
-class Search:
+class GeoSearch:
     """The arguments of a search."""
 
     __slots__ = (
-        "places",
+        "zset",
         "shape",
         "unit",
         "order",
@@ -173,7 +173,7 @@ class Search:
         "any",
         "with_distance",
         "with_hash",
-        "with_place",
+        "with_coordinates",
         "target",
         "stores_distance",
     )
@@ -188,22 +188,22 @@ class Search:
         self.order = 0  # 1: nearest first, -1: farthest first
         self.count = 0
         self.any = False
-        self.with_distance = self.with_hash = self.with_place = False
+        self.with_distance = self.with_hash = self.with_coordinates = False
         self.target: bytes | None = None  # the key to store the result in
         self.stores_distance = False
-        places = self.places = find_typed(ctx.db, argv[first - 1], SortedSet)
-        centre: tuple[float, float] | None = None
+        zset = self.zset = find_typed(ctx.db, argv[first - 1], SortedSet)
+        center: tuple[float, float] | None = None
         size: tuple[float, float, float] | None = None  # radius, width, height
         polygon: list[tuple[float, float]] | None = None
-        has_centre = False
+        has_center = False
         args = ArgumentCursor(argv, first)
         if kind & BY_RADIUS:
-            has_centre = True
+            has_center = True
             if argv[0].lower().startswith(b"georadiusbymember"):
-                centre = _find_member(places, args.take())
+                center = _find_member(zset, args.take())
             else:
-                centre = _take_place(args)
-            if centre is None:
+                center = _take_coordinates(args)
+            if center is None:
                 size = 0.0, 0.0, 0.0  # Redis does not read the radius if there is no key
                 args.skip(2)
             else:
@@ -215,7 +215,7 @@ class Search:
             elif word == b"withhash":
                 self.with_hash = True
             elif word == b"withcoord":
-                self.with_place = True
+                self.with_coordinates = True
             elif word == b"any":
                 self.any = True
             elif word in (b"asc", b"desc"):
@@ -231,29 +231,29 @@ class Search:
                 self.stores_distance = True
             elif kind & BY_RADIUS:
                 raise ReplyError(SYNTAX_ERROR)
-            elif word == b"frommember" and not has_centre:
-                has_centre = True
-                centre = _find_member(places, args.take())
-            elif word == b"fromlonlat" and not has_centre:
-                has_centre = True
-                centre = _take_place(args)
+            elif word == b"frommember" and not has_center:
+                has_center = True
+                center = _find_member(zset, args.take())
+            elif word == b"fromlonlat" and not has_center:
+                has_center = True
+                center = _take_coordinates(args)
             elif word == b"byradius" and size is None and polygon is None:
                 size = self._read_radius(args.take(), args.take())
             elif word == b"bybox" and size is None and polygon is None:
                 size = self._read_box(args.take(), args.take(), args.take())
-            elif word == b"bypolygon" and size is None and not has_centre:
-                has_centre = True
+            elif word == b"bypolygon" and size is None and not has_center:
+                has_center = True
                 polygon = _take_polygon(args)
             else:
                 raise ReplyError(SYNTAX_ERROR)
         name = argv[0]  # Redis repeats it as the client has written it
-        shown = self.with_distance or self.with_hash or self.with_place
+        shown = self.with_distance or self.with_hash or self.with_coordinates
         if shown and (kind == FOR_STORE or self.target is not None):
             what = b"GEOSEARCHSTORE" if kind == FOR_STORE else b"STORE option in GEORADIUS"
             raise ReplyError(
                 b"ERR %b is not compatible with WITHDIST, WITHHASH and WITHCOORD options" % what
             )
-        if not has_centre:
+        if not has_center:
             raise ReplyError(
                 b"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for %b" % name
             )
@@ -264,9 +264,9 @@ class Search:
         if self.any and not self.count:
             raise ReplyError(b"ERR the ANY argument requires COUNT argument")
         if polygon is not None:
-            self.shape = _frame_polygon(polygon)
-        elif centre is not None and size is not None:
-            self.shape = Shape(*centre, *size)
+            self.shape = _polygon_shape(polygon)
+        elif center is not None and size is not None:
+            self.shape = Shape(*center, *size)
 
     def _read_radius(self, radius_: bytes, unit: bytes) -> tuple[float, float, float]:
         radius = double(radius_, b"ERR need numeric radius")
@@ -283,25 +283,25 @@ class Search:
         self.unit = _unit(unit)
         return -1.0, width * self.unit, height * self.unit
 
-    def find(self) -> list[Found]:
+    def find(self) -> list[GeoMatch]:
         """Return the members in the area."""
-        found: list[Found] = self._collect(False)
+        found: list[GeoMatch] = self._collect(False)
         # Without ANY, COUNT selects the nearest ones.
         order = self.order or (1 if self.count and not self.any else 0)
         if order:
             found.sort(key=_get_distance, reverse=order < 0)
         return found[: self.count] if self.count else found
 
-    def _collect(self, plain: bool) -> list[Any]:
+    def _collect(self, members_only: bool) -> list[Any]:
         found: list[Any] = []
-        places = self.places
+        zset = self.zset
         shape = self.shape
-        if places is None or shape is None:
+        if zset is None or shape is None:
             return found
         limit = self.count if self.any else 0
         for box in shape.find_boxes():
-            keys, members = places.find_between(*box.scores())
-            shape.collect(keys, members, found, plain)
+            keys, members = zset.find_between(*box.scores())
+            shape.collect(keys, members, found, members_only)
             if limit and len(found) >= limit:
                 del found[limit:]
                 break
@@ -309,7 +309,7 @@ class Search:
 
     def describe(self, ctx: Session) -> Reply:
         """Search, and return the reply."""
-        if not (self.with_distance or self.with_hash or self.with_place):
+        if not (self.with_distance or self.with_hash or self.with_coordinates):
             if not self.order and (self.any or not self.count):
                 return self._collect(True)
             return [member for member, _, _ in self.find()]
@@ -317,24 +317,24 @@ class Search:
         for member, score, distance in self.find():
             reply: list[Reply] = [member]
             if self.with_distance:
-                reply.append(_distance(distance / self.unit))
+                reply.append(_format_distance(distance / self.unit))
             if self.with_hash:
                 reply.append(int(score))
-            if self.with_place:
+            if self.with_coordinates:
                 reply.append(_coordinates(ctx, score))
             replies.append(reply)
         return replies
 
 
-def _get_distance(found: Found) -> float:
+def _get_distance(found: GeoMatch) -> float:
     return found[2]
 
 
-def _find_member(places: SortedSet | None, member: bytes) -> tuple[float, float] | None:
+def _find_member(zset: SortedSet | None, member: bytes) -> tuple[float, float] | None:
     """Return a member's place, or None if there is no sorted set at all."""
-    if places is None:
+    if zset is None:
         return None
-    score = places.score(member)
+    score = zset.score(member)
     if score is None:
         raise ReplyError(NO_MEMBER)
     return decode(score)
@@ -345,10 +345,10 @@ def _take_polygon(args: ArgumentCursor) -> list[tuple[float, float]]:
     count = integer(args.take(), b"ERR invalid number of vertices")
     if count < 3 or args.remaining() < 2 * count:
         raise ReplyError(b"ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
-    return [_take_place(args) for _ in range(count)]
+    return [_take_coordinates(args) for _ in range(count)]
 
 
-def _frame_polygon(polygon: list[tuple[float, float]]) -> Shape:
+def _polygon_shape(polygon: list[tuple[float, float]]) -> Shape:
     """Return the area of a polygon. Its centre is the mean of the corners, as points in space."""
     x = y = z = 0.0
     for longitude, latitude in polygon:
@@ -356,13 +356,13 @@ def _frame_polygon(polygon: list[tuple[float, float]]) -> Shape:
         x += math.cos(north) * math.cos(east)
         y += math.cos(north) * math.sin(east)
         z += math.sin(north)
-    centre = math.degrees(math.atan2(y, x)), math.degrees(math.atan2(z, math.hypot(x, y)))
-    size = 2 * max([measure(*centre, *corner) for corner in polygon])
-    return Shape(*centre, -1.0, size, size, polygon)
+    center = math.degrees(math.atan2(y, x)), math.degrees(math.atan2(z, math.hypot(x, y)))
+    size = 2 * max([haversine_distance(*center, *corner) for corner in polygon])
+    return Shape(*center, -1.0, size, size, polygon)
 
 
 def _search(ctx: Session, argv: list[bytes], first: int, kind: int) -> Reply:
-    search = Search(ctx, argv, first, kind)
+    search = GeoSearch(ctx, argv, first, kind)
     target = argv[1] if kind == FOR_STORE else search.target
     if target is None:
         return search.describe(ctx)
@@ -403,7 +403,7 @@ _COUNT: Final = "count-block=[COUNT count [ANY]]"
     syntax="key " + _FROM + _BY + "[ASC | DESC] " + _COUNT + " [WITHCOORD] [WITHDIST] [WITHHASH]",
     history=[("7.0.0", "Added support for uppercase unit names.")],
 )
-def search_area(ctx: Session, argv: list[bytes]) -> Reply:
+def geosearch(ctx: Session, argv: list[bytes]) -> Reply:
     return _search(ctx, argv, 2, 0)
 
 
@@ -419,7 +419,7 @@ def search_area(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="destination source " + _FROM + _BY + "[ASC | DESC] " + _COUNT + " [STOREDIST]",
     history=[("7.0.0", "Added support for uppercase unit names.")],
 )
-def store_area(ctx: Session, argv: list[bytes]) -> Reply:
+def geosearchstore(ctx: Session, argv: list[bytes]) -> Reply:
     return _search(ctx, argv, 3, FOR_STORE)
 
 
@@ -453,7 +453,7 @@ def _stored_keys(start: int) -> list[KeySpec]:
     replaced_by="`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument",
     doc_flags=["deprecated"],
 )
-def search_radius(ctx: Session, argv: list[bytes]) -> Reply:
+def georadius(ctx: Session, argv: list[bytes]) -> Reply:
     return _search(ctx, argv, 2, BY_RADIUS)
 
 
@@ -471,7 +471,7 @@ def search_radius(ctx: Session, argv: list[bytes]) -> Reply:
     replaced_by="`GEOSEARCH` with the `BYRADIUS` argument",
     doc_flags=["deprecated"],
 )
-def read_radius(ctx: Session, argv: list[bytes]) -> Reply:
+def georadius_ro(ctx: Session, argv: list[bytes]) -> Reply:
     return _search(ctx, argv, 2, BY_RADIUS | READ_ONLY)
 
 
@@ -490,7 +490,7 @@ def read_radius(ctx: Session, argv: list[bytes]) -> Reply:
     replaced_by="`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
     doc_flags=["deprecated"],
 )
-def search_radius_by_member(ctx: Session, argv: list[bytes]) -> Reply:
+def georadiusbymember(ctx: Session, argv: list[bytes]) -> Reply:
     return _search(ctx, argv, 2, BY_RADIUS)
 
 
@@ -508,5 +508,5 @@ def search_radius_by_member(ctx: Session, argv: list[bytes]) -> Reply:
     replaced_by="`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments",
     doc_flags=["deprecated"],
 )
-def read_radius_by_member(ctx: Session, argv: list[bytes]) -> Reply:
+def georadiusbymember_ro(ctx: Session, argv: list[bytes]) -> Reply:
     return _search(ctx, argv, 2, BY_RADIUS | READ_ONLY)

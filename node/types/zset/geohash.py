@@ -18,15 +18,15 @@ from mypy_extensions import i64
 
 from sentrio.node.system.compilation import USE_C
 
-HIGHEST_LATITUDE: Final = 85.05112878  # of the Mercator projection
-HIGHEST_LONGITUDE: Final = 180.0
-EARTH_RADIUS: Final = 6372797.560856
-HALF_EQUATOR: Final = 20037726.37
-STEPS: Final = 26
+MAX_LATITUDE: Final = 85.05112878  # of the Mercator projection
+MAX_LONGITUDE: Final = 180.0
+EARTH_RADIUS_METERS: Final = 6372797.560856
+HALF_EQUATOR_METERS: Final = 20037726.37
+MAX_STEPS: Final = 26
 
 ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
-BEYOND: Final = 2.0**63  # the first number that no 64-bit integer can be
+INT64_LIMIT: Final = 2.0**63  # the first number that no 64-bit integer can be
 
 _RADIAN: Final = math.pi / 180.0
 
@@ -48,15 +48,15 @@ class Box:
 
     def longitudes(self) -> tuple[float, float]:
         """Return the western and the eastern edge."""
-        return _edges(self.column, self.steps, HIGHEST_LONGITUDE)
+        return _edges(self.column, self.steps, MAX_LONGITUDE)
 
     def latitudes(self) -> tuple[float, float]:
         """Return the southern and the northern edge."""
-        return _edges(self.row, self.steps, HIGHEST_LATITUDE)
+        return _edges(self.row, self.steps, MAX_LATITUDE)
 
     def scores(self) -> tuple[float, float]:
         """Return the lowest score in the box, and the lowest one beyond it."""
-        shift: i64 = 2 * (STEPS - self.steps)
+        shift: i64 = 2 * (MAX_STEPS - self.steps)
         bits = interleave(self.row, self.column)
         return float(bits << shift), float(bits + 1 << shift)
 
@@ -93,78 +93,78 @@ def _cell(angle: float, limit: float, steps: int) -> int:
     return int((angle + limit) / (limit * 2.0) * (1 << steps))
 
 
-def is_on_map(longitude: float, latitude: float) -> bool:
+def is_valid_position(longitude: float, latitude: float) -> bool:
     """Return whether a place can be encoded."""
-    return abs(longitude) <= HIGHEST_LONGITUDE and abs(latitude) <= HIGHEST_LATITUDE
+    return abs(longitude) <= MAX_LONGITUDE and abs(latitude) <= MAX_LATITUDE
 
 
 def find_box(longitude: float, latitude: float, steps: int) -> Box:
     """Return the box that contains a place."""
-    return Box(
-        _cell(longitude, HIGHEST_LONGITUDE, steps), _cell(latitude, HIGHEST_LATITUDE, steps), steps
-    )
+    return Box(_cell(longitude, MAX_LONGITUDE, steps), _cell(latitude, MAX_LATITUDE, steps), steps)
 
 
 def encode(longitude: float, latitude: float) -> int:
     """Return a place as a score."""
-    box = find_box(longitude, latitude, STEPS)
+    box = find_box(longitude, latitude, MAX_STEPS)
     return interleave(box.row, box.column)
 
 
 def _read_bits(score: float) -> i64:
     """Convert a score to 64 bits. One that is no place gives the same as in Redis on x86."""
-    if -BEYOND <= score < BEYOND:
+    if -INT64_LIMIT <= score < INT64_LIMIT:
         return int(score)
     if score < 0.0:
-        return int(-BEYOND)
-    return int(score - 2.0 * BEYOND) if score < 2.0 * BEYOND else 0
+        return int(-INT64_LIMIT)
+    return int(score - 2.0 * INT64_LIMIT) if score < 2.0 * INT64_LIMIT else 0
 
 
 def decode(score: float) -> tuple[float, float]:
     """Return the longitude and latitude of a score: the middle of its box."""
     bits = _read_bits(score)
     return (
-        _find_middle(float(_gather(bits >> 1)), HIGHEST_LONGITUDE),
-        _find_middle(float(_gather(bits)), HIGHEST_LATITUDE),
+        _cell_center(float(_gather(bits >> 1)), MAX_LONGITUDE),
+        _cell_center(float(_gather(bits)), MAX_LATITUDE),
     )
 
 
-def _find_middle(cell: float, limit: float) -> float:
+def _cell_center(cell: float, limit: float) -> float:
     """Return the middle of the smallest column or row."""
     size = limit * 2.0
     count = 67108864.0  # 2 ** STEPS
-    least = -limit + cell / count * size
-    most = -limit + (cell + 1.0) / count * size
-    middle = (least + most) / 2.0
+    low = -limit + cell / count * size
+    high = -limit + (cell + 1.0) / count * size
+    middle = (low + high) / 2.0
     if middle > limit:
         return limit
     return max(-limit, middle)
 
 
-def name_place(longitude: float, latitude: float) -> bytes:
+def to_geohash_string(longitude: float, latitude: float) -> bytes:
     """Return the standard geohash of 11 characters, whose latitudes reach the poles."""
-    column = _cell(longitude, 180.0, STEPS)
-    row = _cell(latitude, 90.0, STEPS)
+    column = _cell(longitude, 180.0, MAX_STEPS)
+    row = _cell(latitude, 90.0, MAX_STEPS)
     bits = interleave(row, column)
     # 52 bits are ten characters and a part of the last one, which Redis leaves out.
     return bytes([ALPHABET[bits >> 52 - 5 * (at + 1) & 31] for at in range(10)]) + b"0"
 
 
-def measure_latitudes(one: float, other: float) -> float:
+def latitude_distance(one: float, other: float) -> float:
     """Return the distance between two places of the same longitude."""
-    return EARTH_RADIUS * abs(other * _RADIAN - one * _RADIAN)
+    return EARTH_RADIUS_METERS * abs(other * _RADIAN - one * _RADIAN)
 
 
-def measure(longitude: float, latitude: float, to_longitude: float, to_latitude: float) -> float:
+def haversine_distance(
+    longitude: float, latitude: float, to_longitude: float, to_latitude: float
+) -> float:
     """Return the distance between two places, by the haversine formula."""
     half = math.sin((to_longitude * _RADIAN - longitude * _RADIAN) / 2)
     if half == 0.0:
-        return measure_latitudes(latitude, to_latitude)
+        return latitude_distance(latitude, to_latitude)
     first = latitude * _RADIAN
     second = to_latitude * _RADIAN
     other = math.sin((second - first) / 2)
     root = other * other + math.cos(first) * math.cos(second) * half * half
-    return 2.0 * EARTH_RADIUS * math.asin(math.sqrt(root))
+    return 2.0 * EARTH_RADIUS_METERS * math.asin(math.sqrt(root))
 
 
 def _find_near(
@@ -174,12 +174,12 @@ def _find_near(
     latitude: float,
     radius: float,
     found: list[Any],
-    plain: bool,
+    members_only: bool,
 ) -> None:
     for score, member in zip(array("d", keys), members, strict=True):
-        distance = measure(longitude, latitude, *decode(score))
+        distance = haversine_distance(longitude, latitude, *decode(score))
         if distance <= radius:
-            found.append(member if plain else (member, score, distance))
+            found.append(member if members_only else (member, score, distance))
 
 
 # Shape.collect for a circle, whose centre and radius precede `found`. In C where there is a
@@ -216,81 +216,84 @@ class Shape:
         self.height = height
         self.polygon = polygon
 
-    def measure(self, longitude: float, latitude: float) -> float:
+    def distance_if_inside(self, longitude: float, latitude: float) -> float:
         """Return the distance of a place from the centre, or -1 if it is outside."""
         if self.polygon is not None:
             if not _is_inside(self.polygon, longitude, latitude):
                 return -1.0
         elif self.radius < 0.0:
-            if measure_latitudes(latitude, self.latitude) > self.height / 2:
+            if latitude_distance(latitude, self.latitude) > self.height / 2:
                 return -1.0
-            if measure(longitude, latitude, self.longitude, latitude) > self.width / 2:
+            if haversine_distance(longitude, latitude, self.longitude, latitude) > self.width / 2:
                 return -1.0
-        distance = measure(self.longitude, self.latitude, longitude, latitude)
+        distance = haversine_distance(self.longitude, self.latitude, longitude, latitude)
         return -1.0 if distance > self.radius >= 0.0 else distance
 
-    def collect(self, keys: bytes, members: list[bytes], found: list[Any], plain: bool) -> None:
+    def collect(
+        self, keys: bytes, members: list[bytes], found: list[Any], members_only: bool
+    ) -> None:
         """Append the members that are inside.
 
-        ``keys`` has the scores of ``members``: the bytes of an array of doubles. With ``plain``,
+        ``keys`` has the scores of ``members``: the bytes of an array of doubles. With
+        ``members_only``,
         the members themselves are appended, otherwise tuples (member, score, distance from the
         centre).
         """
         if self.radius >= 0.0:
-            centre = self.longitude, self.latitude
-            find_near(keys, members, *centre, self.radius, found, plain)
+            center = self.longitude, self.latitude
+            find_near(keys, members, *center, self.radius, found, members_only)
             return
         for score, member in zip(array("d", keys), members, strict=True):
-            distance = self.measure(*decode(score))
+            distance = self.distance_if_inside(*decode(score))
             if distance >= 0.0:
-                found.append(member if plain else (member, score, distance))
+                found.append(member if members_only else (member, score, distance))
 
     def find_boxes(self) -> list[Box]:
         """Return the boxes that cover the area, in the order in which Redis searches them."""
-        west, south, east, north = self._find_frame()
-        reach = self.radius
-        if reach < 0.0:
-            reach = math.sqrt((self.width / 2) ** 2 + (self.height / 2) ** 2)
-        steps = _estimate_steps(reach, self.latitude)
-        centre = find_box(self.longitude, self.latitude, steps)
+        west, south, east, north = self._bounding_box()
+        search_radius = self.radius
+        if search_radius < 0.0:
+            search_radius = math.sqrt((self.width / 2) ** 2 + (self.height / 2) ** 2)
+        steps = _estimate_steps(search_radius, self.latitude)
+        center = find_box(self.longitude, self.latitude, steps)
         if steps > 1 and (
-            centre.move(0, 1).latitudes()[1] < north
-            or centre.move(0, -1).latitudes()[0] > south
-            or centre.move(1, 0).longitudes()[1] < east
-            or centre.move(-1, 0).longitudes()[0] > west
+            center.move(0, 1).latitudes()[1] < north
+            or center.move(0, -1).latitudes()[0] > south
+            or center.move(1, 0).longitudes()[1] < east
+            or center.move(-1, 0).longitudes()[0] > west
         ):
             # Near its edge, the box and its neighbours do not cover the area.
             steps -= 1
-            centre = find_box(self.longitude, self.latitude, steps)
-        least_south, most_north = centre.latitudes()
-        least_west, most_east = centre.longitudes()
-        found: list[Box] = [centre]
-        for eastward, northward in _AROUND:
+            center = find_box(self.longitude, self.latitude, steps)
+        box_south, box_north = center.latitudes()
+        box_west, box_east = center.longitudes()
+        found: list[Box] = [center]
+        for eastward, northward in _NEIGHBORS:
             # Leave out neighbours that the area does not reach.
             if steps >= 2 and (
-                (northward < 0 and least_south < south)
-                or (northward > 0 and most_north > north)
-                or (eastward < 0 and least_west < west)
-                or (eastward > 0 and most_east > east)
+                (northward < 0 and box_south < south)
+                or (northward > 0 and box_north > north)
+                or (eastward < 0 and box_west < west)
+                or (eastward > 0 and box_east > east)
             ):
                 continue
-            box = centre.move(eastward, northward)
+            box = center.move(eastward, northward)
             last = found[-1]
             if len(found) > 1 and (box.column, box.row) == (last.column, last.row):
                 continue  # large boxes are their own neighbours
             found.append(box)
         return found
 
-    def _find_frame(self) -> tuple[float, float, float, float]:
+    def _bounding_box(self) -> tuple[float, float, float, float]:
         """Return the western, southern, eastern and northern edge of the area."""
         height = self.radius if self.radius >= 0.0 else self.height / 2
         width = self.radius if self.radius >= 0.0 else self.width / 2
         if math.isinf(height) or math.isinf(width):
             return math.nan, math.nan, math.nan, math.nan  # no edge is beyond another one
-        north = height / EARTH_RADIUS / _RADIAN
+        north = height / EARTH_RADIUS_METERS / _RADIAN
         # A circle of latitude is shortest where it is nearest to a pole.
         farthest = self.latitude - north if self.latitude < 0 else self.latitude + north
-        east = width / EARTH_RADIUS / math.cos(farthest * _RADIAN) / _RADIAN
+        east = width / EARTH_RADIUS_METERS / math.cos(farthest * _RADIAN) / _RADIAN
         return (
             *(self.longitude - east, self.latitude - north),
             *(self.longitude + east, self.latitude + north),
@@ -298,16 +301,16 @@ class Shape:
 
 
 # North, south, east, west, and between these.
-_AROUND: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
+_NEIGHBORS: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
 
 
-def _estimate_steps(reach: float, latitude: float) -> int:
+def _estimate_steps(search_radius: float, latitude: float) -> int:
     """Return how small boxes may be so that nine of them cover a radius."""
-    if reach == 0.0:
-        return STEPS
+    if search_radius == 0.0:
+        return MAX_STEPS
     steps = 1
-    while reach < HALF_EQUATOR:
-        reach *= 2
+    while search_radius < HALF_EQUATOR_METERS:
+        search_radius *= 2
         steps += 1
     steps -= 2
     # Towards the poles, boxes become narrower.
@@ -315,7 +318,7 @@ def _estimate_steps(reach: float, latitude: float) -> int:
         steps -= 1
         if abs(latitude) > 80.0:
             steps -= 1
-    return min(max(steps, 1), STEPS)
+    return min(max(steps, 1), MAX_STEPS)
 
 
 def _is_inside(polygon: list[tuple[float, float]], longitude: float, latitude: float) -> bool:

@@ -25,8 +25,8 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.commands import reply_entries, store_scores
-from sentrio.node.types.zset.long_scores import LongScores
-from sentrio.node.types.zset.short_scores import make_scores
+from sentrio.node.types.zset.large_scores import LargeScores
+from sentrio.node.types.zset.small_scores import make_scores
 from sentrio.node.types.zset.value import SortedSet
 
 if TYPE_CHECKING:
@@ -46,24 +46,24 @@ DIFFERENCE: Final = 2
 CARDINALITY: Final = 3
 
 
-class Source:
+class Operand:
     """An input: a set, a sorted set or None (a missing key), with its weight.
 
-    If it is ``uniform``, all its members count as if their score were 1.
+    If it is ``ignores_scores``, all its members count as if their score were 1.
     """
 
-    __slots__ = ("value", "weight", "uniform")
+    __slots__ = ("value", "weight", "ignores_scores")
 
     def __init__(self, value: Set | SortedSet | None) -> None:
         self.value = value
         self.weight = 1.0
-        self.uniform = isinstance(value, Set)
+        self.ignores_scores = isinstance(value, Set)
 
     def __len__(self) -> int:
         return 0 if self.value is None else len(self.value)
 
     @property
-    def members(self) -> Members | Scores | LongScores | tuple[()]:
+    def members(self) -> Members | Scores | LargeScores | tuple[()]:
         """All members, for look-ups."""
         value = self.value
         if value is None:
@@ -80,7 +80,7 @@ class Source:
     def as_dict(self) -> dict[bytes, float]:
         """Return a new dict of the members with their weighted scores."""
         value = self.value
-        if isinstance(value, SortedSet) and self.weight == 1.0 and not self.uniform:
+        if isinstance(value, SortedSet) and self.weight == 1.0 and not self.ignores_scores:
             return value.scores.as_dict()
         return dict(self.items())
 
@@ -90,7 +90,7 @@ class Source:
         weight = self.weight
         if value is None:
             return ()
-        if isinstance(value, Set) or self.uniform:
+        if isinstance(value, Set) or self.ignores_scores:
             return zip(self, repeat(weight))
         if weight == 1.0:
             return value.scores.items()
@@ -100,7 +100,7 @@ class Source:
         return products.items()
 
 
-class Operation:
+class SetOperation:
     """The inputs of a command and its options for combining them."""
 
     __slots__ = ("sources", "aggregate", "with_scores", "limit")
@@ -116,7 +116,7 @@ class Operation:
             raise ReplyError(
                 b"ERR at least 1 input key is needed for '%b' command" % command_name(ctx)
             )
-        self.sources = [_find_source(ctx, name) for name in args.take_many(number)]
+        self.sources = [_find_operand(ctx, name) for name in args.take_many(number)]
         self.aggregate = SUM
         self.with_scores = False
         self.limit = 0
@@ -138,9 +138,9 @@ class Operation:
             # Add up the weights of the sources that have a member.
             self.aggregate = SUM
             for source in self.sources:
-                source.uniform = True
+                source.ignores_scores = True
 
-    def unite(self) -> dict[bytes, float]:
+    def union(self) -> dict[bytes, float]:
         """Return the members of all sources with their aggregated scores."""
         sources = sorted(self.sources, key=len)
         scores = sources[0].as_dict()
@@ -165,16 +165,18 @@ class Operation:
         sources = sorted(self.sources, key=len)
         scores = sources[0].as_dict()
         for source in sources[1:]:
-            scores = self._meet(scores, source)
+            scores = self._intersect_with(scores, source)
         return scores
 
-    def _meet(self, scores: dict[bytes, float], source: Source) -> dict[bytes, float]:
+    def _intersect_with(self, scores: dict[bytes, float], source: Operand) -> dict[bytes, float]:
         aggregate = self.aggregate
         weight = source.weight
         value = source.value
-        others = value.scores if isinstance(value, SortedSet) and not source.uniform else None
+        others = (
+            value.scores if isinstance(value, SortedSet) and not source.ignores_scores else None
+        )
         members = source.members
-        met: dict[bytes, float] = {}
+        common: dict[bytes, float] = {}
         for member, score in scores.items():
             if others is None:
                 if member not in members:
@@ -187,12 +189,12 @@ class Operation:
                 other = found * weight
             if aggregate == SUM:
                 other += score
-                met[member] = other if other == other else 0.0
+                common[member] = other if other == other else 0.0
             elif aggregate == MIN:
-                met[member] = min(score, other)
+                common[member] = min(score, other)
             else:
-                met[member] = max(score, other)
-        return met
+                common[member] = max(score, other)
+        return common
 
     def subtract(self) -> dict[bytes, float]:
         """Return the members (with scores) of the first source that are in none of the others."""
@@ -230,25 +232,25 @@ class Operation:
     def compute(self, kind: int) -> dict[bytes, float]:
         """Return the result of the given kind of operation, in no particular order."""
         if kind == UNION:
-            return self.unite()
+            return self.union()
         return self.intersect() if kind == INTERSECTION else self.subtract()
 
 
-def _find_source(ctx: Session, name: bytes) -> Source:
+def _find_operand(ctx: Session, name: bytes) -> Operand:
     value = ctx.db.find(name)
     if value is None or isinstance(value, (Set, SortedSet)):
-        return Source(value)
+        return Operand(value)
     raise ReplyError(WRONG_TYPE)
 
 
 def _reply(ctx: Session, argv: list[bytes], kind: int) -> Reply:
-    operation = Operation(ctx, argv, 1, kind, False)
+    operation = SetOperation(ctx, argv, 1, kind, False)
     scores = operation.compute(kind)
-    few = make_scores()
-    if few.fill(scores):
+    small = make_scores()
+    if small.fill(scores):
         if not operation.with_scores:
-            return Encoded(few.encode(0, len(few), False))
-        entries = few.entries(0, len(few))
+            return Encoded(small.encode(0, len(small), False))
+        entries = small.entries(0, len(small))
     else:
         entries = sorted(zip(scores.values(), scores, strict=True))
     if operation.with_scores:
@@ -257,7 +259,7 @@ def _reply(ctx: Session, argv: list[bytes], kind: int) -> Reply:
 
 
 def _store(ctx: Session, argv: list[bytes], kind: int, event: bytes) -> Reply:
-    return store_scores(ctx, argv[1], Operation(ctx, argv, 2, kind, True).compute(kind), event)
+    return store_scores(ctx, argv[1], SetOperation(ctx, argv, 2, kind, True).compute(kind), event)
 
 
 _READ: Final = (keys_counted("RO access"),)
@@ -344,7 +346,7 @@ def zinterstore(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="numkeys key [key ...] [LIMIT limit]",
 )
 def zintercard(ctx: Session, argv: list[bytes]) -> Reply:
-    return Operation(ctx, argv, 1, CARDINALITY, False).count_common()
+    return SetOperation(ctx, argv, 1, CARDINALITY, False).count_common()
 
 
 @GROUP.command(

@@ -26,13 +26,13 @@ Entry = tuple[float, bytes]
 ENTRY_BYTES: Final = 64 + 32 + 9
 """The overhead of a member in Python's objects: a pair, the score, and an item of a list."""
 
-NO_ROOM: Final = -1
-SAME: Final = 0
-MOVED: Final = 1
+FULL: Final = -1
+UNCHANGED: Final = 0
+UPDATED: Final = 1
 """What ``put`` returns if there is no room for another member, if a member has this score already,
 or if its score has changed. For a new member it returns ``room``, which is larger."""
 
-PORTION: Final = 512
+CHUNK_SIZE: Final = 512
 """So many entries are read at once."""
 
 
@@ -82,8 +82,8 @@ class PlainRanking:
 
     def move(self, old: float, score: float, member: bytes, /) -> None:
         """Change a member's score from ``old`` to ``score``."""
-        _, held = self._entries.pop(self._require(old, member))
-        self._entries.add((score, held))
+        _, stored = self._entries.pop(self._require(old, member))
+        self._entries.add((score, stored))
 
     def put(self, scores: ScoreMap, score: float, member: bytes, /) -> int:
         """Set a member's score here and in a map, which shares the members.
@@ -92,11 +92,11 @@ class PlainRanking:
         """
         old = scores.get(member)
         if old == score:
-            return SAME
+            return UNCHANGED
         if old is not None:
             self.move(old, score, member)
             scores.put(score, member)
-            return MOVED
+            return UPDATED
         scores.put(score, member)
         try:
             self.insert(score, member)
@@ -173,7 +173,7 @@ EMPTY_BYTES: Final = (sys.getsizeof(make_ranking()) + 15) & ALIGNED
 """The memory of a ranking without members."""
 
 
-def walk(ranking: Ranking | Scores) -> Iterator[Entry]:
+def iterate_entries(ranking: Ranking | Scores) -> Iterator[Entry]:
     """Iterate over the entries of a ranking, which must not change meanwhile, in order."""
-    for start in range(0, len(ranking), PORTION):
-        yield from ranking.entries(start, start + PORTION)
+    for start in range(0, len(ranking), CHUNK_SIZE):
+        yield from ranking.entries(start, start + CHUNK_SIZE)

@@ -8,13 +8,13 @@ from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.structures.fields import bucket_sizes
 from sentrio.node.structures.packer import PACKED_ZSET
 from sentrio.node.types.zset import codec, commands, geo, operations, pops
-from sentrio.node.types.zset.long_scores import LongScores
+from sentrio.node.types.zset.large_scores import LargeScores
 from sentrio.node.types.zset.value import SortedSet
 
 
 def _list_buckets(value: SortedSet) -> list[int]:
     scores = value.scores
-    return bucket_sizes(scores.map) if isinstance(scores, LongScores) else [len(value)]
+    return bucket_sizes(scores.map) if isinstance(scores, LargeScores) else [len(value)]
 
 
 ZSET_TYPE: Final = DataType(

@@ -15,10 +15,10 @@ from mypy_extensions import i64, mypyc_attr
 from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.structures.draws import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets, scan_keys
-from sentrio.node.types.zset.long_scores import LongScores
-from sentrio.node.types.zset.member_range import Bound, MemberRange
-from sentrio.node.types.zset.ranking import MOVED, NO_ROOM, Entry, walk
-from sentrio.node.types.zset.short_scores import EMPTY_BYTES, make_scores
+from sentrio.node.types.zset.large_scores import LargeScores
+from sentrio.node.types.zset.lex_range import LexBound, LexRange
+from sentrio.node.types.zset.ranking import FULL, UPDATED, Entry, iterate_entries
+from sentrio.node.types.zset.small_scores import EMPTY_BYTES, make_scores
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Scores
@@ -33,17 +33,17 @@ ADDED: Final = 2
 _put: Final = type(make_scores()).put
 
 
-def _hold(scores: dict[bytes, float]) -> Scores | LongScores:
+def _build_scores(scores: dict[bytes, float]) -> Scores | LargeScores:
     """Return the structure for these members, which takes over the dict."""
-    few = make_scores()
-    return few if few.fill(scores) else LongScores(scores)
+    small = make_scores()
+    return small if small.fill(scores) else LargeScores(scores)
 
 
 @mypyc_attr(acyclic=True)
 class SortedSet(Packable):
     """Distinct members, each with a score, which is a double other than NaN.
 
-    `scores` may be read directly: both kinds have the methods of :mod:`.short_scores`. Ranks count
+    `scores` may be read directly: both kinds have the methods of :mod:`.small_scores`. Ranks count
     from 0, in ascending order or, with `reverse`, in descending order.
     """
 
@@ -62,7 +62,7 @@ class SortedSet(Packable):
             expected <= limits.zset_max_listpack_entries
             and len(first) <= limits.zset_max_listpack_value
         )
-        self.scores: Scores | LongScores = make_scores()
+        self.scores: Scores | LargeScores = make_scores()
 
     def __len__(self) -> int:
         return len(self.scores)
@@ -73,7 +73,7 @@ class SortedSet(Packable):
     def encoding(self) -> str:
         return "listpack" if self.compact else "skiplist"
 
-    def expect(self, count: int) -> None:
+    def prepare_for_insert(self, count: int) -> None:
         """Choose the encoding for a command that is about to add `count` members, new or not."""
         if count > self.limits.zset_max_listpack_entries:
             self.compact = False
@@ -82,7 +82,7 @@ class SortedSet(Packable):
     def plain(self) -> Scores | None:
         """The members in one block if they are all that there is to this value, or None."""
         scores = self.scores
-        return None if not self.compact or isinstance(scores, LongScores) else scores
+        return None if not self.compact or isinstance(scores, LargeScores) else scores
 
     def measure(self) -> None:
         self.memory = BASE_BYTES + self.scores.room
@@ -106,14 +106,14 @@ class SortedSet(Packable):
             elif score == 0.0:
                 # A listpack stores whole numbers as integers, so -0 loses its sign there.
                 score = 0.0
-        if isinstance(scores, LongScores):
+        if isinstance(scores, LargeScores):
             room = scores.put(score, member)
         else:
             room = _put(scores, score, member)
-            if room == NO_ROOM:
-                scores = self.scores = LongScores(scores.as_dict())
+            if room == FULL:
+                scores = self.scores = LargeScores(scores.as_dict())
                 room = scores.put(score, member)
-        if room <= MOVED:
+        if room <= UPDATED:
             return room
         self.memory = BASE_BYTES + room
         return ADDED
@@ -145,7 +145,7 @@ class SortedSet(Packable):
         stop = min(stop, len(scores))
         if start >= stop:
             return []
-        if self._leaves_few(stop - start):
+        if self._is_rebuild_faster(stop - start):
             entries = scores.entries(start, stop)
             self.delete(start, stop)
             return entries
@@ -160,17 +160,17 @@ class SortedSet(Packable):
         stop = min(stop, total)
         if start >= stop:
             return 0
-        if self._leaves_few(stop - start):
+        if self._is_rebuild_faster(stop - start):
             left = [*scores.entries(0, start), *scores.entries(stop, total)]
-            self.scores = _hold({member: score for score, member in left})
+            self.scores = _build_scores({member: score for score, member in left})
         else:
             scores.cut(start, stop)
         self.measure()
         return stop - start
 
-    def _leaves_few(self, count: int) -> bool:
+    def _is_rebuild_faster(self, count: int) -> bool:
         """Return whether it is faster to move the other members than to remove `count` of them."""
-        return isinstance(self.scores, LongScores) and count * 3 > len(self.scores) * 2
+        return isinstance(self.scores, LargeScores) and count * 3 > len(self.scores) * 2
 
     # Ranks and ranges.
 
@@ -195,7 +195,7 @@ class SortedSet(Packable):
         stop = scores.count_below(high) if high_open else scores.count_through(high)
         return start, max(start, stop)
 
-    def span_members(self, low: Bound, high: Bound) -> tuple[int, int]:
+    def span_members(self, low: LexBound, high: LexBound) -> tuple[int, int]:
         """Return the ranks (start, stop) of the members from `low` to `high`; `stop` is exclusive.
 
         Assumes that all members have the same score, namely that of the first one.
@@ -218,12 +218,12 @@ class SortedSet(Packable):
                 stop += 1
         return start, max(start, stop)
 
-    def unordered_range(self, low: Bound, high: Bound) -> MemberRange | None:
+    def mixed_score_lex_range(self, low: LexBound, high: LexBound) -> LexRange | None:
         """Return a range of members if the scores differ. Otherwise use `span_members`."""
         scores = self.scores
         if not len(scores) or scores.first_score() == scores.last_score():
             return None
-        return MemberRange(scores, self.compact, low, high)
+        return LexRange(scores, self.compact, low, high)
 
     def range(self, start: int, stop: int, reverse: bool = False) -> list[Entry]:
         """Return the entries with the ranks from `start` up to, but not including, `stop`.
@@ -255,7 +255,7 @@ class SortedSet(Packable):
     def encode_members(self, start: int, stop: int, reverse: bool = False) -> bytes | None:
         """Return the same members as an array of RESP, or None if that is no faster."""
         scores = self.scores
-        if isinstance(scores, LongScores):
+        if isinstance(scores, LargeScores):
             return None
         stop = min(stop, len(scores))
         return scores.encode(min(max(start, 0), stop), stop, reverse)
@@ -276,7 +276,7 @@ class SortedSet(Packable):
     def __iter__(self) -> Iterator[Entry]:
         """Iterate over the entries in ascending order."""
         scores = self.scores
-        return walk(scores.ranking if isinstance(scores, LongScores) else scores)
+        return iterate_entries(scores.ranking if isinstance(scores, LargeScores) else scores)
 
     # Random members and scans.
 
@@ -286,7 +286,7 @@ class SortedSet(Packable):
         Raises IndexError if the sorted set is empty.
         """
         scores = self.scores
-        if isinstance(scores, LongScores):
+        if isinstance(scores, LargeScores):
             return random_name(scores.map, rng)
         rank = int(rng.random() * len(scores))
         return scores.members(rank, rank + 1)[0]
@@ -294,7 +294,7 @@ class SortedSet(Packable):
     def random_members(self, rng: Random, n: int) -> list[bytes]:
         """Return n members drawn independently, so members may repeat."""
         scores = self.scores
-        if isinstance(scores, LongScores):
+        if isinstance(scores, LargeScores):
             return random_names(scores.map, rng, n)
         members = scores.members(0, len(scores))
         return [members[int(rng.random() * len(members))] for _ in range(n)]
@@ -302,7 +302,7 @@ class SortedSet(Packable):
     def sample_members(self, rng: Random, n: int) -> list[bytes]:
         """Return n distinct members, or all if there are fewer; every subset is equally likely."""
         scores = self.scores
-        if isinstance(scores, LongScores):
+        if isinstance(scores, LargeScores):
             return sample_names(scores.map, rng, n)
         members = scores.members(0, len(scores))
         return members if n >= len(members) else rng.sample(members, n)
@@ -312,7 +312,7 @@ class SortedSet(Packable):
         scores = self.scores
         if self.compact:
             return 0, scores.members(0, len(scores))
-        if isinstance(scores, LongScores):
+        if isinstance(scores, LargeScores):
             found = scores.map
             return scan_buckets(found.names, found.mask, found.size, cursor, count)
         return scan_keys(scores.members(0, len(scores)), cursor, count)
@@ -335,15 +335,15 @@ class SortedSet(Packable):
         """
         result = SortedSet(limits, expected=len(scores))
         if result.compact:
-            longest: i64 = limits.zset_max_listpack_value
+            max_length: i64 = limits.zset_max_listpack_value
             for member in scores:
-                if len(member) > longest:
+                if len(member) > max_length:
                     result.compact = False
                     break
         if result.compact and 0.0 in scores.values():
             # A listpack has no negative zero.
             scores = {member: score or 0.0 for member, score in scores.items()}
-        result.scores = _hold(scores)
+        result.scores = _build_scores(scores)
         result.measure()
         return result
 

@@ -71,20 +71,20 @@ def _stream(items: list[list[bytes]]) -> Value:
         value.add(join_id(at // 3, at % 3 + 1), words)
     value.delete(join_id(0, 2))
     value.create_group(b"empty", 0, UNKNOWN)
-    value.create_group(b"group", value.last, len(items))
+    value.create_group(b"group", value.last_id, len(items))
     group = value.groups[b"group"]
     for at in range(len(items)):
         name = b"%d" % (at % 2)
         consumer = group.consumers.get(name) or value.create_consumer(group, name, 1 << at)
         group.deliver(join_id(at, at), consumer, 1 << at, at)
-    value.settle_pending(len(items))
+    value.account_pending(len(items))
     if len(items) % 2:
         for at, words in enumerate(items):
-            value.remember(b"%d" % (at % 3), b"%d" % at + words[0], join_id(at, at), 0)
+            value.record_iid(b"%d" % (at % 3), b"%d" % at + words[0], join_id(at, at), 0)
     if len(items) % 3 == 0:
         # Some have no owner. These are not in the order of their IDs.
         for at in (len(items) - 1, 0):
-            group.release(join_id(at, at), 0)
+            group.nack(join_id(at, at), 0)
     return value
 
 

@@ -23,7 +23,7 @@ from sentrio.node.rdb.packed import encode_listpack
 from sentrio.node.rdb.reader import RdbReader, Record
 from sentrio.node.rdb.writer import BUFFER, RdbWriter
 from sentrio.node.structures.collection import Collection, Limits, Value
-from sentrio.node.types.hash.value import LATEST, Hash
+from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.stream.value import Stream
@@ -84,7 +84,7 @@ def test_round_trip(drawn: dict[bytes, Value], compress: bool, step: int) -> Non
         if form(value) != "quicklist":
             assert form(record.value) == form(value)
         if isinstance(value, Stream) and isinstance(record.value, Stream):
-            assert record.value.get_producers().marks == value.get_producers().marks
+            assert record.value.get_producers().iids == value.get_producers().iids
             assert record.value.memory == value.memory
 
 
@@ -266,7 +266,7 @@ def test_newer_encodings() -> None:
 
 def test_valkeys_form() -> None:
     value = Hash(LIMITS)
-    for field, deadline in ((b"a", 0), (b"b", 5), (b"c", LATEST), (b"d", 0)):
+    for field, deadline in ((b"a", 0), (b"b", 5), (b"c", MAX_DEADLINE_MS), (b"d", 0)):
         value.set(field, b"1")
         if deadline:
             value.set_deadline(field, deadline)
@@ -276,7 +276,7 @@ def test_valkeys_form() -> None:
     assert TYPES.value_digest(first.value) == TYPES.value_digest(value)
     assert second.value == b"1"
     # Valkey permits later times.
-    data = data.replace(LATEST.to_bytes(8, "little"), (1 << 62).to_bytes(8, "little"))
+    data = data.replace(MAX_DEADLINE_MS.to_bytes(8, "little"), (1 << 62).to_bytes(8, "little"))
     assert TYPES.value_digest(read(data[:-8] + bytes(8))[0].value) == TYPES.value_digest(value)
 
 
@@ -359,7 +359,7 @@ def test_shorter_backward_lengths_of_newer_servers(size: int, backward: bytes) -
     node = string(bytes(15) + b"\x01") + string(struct.pack("<I", 4 + len(rest)) + rest)
     value = read_twice(entry(15, b"k", b"\x01" + node + b"\x02\x00\x02\x00"))
     assert [found.words[1] for found in value.read(0, 2)] == [text, b"v"]
-    assert [found.words[1] for found in value.read_back(0, 2)] == [b"v", text]
+    assert [found.words[1] for found in value.read_reverse(0, 2)] == [b"v", text]
 
 
 def read_twice(record: bytes) -> Stream:

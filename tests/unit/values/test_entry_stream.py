@@ -7,9 +7,14 @@ from random import Random
 import pytest
 
 from sentrio.node.structures.collection import Limits
-from sentrio.node.types.stream.consumer_group import UNKNOWN, ConsumerGroup, Ledger, Pending
-from sentrio.node.types.stream.entry_id import GREATEST, HALF, format_id, join_id, parse_id
-from sentrio.node.types.stream.value import EVERY_ID, Stream
+from sentrio.node.types.stream.consumer_group import (
+    UNKNOWN,
+    ConsumerGroup,
+    PendingEntry,
+    PendingList,
+)
+from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64, format_id, join_id, parse_id
+from sentrio.node.types.stream.value import BEYOND_MAX_ID, Stream
 from tests.unit.values.sizes import measure
 
 Model = dict[int, list[bytes]]
@@ -25,17 +30,17 @@ def fill(count: int, limits: Limits | None = None) -> Stream:
 
 def times(value: Stream) -> list[int]:
     """Return the upper halves of all IDs."""
-    return [entry.time for entry in value.read(0, GREATEST)]
+    return [entry.time for entry in value.read(0, MAX_ID)]
 
 
 def check(value: Stream, model: Model) -> None:
     """Assert that the stream has exactly these entries."""
-    found = value.read(0, GREATEST)
+    found = value.read(0, MAX_ID)
     assert {entry.id: entry.words for entry in found} == model
     assert [entry.id for entry in found] == sorted(model)
-    assert [entry.id for entry in value.read_back(0, GREATEST)] == sorted(model, reverse=True)
+    assert [entry.id for entry in value.read_reverse(0, MAX_ID)] == sorted(model, reverse=True)
     assert value.length == len(model)
-    assert value.first == min(model, default=0)
+    assert value.first_id == min(model, default=0)
 
 
 def draw_words(rng: Random) -> list[bytes]:
@@ -63,12 +68,12 @@ def test_random_changes(entries: int, seed: int) -> None:
     value = Stream(limits)
     model: Model = {}
     # Times and sequence numbers beyond 63 bits, too.
-    last = rng.choice((0, HALF << 63, join_id(5, HALF - 300), GREATEST - (1000 << 64)))
+    last = rng.choice((0, MAX_UINT64 << 63, join_id(5, MAX_UINT64 - 300), MAX_ID - (1000 << 64)))
     for step in range(1500):
         chance = rng.random()
         if chance < (0.7 if step < 1000 else 0.2):
-            last += rng.choice((1, 1, 3, 1 << 64, HALF))
-            if last > GREATEST:
+            last += rng.choice((1, 1, 3, 1 << 64, MAX_UINT64))
+            if last > MAX_ID:
                 break
             words = draw_words(rng)
             value.add(last, words)
@@ -85,7 +90,7 @@ def test_random_changes(entries: int, seed: int) -> None:
             expected = sorted(each for each in model if low <= each <= high)
             assert [entry.id for entry in value.read(max(low, 0), high)] == expected
             assert [entry.id for entry in value.read(max(low, 0), high, 5)] == expected[:5]
-            back = [entry.id for entry in value.read_back(max(low, 0), high, 5)]
+            back = [entry.id for entry in value.read_reverse(max(low, 0), high, 5)]
             assert back == expected[::-1][:5]
             for identifier in (low, high):
                 entry = value.get(max(identifier, 0))
@@ -104,28 +109,28 @@ def test_random_changes(entries: int, seed: int) -> None:
 def test_whole_blocks_are_trimmed(most: int, left: int) -> None:
     value = fill(250)
     assert len(value.blocks) == 3
-    assert value.trim(most, EVERY_ID, False, 0) == 250 - left
+    assert value.trim(most, BEYOND_MAX_ID, False, 0) == 250 - left
     assert times(value) == list(range(251 - left, 251))
 
 
 def test_exact_trimming() -> None:
     value = fill(250)
-    assert value.trim(120, EVERY_ID, True, 0) == 130
+    assert value.trim(120, BEYOND_MAX_ID, True, 0) == 130
     assert times(value) == list(range(131, 251))
     assert value.trim(0, join_id(140, 0), True, 0) == 9
     assert times(value) == list(range(140, 251))
     assert value.trim(0, join_id(240, 0), False, 0) == 61
     assert times(value) == list(range(201, 251))
-    assert value.trim(0, EVERY_ID, True, 0) == 50
+    assert value.trim(0, BEYOND_MAX_ID, True, 0) == 50
     assert value.length == 0
-    assert value.first == 0
+    assert value.first_id == 0
 
 
 def test_limited_trimming() -> None:
     value = fill(250)
-    assert value.trim(0, EVERY_ID, False, 99) == 0
-    assert value.trim(0, EVERY_ID, False, 199) == 100
-    assert value.trim(0, EVERY_ID, False, 0) == 150
+    assert value.trim(0, BEYOND_MAX_ID, False, 99) == 0
+    assert value.trim(0, BEYOND_MAX_ID, False, 199) == 100
+    assert value.trim(0, BEYOND_MAX_ID, False, 0) == 150
 
 
 def test_blocks_end_by_size() -> None:
@@ -146,9 +151,9 @@ def test_ids_may_be_used_again_in_an_empty_stream() -> None:
     value = fill(5)
     value.delete(join_id(5, 0))
     value.trim(0, join_id(5, 0), True, 0)
-    value.deleted = 0
+    value.max_deleted_id = 0
     assert value.length == 0
-    value.set_last(join_id(1, 0))
+    value.set_last_id(join_id(1, 0))
     value.add(join_id(2, 0), [b"f", b"v"])
     assert times(value) == [2]
 
@@ -181,7 +186,7 @@ def test_an_entry_takes_little_more_than_its_data() -> None:
         (b"5", (5, 7)),
         (b"5-0", (5, 0)),
         (b"1700000000000-999", (1_700_000_000_000, 999)),
-        (b"18446744073709551615-18446744073709551615", (HALF, HALF)),
+        (b"18446744073709551615-18446744073709551615", (MAX_UINT64, MAX_UINT64)),
         (b"18446744073709551616", None),
         (b"", None),
         (b"5-", None),
@@ -191,7 +196,7 @@ def test_an_entry_takes_little_more_than_its_data() -> None:
         (b"05- 6", (5, 6)),
         (b" 5-+6", (5, 6)),
         (b"5-6 ", None),
-        (b"5--06", (5, HALF - 5)),
+        (b"5--06", (5, MAX_UINT64 - 5)),
         (b"0" * 128, None),
     ],
 )
@@ -206,33 +211,33 @@ def test_ids(text: bytes, identifier: tuple[int, int] | None) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_ledgers(seed: int) -> None:
-    """A ledger has the behaviour of a sorted dict."""
+def test_pending_lists(seed: int) -> None:
+    """A pending_list has the behaviour of a sorted dict."""
     rng = Random(seed)
-    ledger = Ledger()
-    model: dict[int, Pending] = {}
+    pending_list = PendingList()
+    model: dict[int, PendingEntry] = {}
     for step in range(6000):
         # Mostly in order, as entries are delivered.
         identifier = step if rng.random() < 0.5 else rng.randrange(6000)
         if rng.random() < (0.8 if step < 4000 else 0.2):
-            assert ledger.get(identifier) is model.get(identifier)
+            assert pending_list.get(identifier) is model.get(identifier)
             if identifier not in model:
-                model[identifier] = Pending(identifier, b"", 0, 0)
-                ledger.add(model[identifier])
+                model[identifier] = PendingEntry(identifier, b"", 0, 0)
+                pending_list.add(model[identifier])
         else:
             identifier = rng.choice(list(model) or [0]) if step % 2 else identifier
-            assert ledger.remove(identifier) is model.pop(identifier, None)
+            assert pending_list.remove(identifier) is model.pop(identifier, None)
         if step % 500 == 0:
             order = sorted(model)
-            assert [note.id for note in ledger] == order
+            assert [note.id for note in pending_list] == order
             for start in (0, 1, identifier, identifier + 1, 6001):
-                found = ledger.seek(start)
+                found = pending_list.seek(start)
                 expected = next((each for each in order if each >= start), None)
                 assert (found.id if found else None) == expected
-            assert len(ledger) == len(model)
-            assert not model or ledger.last.id == order[-1]
-    while len(ledger):
-        assert ledger.drain(100) >= 1
+            assert len(pending_list) == len(model)
+            assert not model or pending_list.last.id == order[-1]
+    while len(pending_list):
+        assert pending_list.drain(100) >= 1
 
 
 def make_groups(value: Stream, consumers: int, entries: int) -> ConsumerGroup:
@@ -242,7 +247,7 @@ def make_groups(value: Stream, consumers: int, entries: int) -> ConsumerGroup:
     owners = [value.create_consumer(group, b"%d" % number, 1) for number in range(consumers)]
     for number in range(entries):
         group.deliver(join_id(number, 0), owners[number % consumers], 1000, 1)
-    value.settle_pending(entries)
+    value.account_pending(entries)
     return group
 
 

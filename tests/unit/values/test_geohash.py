@@ -8,7 +8,7 @@ from array import array
 
 import pytest
 
-from sentrio.node.types.zset.geohash import EARTH_RADIUS, Shape, decode, encode
+from sentrio.node.types.zset.geohash import EARTH_RADIUS_METERS, Shape, decode, encode
 
 
 @pytest.mark.parametrize("latitude", [0.0, -52.5, 85.0])
@@ -19,7 +19,7 @@ def test_near_places(radius: float, latitude: float) -> None:
     shape = Shape(179.9, latitude, radius)
     scores = array("d", [encode(179.9, latitude)])
     if math.isfinite(radius):
-        away = math.degrees(radius / EARTH_RADIUS)
+        away = math.degrees(radius / EARTH_RADIUS_METERS)
         for _ in range(300):
             north = latitude + draw.uniform(-1.1, 1.1) * away
             east = 179.9 + draw.uniform(-1.5, 1.5) * away / math.cos(math.radians(latitude))
@@ -31,15 +31,17 @@ def test_near_places(radius: float, latitude: float) -> None:
     numbered = list(enumerate(scores))
     members = [b"%d" % at for at, _ in numbered]
     # Radii that are equal to a distance, and the next smaller ones.
-    distances = [shape.measure(*decode(score)) for score in scores]
+    distances = [shape.distance_if_inside(*decode(score)) for score in scores]
     exact = [each for each in distances if each > 0.0][:8]
     for limit in [radius, *exact, *[math.nextafter(each, 0.0) for each in exact]]:
         shape.radius = limit
-        slowly = [(b"%d" % at, score, shape.measure(*decode(score))) for at, score in numbered]
+        slowly = [
+            (b"%d" % at, score, shape.distance_if_inside(*decode(score))) for at, score in numbered
+        ]
         expected = [each for each in slowly if each[2] >= 0.0]
         found: list[object] = []
-        shape.collect(scores.tobytes(), members, found, plain=False)
+        shape.collect(scores.tobytes(), members, found, members_only=False)
         assert found == expected
         found.clear()
-        shape.collect(scores.tobytes(), members, found, plain=True)
+        shape.collect(scores.tobytes(), members, found, members_only=True)
         assert found == [member for member, _, _ in expected]

@@ -86,11 +86,11 @@ def test_encoding_may_be_chosen_beforehand() -> None:
     limits = Limits()
     limits.hash_max_listpack_entries = 3
     value = fill(2, limits)
-    value.expect(3)
+    value.prepare_for_insert(3)
     assert value.encoding() == "listpack"
-    value.expect(4)
+    value.prepare_for_insert(4)
     assert value.encoding() == "hashtable"
-    value.expect(1)
+    value.prepare_for_insert(1)
     assert value.encoding() == "hashtable"
 
 

@@ -13,12 +13,12 @@ import pytest
 
 from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.zset.ranking import (
-    MOVED,
-    SAME,
+    UNCHANGED,
+    UPDATED,
     Entry,
     PlainRanking,
+    iterate_entries,
     make_ranking,
-    walk,
 )
 from sentrio.node.types.zset.score_map import PlainScoreMap, make_score_map
 from tests.implementations import Implementation
@@ -39,7 +39,7 @@ def check(ranking: Ranking, entries: list[Entry], draw: Random) -> None:
     """Assert that a ranking has the same entries as a sorted list."""
     count = len(entries)
     assert len(ranking) == count
-    assert list(walk(ranking)) == entries
+    assert list(iterate_entries(ranking)) == entries
     for _ in range(30):
         start = draw.randrange(count + 1)
         stop = start + draw.choice([0, 1, 10, 1000, count])
@@ -118,10 +118,10 @@ def test_changes_with_a_map(make: Callable[[], Ranking], names: int) -> None:
         old = model.get(member)
         change = ranking.put(scores, score, member)
         if old is None:
-            assert change == scores.room + ranking.overhead > MOVED
+            assert change == scores.room + ranking.overhead > UPDATED
         else:
-            assert change == (SAME if old == score else MOVED)
-        if change != SAME:
+            assert change == (UNCHANGED if old == score else UPDATED)
+        if change != UNCHANGED:
             model[member] = score
         if draw.random() < 0.1:
             ranking.take(model.pop(member), member)

@@ -128,7 +128,7 @@ def test_encoding_by_what_a_command_brings(first: bytes, expected: int, encoding
     assert value.encoding() == encoding
     value = Set(Limits())
     value.add(first)
-    value.expect(expected)
+    value.prepare_for_insert(expected)
     assert value.encoding() == encoding
 
 
@@ -144,14 +144,14 @@ def test_integers_in_a_listpack() -> None:
 def test_result_as_integers() -> None:
     value = fill(600)
     assert value.encoding() == "hashtable"
-    value.compress()
+    value.try_convert_to_intset()
     assert value.encoding() == "hashtable"
     for i in range(500):
         value.remove(b"%d" % i)
-    value.compress()
+    value.try_convert_to_intset()
     assert value.encoding() == "intset"
     value.add(b"x")
-    value.compress()
+    value.try_convert_to_intset()
     assert value.encoding() == "listpack"
 
 

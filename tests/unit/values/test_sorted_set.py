@@ -11,9 +11,9 @@ import pytest
 from sentrio.node.protocol.resp import encode
 from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.fields import ALL
-from sentrio.node.types.zset.long_scores import LongScores
-from sentrio.node.types.zset.member_range import Bound
-from sentrio.node.types.zset.ranking import MOVED, SAME
+from sentrio.node.types.zset.large_scores import LargeScores
+from sentrio.node.types.zset.lex_range import LexBound
+from sentrio.node.types.zset.ranking import UNCHANGED, UPDATED
 from sentrio.node.types.zset.value import ADDED, BASE_BYTES, SortedSet
 from tests.unit.values.sizes import measure
 
@@ -44,7 +44,7 @@ def check(value: SortedSet, model: dict[bytes, float]) -> None:
     assert entries == sorted((score, member) for member, score in model.items())
     check_memory(value)
     scores = value.scores
-    if isinstance(scores, LongScores):
+    if isinstance(scores, LargeScores):
         held = {member: member for member in scores.map.names(ALL)}
         assert all(held[member] is member for _, member in entries), "map and ranking share members"
         assert len(scores.ranking) == len(scores.map) == len(model)
@@ -61,7 +61,7 @@ def test_a_member_without_memory_is_nowhere() -> None:
     failures = 0
     for allocation in range(10):
         # The next member needs more room in both parts.
-        scores = LongScores({b"%d" % number: float(number) for number in range(64)})
+        scores = LargeScores({b"%d" % number: float(number) for number in range(64)})
         memory.set_nomemory(allocation, allocation + 1)
         try:
             scores.ranking.put(scores.map, 64.5, b"last")
@@ -81,7 +81,7 @@ def test_a_score_changes_in_both_parts_or_in_none() -> None:
     failures = 0
     for allocation in range(10):
         # The member moves to another part of the ranking, which has no room for more.
-        scores = LongScores({b"%d" % number: float(number) for number in range(1000)})
+        scores = LargeScores({b"%d" % number: float(number) for number in range(1000)})
         memory.set_nomemory(allocation, allocation + 1)
         try:
             scores.ranking.put(scores.map, 999.5, b"0")
@@ -110,7 +110,7 @@ def test_random_changes(names: int, seed: int) -> None:
                 score = old + rng.choice([-1e-3, 1e-3, 0.0])
             else:
                 score = rng.choice([float(rng.randrange(-9, 9)), rng.uniform(-9, 9), inf, -inf])
-            change = ADDED if old is None else SAME if old == score else MOVED
+            change = ADDED if old is None else UNCHANGED if old == score else UPDATED
             assert value.add(member, score) == change
             model[member] = score
         elif action < 0.98:
@@ -208,7 +208,7 @@ def test_ranges_of_members(names: int) -> None:
     for i in range(names):
         value.add(b"%d" % i, 2.5)
     members = [member for _, member in value]
-    ends: list[Bound] = [None]
+    ends: list[LexBound] = [None]
     for text in (b"", b"1", b"10", b"2", b"25", b"3999", b"9", b":", b"\xff"):
         ends += [(text, False), (text, True)]
     for _ in range(400):
@@ -289,9 +289,9 @@ def test_encoding_by_what_a_command_brings() -> None:
     assert SortedSet(Limits(), b"x" * 65, 128).encoding() == "skiplist"
     assert SortedSet(Limits(), b"x", 129).encoding() == "skiplist"
     value = fill(2)
-    value.expect(128)
+    value.prepare_for_insert(128)
     assert value.encoding() == "listpack"
-    value.expect(129)
+    value.prepare_for_insert(129)
     assert value.encoding() == "skiplist"
 
 

@@ -29,11 +29,11 @@ from sentrio.node.types.string.value import find_string_for_write
 
 GROUP: Final = Group("string")
 
-NO_INTEGER: Final = b"ERR Increment is not an integer or out of range"
-NO_FLOAT: Final = b"ERR Increment is not a valid float"
+BAD_INTEGER_INCREMENT: Final = b"ERR Increment is not an integer or out of range"
+BAD_FLOAT_INCREMENT: Final = b"ERR Increment is not a valid float"
 
 
-class _Result:
+class _IncrementResult:
     """The outcome of an increment. ``text`` is the new value, or None if it is out of bounds."""
 
     __slots__ = ("text", "reply")
@@ -43,7 +43,7 @@ class _Result:
         self.reply = reply
 
 
-class _Options:
+class _IncrexOptions:
     """The options of INCREX, none of which may be repeated.
 
     increment     the argument of BYINT or BYFLOAT, or None
@@ -72,9 +72,9 @@ class _Options:
                 self.by_float = option == b"byfloat"
                 # Like Redis, complain about an increment before any later option.
                 if self.by_float:
-                    _read_increment(self.increment)
+                    _parse_float_increment(self.increment)
                 else:
-                    integer(self.increment, NO_INTEGER)
+                    integer(self.increment, BAD_INTEGER_INCREMENT)
             elif option in EXPIRY_UNITS and not unit and not self.persist:
                 unit = EXPIRY_UNITS[option]
                 time = args.take()
@@ -97,32 +97,34 @@ class _Options:
         self.deadline = parse_deadline(ctx, time, unit) if unit else None
 
 
-def _read_integers(increment: bytes, low: bytes | None, high: bytes | None) -> tuple[int, int, int]:
+def _parse_integers(
+    increment: bytes, low: bytes | None, high: bytes | None
+) -> tuple[int, int, int]:
     """Return the increment and the bounds."""
-    change = integer(increment, NO_INTEGER)
-    least = MIN_INTEGER
-    most = MAX_INTEGER
+    change = integer(increment, BAD_INTEGER_INCREMENT)
+    minimum = MIN_INTEGER
+    maximum = MAX_INTEGER
     if low is not None:
-        least = integer(low, b"ERR LBOUND is not an integer or out of range")
+        minimum = integer(low, b"ERR LBOUND is not an integer or out of range")
     if high is not None:
-        most = integer(high, b"ERR UBOUND is not an integer or out of range")
-    if least > most:
+        maximum = integer(high, b"ERR UBOUND is not an integer or out of range")
+    if minimum > maximum:
         raise ReplyError(b"ERR LBOUND can't be greater than UBOUND")
-    return change, least, most
+    return change, minimum, maximum
 
 
 def _increment_integer(
-    old: bytes | None, change: int, least: int, most: int, saturate: bool
-) -> _Result:
+    old: bytes | None, change: int, minimum: int, maximum: int, saturate: bool
+) -> _IncrementResult:
     before = 0 if old is None else integer(old, NOT_AN_INTEGER)
     after = before + change
-    if not least <= after <= most:
+    if not minimum <= after <= maximum:
         if not saturate:
-            return _Result(None, [before, 0])
-        after = max(least, min(after, most))
+            return _IncrementResult(None, [before, 0])
+        after = max(minimum, min(after, maximum))
         if not MIN_INTEGER <= after - before <= MAX_INTEGER:
             raise ReplyError(b"ERR applied increment would overflow")
-    return _Result(b"%d" % after, [after, after - before])
+    return _IncrementResult(b"%d" % after, [after, after - before])
 
 
 def _long_double(argument: bytes, error: bytes) -> LongDouble:
@@ -132,8 +134,8 @@ def _long_double(argument: bytes, error: bytes) -> LongDouble:
     return number
 
 
-def _read_increment(argument: bytes) -> LongDouble:
-    number = _long_double(argument, NO_FLOAT)
+def _parse_float_increment(argument: bytes) -> LongDouble:
+    number = _long_double(argument, BAD_FLOAT_INCREMENT)
     if number[1] == INFINITE:
         raise ReplyError(b"ERR BYFLOAT increment cannot be Infinity")
     return number
@@ -145,25 +147,25 @@ def _double(number: LongDouble) -> Constant:
     return Constant(b"$%d\r\n%b\r\n" % (len(text), text), b",%b\r\n" % text)
 
 
-def _read_floats(
+def _parse_floats(
     increment: bytes, low: bytes | None, high: bytes | None
 ) -> tuple[LongDouble, LongDouble, LongDouble]:
     """Return the increment and the bounds."""
-    change = _read_increment(increment)
-    least = -LARGEST[0], LARGEST[1]
-    most = LARGEST
+    change = _parse_float_increment(increment)
+    minimum = -LARGEST[0], LARGEST[1]
+    maximum = LARGEST
     if low is not None:
-        least = _long_double(low, b"ERR LBOUND is not a valid float")
+        minimum = _long_double(low, b"ERR LBOUND is not a valid float")
     if high is not None:
-        most = _long_double(high, b"ERR UBOUND is not a valid float")
-    if low is not None and high is not None and compare(least, most) > 0:
+        maximum = _long_double(high, b"ERR UBOUND is not a valid float")
+    if low is not None and high is not None and compare(minimum, maximum) > 0:
         raise ReplyError(b"ERR LBOUND can't be greater than UBOUND")
-    return change, least, most
+    return change, minimum, maximum
 
 
 def _increment_float(
-    old: bytes | None, change: LongDouble, least: LongDouble, most: LongDouble, saturate: bool
-) -> _Result:
+    old: bytes | None, change: LongDouble, minimum: LongDouble, maximum: LongDouble, saturate: bool
+) -> _IncrementResult:
     before = (0, 0) if old is None else _long_double(old, NOT_A_FLOAT)
     if before[1] == INFINITE:
         raise ReplyError(b"ERR value cannot be Infinity")
@@ -171,15 +173,15 @@ def _increment_float(
         after = add(before, change)
     except OverflowError:
         after = (1 if change[0] > 0 else -1), INFINITE
-    if after[1] == INFINITE or compare(after, least) < 0 or compare(after, most) > 0:
+    if after[1] == INFINITE or compare(after, minimum) < 0 or compare(after, maximum) > 0:
         if not saturate:
-            return _Result(None, [_double(before), _double((0, 0))])
-        after = least if compare(after, least) <= 0 else most
+            return _IncrementResult(None, [_double(before), _double((0, 0))])
+        after = minimum if compare(after, minimum) <= 0 else maximum
     try:
         applied = add(after, (-before[0], before[1]))
     except OverflowError:
         raise ReplyError(b"ERR applied increment would be Infinity") from None
-    return _Result(format_long_double(after), [_double(after), _double(applied)])
+    return _IncrementResult(format_long_double(after), [_double(after), _double(applied)])
 
 
 @GROUP.command(
@@ -195,20 +197,20 @@ def _increment_float(
     "[LBOUND lowerbound] [UBOUND upperbound] expiration=[EX seconds | PX milliseconds | "
     "EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
 )
-def increment_within_bounds(ctx: Session, argv: list[bytes]) -> Reply:
-    options = _Options(ctx, argv)
+def increx(ctx: Session, argv: list[bytes]) -> Reply:
+    options = _IncrexOptions(ctx, argv)
     increment = options.increment or b"1"
     deadline = options.deadline
     name = argv[1]
     db = ctx.db
     # Redis checks the numbers before it looks at the key.
     if options.by_float:
-        floats = _read_floats(increment, options.low, options.high)
+        floats = _parse_floats(increment, options.low, options.high)
         value = find_string_for_write(db, name)
         old = None if value is None else bytes(value[: MAX_TEXT + 1])
         result = _increment_float(old, *floats, options.saturate)
     else:
-        integers = _read_integers(increment, options.low, options.high)
+        integers = _parse_integers(increment, options.low, options.high)
         value = find_string_for_write(db, name)
         old = None if value is None else bytes(value[: MAX_TEXT + 1])
         result = _increment_integer(old, *integers, options.saturate)

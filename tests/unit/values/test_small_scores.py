@@ -14,8 +14,8 @@ import pytest
 from sentrio.node.protocol.resp import encode
 from sentrio.node.structures.collection import SMALL
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.types.zset.ranking import MOVED, NO_ROOM, SAME
-from sentrio.node.types.zset.short_scores import MOST_TEXT, PlainScores, make_scores
+from sentrio.node.types.zset.ranking import FULL, UNCHANGED, UPDATED
+from sentrio.node.types.zset.small_scores import MAX_MEMBER_BYTES, PlainScores, make_scores
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
@@ -70,12 +70,12 @@ def test_random_changes(make: Callable[[], Scores], names: int, seed: int) -> No
         if action < (0.4 if step % 2500 < 1800 else 0.2):
             change = scores.put(score, member)
             if old is not None:
-                assert change == (SAME if old == score else MOVED)
+                assert change == (UNCHANGED if old == score else UPDATED)
             elif len(model) == SMALL:
-                assert change == NO_ROOM
+                assert change == FULL
             else:
-                assert change == scores.room > MOVED
-            if change in (SAME, NO_ROOM):  # Even the sign of zero is the same.
+                assert change == scores.room > UPDATED
+            if change in (UNCHANGED, FULL):  # Even the sign of zero is the same.
                 continue
             model[member] = score
         elif action < (0.8 if step % 2500 < 1800 else 0.4):
@@ -144,15 +144,15 @@ def test_memory(make: Callable[[], Scores], count: int) -> None:
 
 def test_there_is_room_for_few_members(make: Callable[[], Scores]) -> None:
     scores = make()
-    assert scores.insert(1.0, b"x" * (MOST_TEXT - 1))
+    assert scores.insert(1.0, b"x" * (MAX_MEMBER_BYTES - 1))
     assert not scores.insert(1.0, b"yy")
-    assert scores.put(1.0, b"yy") == NO_ROOM
+    assert scores.put(1.0, b"yy") == FULL
     assert scores.insert(1.0, b"y")
     assert scores.insert(1.0, b"")
-    assert [len(member) for member in scores.members(0, 3)] == [0, MOST_TEXT - 1, 1]
+    assert [len(member) for member in scores.members(0, 3)] == [0, MAX_MEMBER_BYTES - 1, 1]
     many = {b"%d" % number: 0.0 for number in range(SMALL + 1)}
     assert not make().fill(many)
-    assert not make().fill({b"x" * MOST_TEXT: 0.0, b"y": 0.0})
+    assert not make().fill({b"x" * MAX_MEMBER_BYTES: 0.0, b"y": 0.0})
     del many[b"0"]
     scores = make()
     assert scores.fill(many)

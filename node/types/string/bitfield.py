@@ -27,7 +27,7 @@ from sentrio.node.types.string.bitwise import (
     XOR,
     combine_bits,
 )
-from sentrio.node.types.string.commands import edit
+from sentrio.node.types.string.commands import make_mutable
 from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("bitmap")
@@ -66,7 +66,7 @@ OVERFLOWS: Final = {b"wrap": WRAP, b"sat": SATURATE, b"fail": FAIL}
     syntax="operation=<AND | OR | XOR | NOT | DIFF@8.2.0 | DIFF1@8.2.0 | ANDOR@8.2.0 | ONE@8.2.0> "
     "destkey key [key ...]",
 )
-def combine(ctx: Session, argv: list[bytes]) -> Reply:
+def bitop(ctx: Session, argv: list[bytes]) -> Reply:
     operation = OPERATIONS.get(argv[1].upper())
     if operation is None:
         raise ReplyError(SYNTAX_ERROR)
@@ -88,10 +88,10 @@ def combine(ctx: Session, argv: list[bytes]) -> Reply:
     return length
 
 
-class Field:
+class BitFieldOperation:
     """One operation of BITFIELD. ``value`` is None for GET."""
 
-    __slots__ = ("signed", "bits", "offset", "value", "increments", "overflow")
+    __slots__ = ("signed", "bits", "offset", "value", "is_increment", "overflow")
 
     def __init__(
         self,
@@ -99,22 +99,22 @@ class Field:
         bits: int,
         offset: int,
         value: int | None,
-        increments: bool,
+        is_increment: bool,
         overflow: int,
     ) -> None:
         self.signed = signed
         self.bits = bits
         self.offset = offset
         self.value = value
-        self.increments = increments
+        self.is_increment = is_increment
         self.overflow = overflow
 
     def read(self, source: bytes | bytearray) -> int:
         """Return the field's integer. What is beyond the string's end counts as zeros."""
         first = self.offset >> 3
         last = self.offset + self.bits - 1 >> 3
-        portion = source[first : last + 1]
-        word = int.from_bytes(portion, "big") << 8 * (last + 1 - first - len(portion))
+        chunk = source[first : last + 1]
+        word = int.from_bytes(chunk, "big") << 8 * (last + 1 - first - len(chunk))
         word = word >> 7 - (self.offset + self.bits - 1 & 7) & (1 << self.bits) - 1
         if self.signed and word >> self.bits - 1:
             word -= 1 << self.bits
@@ -132,25 +132,25 @@ class Field:
 
     def combine(self, old: int, value: int) -> int:
         """Return the result of SET or INCRBY, which may not fit."""
-        if self.increments:
+        if self.is_increment:
             return old + value
         # Redis takes a negative number for an unsigned field as a very large one.
         return value if self.signed else value & 0xFFFFFFFFFFFFFFFF
 
-    def fit(self, number: int) -> int | None:
+    def apply_overflow(self, number: int) -> int | None:
         """Return the number as the field can hold it, or None if it overflows and must not."""
-        least = -(1 << self.bits - 1) if self.signed else 0
-        most = (1 << self.bits - 1) - 1 if self.signed else (1 << self.bits) - 1
-        if least <= number <= most:
+        minimum = -(1 << self.bits - 1) if self.signed else 0
+        maximum = (1 << self.bits - 1) - 1 if self.signed else (1 << self.bits) - 1
+        if minimum <= number <= maximum:
             return number
         if self.overflow == FAIL:
             return None
         if self.overflow == SATURATE:
-            return least if number < least else most
-        return (number - least) % (1 << self.bits) + least
+            return minimum if number < minimum else maximum
+        return (number - minimum) % (1 << self.bits) + minimum
 
 
-def _read_type(word: bytes) -> tuple[bool, int]:
+def _parse_type(word: bytes) -> tuple[bool, int]:
     """Return whether a type is signed, and its number of bits."""
     bits = parse_integer(word[1:])
     signed = word[:1] == b"i"
@@ -159,7 +159,7 @@ def _read_type(word: bytes) -> tuple[bool, int]:
     return signed, bits
 
 
-def _read_offset(ctx: Session, word: bytes, bits: int) -> int:
+def _parse_offset(ctx: Session, word: bytes, bits: int) -> int:
     """Return the offset in bits. ``#N`` counts in fields."""
     in_fields = word.startswith(b"#")
     offset = parse_integer(word[1:] if in_fields else word)
@@ -173,8 +173,8 @@ def _read_offset(ctx: Session, word: bytes, bits: int) -> int:
     return offset
 
 
-def _read_fields(ctx: Session, argv: list[bytes], read_only: bool) -> list[Field]:
-    fields: list[Field] = []
+def _parse_operations(ctx: Session, argv: list[bytes], read_only: bool) -> list[BitFieldOperation]:
+    fields: list[BitFieldOperation] = []
     overflow = WRAP
     args = ArgumentCursor(argv, 2)
     while args.remaining():
@@ -183,10 +183,12 @@ def _read_fields(ctx: Session, argv: list[bytes], read_only: bool) -> list[Field
         if operation == b"overflow":
             overflow = args.take_choice(OVERFLOWS, b"ERR Invalid OVERFLOW type specified")
         elif operation in (b"get", b"set", b"incrby") and args.remaining() >= (2 if reads else 3):
-            signed, bits = _read_type(args.take())
-            offset = _read_offset(ctx, args.take(), bits)
+            signed, bits = _parse_type(args.take())
+            offset = _parse_offset(ctx, args.take(), bits)
             value = None if reads else integer(args.take())
-            fields.append(Field(signed, bits, offset, value, operation == b"incrby", overflow))
+            fields.append(
+                BitFieldOperation(signed, bits, offset, value, operation == b"incrby", overflow)
+            )
         else:
             raise ReplyError(SYNTAX_ERROR)
     if read_only and any(field.value is not None for field in fields):
@@ -194,8 +196,8 @@ def _read_fields(ctx: Session, argv: list[bytes], read_only: bool) -> list[Field
     return fields
 
 
-def _operate(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
-    fields = _read_fields(ctx, argv, read_only)
+def _execute(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
+    fields = _parse_operations(ctx, argv, read_only)
     name = argv[1]
     db = ctx.db
     written = [field for field in fields if field.value is not None]
@@ -210,7 +212,7 @@ def _operate(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
         grown = True
     else:
         grown = len(value) < length
-        target = edit(ctx, name, value, length)
+        target = make_mutable(ctx, name, value, length)
     changes = 0
     replies: list[Reply] = []
     for field in fields:
@@ -218,11 +220,11 @@ def _operate(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
         if field.value is None:
             replies.append(old)
             continue
-        number = field.fit(field.combine(old, field.value))
+        number = field.apply_overflow(field.combine(old, field.value))
         if number is None:
             replies.append(None)
             continue
-        replies.append(number if field.increments else old)
+        replies.append(number if field.is_increment else old)
         if number != old:
             field.write(target, number)
         changes += grown or number != old
@@ -241,7 +243,7 @@ _OPERATION: Final = (
 )
 
 
-def _find_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
+def _key_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
     """Return the key's flags: BITFIELD only reads if it has nothing but complete GETs.
 
     See ``bitfieldGetKeys``.
@@ -266,14 +268,14 @@ def _find_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
             notes="This command allows both access and modification of the key",
         )
     ],
-    key_finder=lambda argv: [(1, _find_flags(argv))],
+    key_finder=lambda argv: [(1, _key_flags(argv))],
     since="3.2.0",
     complexity="O(1) for each subcommand specified",
     summary="Performs arbitrary bitfield integer operations on strings.",
     syntax=f"key operation=[{_OPERATION} [{_OPERATION} ...]]",
 )
-def bit_field(ctx: Session, argv: list[bytes]) -> Reply:
-    return _operate(ctx, argv, read_only=False)
+def bitfield(ctx: Session, argv: list[bytes]) -> Reply:
+    return _execute(ctx, argv, read_only=False)
 
 
 @GROUP.command(
@@ -286,5 +288,5 @@ def bit_field(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Performs arbitrary read-only bitfield integer operations on strings.",
     syntax="key get-block=[GET encoding offset [GET encoding offset ...]]",
 )
-def read_bit_field(ctx: Session, argv: list[bytes]) -> Reply:
-    return _operate(ctx, argv, read_only=True)
+def bitfield_ro(ctx: Session, argv: list[bytes]) -> Reply:
+    return _execute(ctx, argv, read_only=True)

@@ -1,6 +1,6 @@
 """The members of a large sorted set with their scores: a map and a ranking that share the members.
 
-:mod:`.short_scores` has the same methods, and those of a ranking without a map.
+:mod:`.small_scores` has the same methods, and those of a ranking without a map.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.types.zset import ranking, score_map
-from sentrio.node.types.zset.ranking import MOVED, Entry, make_ranking, walk
+from sentrio.node.types.zset.ranking import UPDATED, Entry, iterate_entries, make_ranking
 from sentrio.node.types.zset.score_map import make_score_map
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ _get: Final = type(make_score_map()).get
 _put: Final = type(make_ranking()).put
 
 
-class LongScores:
+class LargeScores:
     """Members with scores. ``map`` has the scores by member."""
 
     __slots__ = ("map", "ranking")
@@ -40,8 +40,8 @@ class LongScores:
         """The memory of this object, in bytes."""
         return BASE_BYTES + self.map.room + self.ranking.overhead
 
-    def copy(self) -> LongScores:
-        other = LongScores({})
+    def copy(self) -> LargeScores:
+        other = LargeScores({})
         other.ranking = self.ranking.copy()
         other.map = self.map.copy()
         return other
@@ -64,7 +64,7 @@ class LongScores:
         return _get(self.map, member)
 
     def items(self) -> Iterator[tuple[bytes, float]]:
-        return ((member, score) for score, member in walk(self.ranking))
+        return ((member, score) for score, member in iterate_entries(self.ranking))
 
     def as_dict(self) -> dict[bytes, float]:
         return dict(self.items())
@@ -74,7 +74,7 @@ class LongScores:
     def put(self, score: float, member: bytes) -> int:
         """Set a member's score. Return SAME, MOVED, or, for a new member, `room`."""
         room = _put(self.ranking, self.map, score, member)
-        return room if room <= MOVED else BASE_BYTES + room
+        return room if room <= UPDATED else BASE_BYTES + room
 
     def take(self, score: float, member: bytes) -> None:
         self.ranking.take(score, member)

@@ -13,35 +13,35 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.types.zset.long_scores import LongScores
+from sentrio.node.types.zset.large_scores import LargeScores
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Scores
 
-Bound = tuple[bytes, bool] | None
+LexBound = tuple[bytes, bool] | None
 """One end of a range of members: the member and whether it is exclusive; None for "-" or "+"."""
 
-PORTION: Final = 256
+CHUNK_SIZE: Final = 256
 """So many members are read at once."""
 
 
-def is_above(member: bytes, low: Bound) -> bool:
+def satisfies_min(member: bytes, low: LexBound) -> bool:
     """Return whether a member is within the lower bound."""
     return low is None or member > low[0] or (member == low[0] and not low[1])
 
 
-def is_below(member: bytes, high: Bound) -> bool:
+def satisfies_max(member: bytes, high: LexBound) -> bool:
     """Return whether a member is within the upper bound."""
     return high is None or member < high[0] or (member == high[0] and not high[1])
 
 
-class MemberRange:
+class LexRange:
     """A range of members in a ranking that is not empty."""
 
     __slots__ = ("compact", "count", "high", "low", "ranking")
 
     def __init__(
-        self, ranking: Scores | LongScores, compact: bool, low: Bound, high: Bound
+        self, ranking: Scores | LargeScores, compact: bool, low: LexBound, high: LexBound
     ) -> None:
         """With `compact`, find the same as Redis does in a listpack."""
         self.ranking = ranking
@@ -53,13 +53,15 @@ class MemberRange:
     def _member(self, rank: int) -> bytes:
         return self.ranking.members(rank, rank + 1)[0]
 
-    def _is_possible(self) -> bool:
+    def _can_match(self) -> bool:
         """Return False if Redis does not even begin to search."""
         low, high = self.low, self.high
         if low is not None and high is not None:
             if low[0] > high[0] or (low[0] == high[0] and (low[1] or high[1])):
                 return False
-        return is_above(self._member(self.count - 1), low) and is_below(self._member(0), high)
+        return satisfies_min(self._member(self.count - 1), low) and satisfies_max(
+            self._member(0), high
+        )
 
     def _first(self) -> int:
         """Return the rank of the first member within the lower bound. There is one."""
@@ -67,7 +69,7 @@ class MemberRange:
         if self.compact:
             rank = 0
             for member in self.ranking.members(0, self.count):
-                if is_above(member, low):
+                if satisfies_min(member, low):
                     break
                 rank += 1
             return rank
@@ -75,7 +77,7 @@ class MemberRange:
         end = self.count - 1
         while rank < end:
             middle = (rank + end) >> 1
-            if is_above(self._member(middle), low):
+            if satisfies_min(self._member(middle), low):
                 end = middle
             else:
                 rank = middle + 1
@@ -86,14 +88,14 @@ class MemberRange:
         high = self.high
         if self.compact:
             rank = self.count - 1
-            while not is_below(self._member(rank), high):
+            while not satisfies_max(self._member(rank), high):
                 rank -= 1
             return rank
         rank = 0
         end = self.count - 1
         while rank < end:
             middle = (rank + end + 1) >> 1
-            if is_below(self._member(middle), high):
+            if satisfies_max(self._member(middle), high):
                 rank = middle
             else:
                 end = middle - 1
@@ -104,43 +106,43 @@ class MemberRange:
         if self.compact:
             start, stop = self.forward(0, -1)
             return stop - start
-        if not self._is_possible():
+        if not self._can_match():
             return 0
         return max(0, self._last() + 1 - self._first())
 
-    def forward(self, offset: int, most: int) -> tuple[int, int]:
-        """Return the ranks (start, stop), after `offset` members, of up to `most`; -1: of all.
+    def forward(self, offset: int, limit: int) -> tuple[int, int]:
+        """Return the ranks (start, stop), after `offset` members, of up to `limit`; -1: of all.
 
         The members that `offset` skips may be beyond the upper bound.
         """
-        if offset < 0 or not self._is_possible():
+        if offset < 0 or not self._can_match():
             return 0, 0
         start = self._first()
-        if not is_below(self._member(start), self.high):
+        if not satisfies_max(self._member(start), self.high):
             return 0, 0
         start += offset
-        end = self.count if most < 0 else min(self.count, start + most)
+        end = self.count if limit < 0 else min(self.count, start + limit)
         at = start
         while at < end:
-            for member in self.ranking.members(at, min(at + PORTION, end)):
-                if not is_below(member, self.high):
+            for member in self.ranking.members(at, min(at + CHUNK_SIZE, end)):
+                if not satisfies_max(member, self.high):
                     return start, at
                 at += 1
         return start, at
 
-    def backward(self, offset: int, most: int) -> tuple[int, int]:
+    def backward(self, offset: int, limit: int) -> tuple[int, int]:
         """Do the same from the highest member to the lowest (REV)."""
-        if offset < 0 or not self._is_possible():
+        if offset < 0 or not self._can_match():
             return 0, 0
         last = self._last()
-        if not is_above(self._member(last), self.low):
+        if not satisfies_min(self._member(last), self.low):
             return 0, 0
         stop = last + 1 - offset
-        end = 0 if most < 0 else max(0, stop - most)
+        end = 0 if limit < 0 else max(0, stop - limit)
         at = stop
         while at > end:
-            for member in reversed(self.ranking.members(max(at - PORTION, end), at)):
-                if not is_above(member, self.low):
+            for member in reversed(self.ranking.members(max(at - CHUNK_SIZE, end), at)):
+                if not satisfies_min(member, self.low):
                     return at, stop
                 at -= 1
         return at, stop

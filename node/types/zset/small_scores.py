@@ -25,12 +25,12 @@ from sentrio.node.structures.collection import (
 )
 from sentrio.node.structures.elements import resized
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.types.zset.ranking import MOVED, NO_ROOM, SAME, Entry
+from sentrio.node.types.zset.ranking import FULL, UNCHANGED, UPDATED, Entry
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Scores
 
-MOST_TEXT: Final = 65_535
+MAX_MEMBER_BYTES: Final = 65_535
 """The most bytes of all members together."""
 
 ENTRY_BYTES: Final = 64 + 32 + 9
@@ -42,12 +42,12 @@ get_score: Final = itemgetter(0)
 class PlainScores:
     """Members with scores in Python's own objects, which no compiler is needed for."""
 
-    __slots__ = ("_entries", "_scores", "_text")
+    __slots__ = ("_entries", "_scores", "_member_bytes")
 
     def __init__(self) -> None:
         self._scores: dict[bytes, float] = {}
         self._entries: list[Entry] = []  # in order
-        self._text = 0  # bytes of all members
+        self._member_bytes = 0  # bytes of all members
 
     @property
     def room(self) -> int:
@@ -83,22 +83,22 @@ class PlainScores:
 
     def fill(self, source: dict[bytes, float], /) -> bool:
         """Add the members of a dict to none, or return False if there is no room for them."""
-        text = sum(map(len, source))
-        if len(source) > SMALL or text > MOST_TEXT:
+        member_bytes = sum(map(len, source))
+        if len(source) > SMALL or member_bytes > MAX_MEMBER_BYTES:
             return False
         self._scores = {**source}
         self._entries = sorted([(score, member) for member, score in source.items()])
-        self._text = text
+        self._member_bytes = member_bytes
         return True
 
     def insert(self, score: float, member: bytes, /) -> bool:
         """Add a member, which must be new, or return False if there is no room for it."""
-        if len(self._scores) == SMALL or self._text + len(member) > MOST_TEXT:
+        if len(self._scores) == SMALL or self._member_bytes + len(member) > MAX_MEMBER_BYTES:
             return False
         self._entries.insert(self.rank(score, member), (score, member))
         self._scores[member] = score
         self._scores = resized(self._scores)
-        self._text += len(member)
+        self._member_bytes += len(member)
         return True
 
     def take(self, score: float, member: bytes, /) -> None:
@@ -113,14 +113,14 @@ class PlainScores:
         self._scores[member] = score
 
     def put(self, score: float, member: bytes, /) -> int:
-        """Set a member's score. Return SAME, MOVED, NO_ROOM, or, for a new member, `room`."""
+        """Set a member's score. Return SAME, MOVED, FULL, or, for a new member, `room`."""
         old = self._scores.get(member)
         if old == score:
-            return SAME
+            return UNCHANGED
         if old is not None:
             self.move(old, score, member)
-            return MOVED
-        return self.room if self.insert(score, member) else NO_ROOM
+            return UPDATED
+        return self.room if self.insert(score, member) else FULL
 
     def cut(self, start: int, stop: int, /) -> list[Entry]:
         """Remove and return the entries with the ranks from ``start`` to before ``stop``."""
@@ -128,7 +128,7 @@ class PlainScores:
         del self._entries[start:stop]
         for _, member in entries:
             del self._scores[member]
-            self._text -= len(member)
+            self._member_bytes -= len(member)
         if not self._scores:
             self._scores = {}
         return entries
@@ -193,7 +193,7 @@ class PlainScores:
         other = PlainScores()
         other._scores = self._scores.copy()
         other._entries = self._entries.copy()
-        other._text = self._text
+        other._member_bytes = self._member_bytes
         return other
 
 
