@@ -56,7 +56,7 @@ SUBSCRIBED_ALLOWED: Final = frozenset(
 NEVER_QUEUED: Final = frozenset((b"exec", b"discard", b"multi", b"watch", b"quit", b"reset"))
 
 
-def needs_no_admission(session: Session, command: Command, argv: list[bytes]) -> bool:
+def passes_acl_fast_path(session: Session, command: Command, argv: list[bytes]) -> bool:
     """Return whether a user with limited rights may obviously execute a request."""
     if session.gate != GATE_RESTRICTED or command.flags & PROTECTED:
         return False

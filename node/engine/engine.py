@@ -22,7 +22,7 @@ from mypy_extensions import i64
 
 from sentrio.node.acl.users import Users
 from sentrio.node.config import Config
-from sentrio.node.engine.admission import admit, needs_no_admission, refuse
+from sentrio.node.engine.admission import admit, passes_acl_fast_path, refuse
 from sentrio.node.engine.blocking import Blocking, Wait
 from sentrio.node.engine.client_stats import ClientStatistics
 from sentrio.node.engine.command import (
@@ -238,7 +238,7 @@ class Engine:
             self._reject(session, command, wrong_arity(command))
             return
         if session.gate or self.guards.is_active or command.flags & PROTECTED:
-            if self.guards.is_active or not needs_no_admission(session, command, argv):
+            if self.guards.is_active or not passes_acl_fast_path(session, command, argv):
                 refusal = admit(session, command, argv)
                 if refusal is not None:
                     self.reply(session, refusal)

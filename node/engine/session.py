@@ -214,10 +214,10 @@ class Session:
         return self.in_exec or self.wake is None
 
     @property
-    def must_obey(self) -> bool:
+    def is_replaying(self) -> bool:
         """True if the session repeats what a master or the append-only file tells it."""
         if self.caller is not None:
-            return self.caller.must_obey
+            return self.caller.is_replaying
         return self.from_master or self.id == 0
 
     @property

@@ -275,7 +275,7 @@ class Functions(Component):
                 raise ReplyError(b"ERR Unknown option given: " + cut_at_nul(word))
             replacing = True
         self._synchronize()
-        library = self._compile(argv[-1], is_replayed=ctx.must_obey, is_new=not replacing)
+        library = self._compile(argv[-1], is_replayed=ctx.is_replaying, is_new=not replacing)
         self._add(library, replacing)
         self._record()
         return library.name
@@ -395,7 +395,7 @@ class Functions(Component):
             self._forget_all()
         try:
             for text in texts:
-                self._add(self._compile(text, is_replayed=ctx.must_obey), policy == b"replace")
+                self._add(self._compile(text, is_replayed=ctx.is_replaying), policy == b"replace")
         except ReplyError:
             self._compiled = []
             self.engine.keyspace.libraries = [*before]

@@ -404,7 +404,7 @@ class Runner:
         that it publishes to its own client are buffered until then, too.
         """
         engine = self.engine
-        if self.client.must_obey or (run.script.flags or 0) & ALLOW_OOM:
+        if self.client.is_replaying or (run.script.flags or 0) & ALLOW_OOM:
             return False
         used = engine.keyspace.used_memory
         if run.used_before < 0:

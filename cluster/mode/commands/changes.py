@@ -296,7 +296,7 @@ class ClusterCommands(ClusterFamily):
     def set_slot(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK."""
         state = self._mode.state
-        if ctx.must_obey:
+        if ctx.is_replaying:
             return OK  # Valkey replicates it. Our replicas learn of slots by gossip.
         if state.myself.is_replica:
             raise ReplyError(b"ERR Please use SETSLOT only with masters.")
@@ -646,7 +646,7 @@ def _refuse(ctx: Session, argv: list[bytes]) -> Reply:
 
 def _refuse_clients(ctx: Session, argv: list[bytes]) -> Reply:
     """Ignore the command if it comes from a master, for which an error means that data differ."""
-    return OK if ctx.must_obey else _refuse(ctx, argv)
+    return OK if ctx.is_replaying else _refuse(ctx, argv)
 
 
 def _drop_timeout(argv: list[bytes]) -> list[bytes]:

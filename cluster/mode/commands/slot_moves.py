@@ -185,7 +185,7 @@ class SlotMoveCommands(ClusterFamily):
         migration = self._migration
         assert migration is not None
         word = argv[2].upper()
-        if ctx.must_obey and not ctx.gate & GATE_IMPORT:
+        if ctx.is_replaying and not ctx.gate & GATE_IMPORT:
             return self._observe(ctx, word, argv)
         if word == b"ESTABLISH":
             return self._establish(ctx, argv)

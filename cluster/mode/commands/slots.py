@@ -248,7 +248,7 @@ class SlotCommands(ClusterFamily):
             if slot in slots:
                 raise ReplyError(b"ERR Slot %d specified multiple times" % slot)
             slots.add(slot)
-        for slot in () if ctx.must_obey else sorted(slots):
+        for slot in () if ctx.is_replaying else sorted(slots):
             if cluster.state.owners[slot] is cluster.state.myself:
                 raise ReplyError(b"ERR the slot %d is served by this node" % slot)
             if slot in cluster.concealed or slot in cluster.state.importing:

@@ -178,7 +178,7 @@ class Connections(Component):
 
     def _update_gates(self, session: Session, connection: Connection | None) -> None:
         """Restrict the client if it must authenticate, or if its user lacks any rights."""
-        if session.must_obey:
+        if session.is_replaying:
             return
         unauthenticated = not session.authenticated and not self._users.default.is_open
         session.set_gate(GATE_UNAUTHENTICATED, unauthenticated)

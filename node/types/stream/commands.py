@@ -209,7 +209,7 @@ class _AddTrimOptions:
                 raise ReplyError(SYNTAX_ERROR)
         if self.id_index < len(argv) and argv[self.id_index] != b"*":
             self._parse_id(argv[self.id_index])
-            if self.producer and not ctx.must_obey:
+            if self.producer and not ctx.is_replaying:
                 raise ReplyError(
                     b"ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
                 )
@@ -250,7 +250,7 @@ class _AddTrimOptions:
             )
         if not is_xadd and not self.threshold_index:
             raise ReplyError(b"ERR syntax error, XTRIM must be called with a trimming strategy")
-        if ctx.must_obey:
+        if ctx.is_replaying:
             # The threshold is how far the master has come, with whatever limit.
             self.limit = 0
         elif self.limit >= 0:
@@ -372,7 +372,7 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
         if options.threshold_index:
             trimmed = options.trim(stream)
         if options.producer:
-            now = 0 if ctx.must_obey else ctx.now
+            now = 0 if ctx.is_replaying else ctx.now
             stream.record_iid(options.producer, options.iid, identifier, now)
             db.reindex(name, stream)
     if value is None:
@@ -399,7 +399,7 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
                 logged[at] = text
         if logged is not argv:
             ctx.propagate(*logged)
-        if options is not None and options.producer and not had_producers and not ctx.must_obey:
+        if options is not None and options.producer and not had_producers and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, stream)
             if identifier in stream:  # a reader whose limits were others has just forgotten it
                 ctx.propagate(b"XIDMPRECORD", name, options.producer, options.iid, text)
@@ -425,7 +425,7 @@ def _find_duplicate(
     if not options.iid:
         options.iid = derive_iid(words)
     producers = stream.get_producers()
-    if not ctx.must_obey:
+    if not ctx.is_replaying:
         known = producers.find(options.producer, options.iid, ctx.now)
         return -1 if known is None else known
     # The master has decided, and its ID tells how, whatever this server remembers or has forgotten.

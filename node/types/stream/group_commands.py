@@ -152,7 +152,7 @@ def xgroup_create(ctx: Session, argv: list[bytes]) -> Reply:
 def _clamp_entries_read(ctx: Session, argv: list[bytes], value: Stream) -> None:
     """Lower a group's ENTRIESREAD to the number of entries ever added, lest its lag be negative."""
     group = value.groups[argv[3]]
-    if group.entries_read > value.entries_added and not ctx.must_obey:
+    if group.entries_read > value.entries_added and not ctx.is_replaying:
         group.entries_read = value.entries_added
         ctx.propagate(*argv)
         propagate_group_position(ctx, argv[2], argv[3], group)  # older servers do not lower it
@@ -509,7 +509,7 @@ class _ClaimOptions:
                 raise ReplyError(
                     b"ERR Unrecognized XCLAIM option '%b'" % cut_at_nul(args.previous())
                 )
-        if self.time < 0 or (self.time > now and not ctx.must_obey):
+        if self.time < 0 or (self.time > now and not ctx.is_replaying):
             # A client's clock may differ a little from ours, which is no error.
             self.time = now
 

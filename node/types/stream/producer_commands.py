@@ -94,8 +94,8 @@ def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
     if identifier not in value:
         raise ReplyError(b"ERR No such message in stream")
     known = value.get_producers().find(producer, iid, 0)
-    if known is None or (known != identifier and ctx.must_obey):  # the master had forgotten it
-        if value.producers is None and not ctx.must_obey:
+    if known is None or (known != identifier and ctx.is_replaying):  # the master had forgotten it
+        if value.producers is None and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, value)
             ctx.propagate(*argv)
         value.record_iid(producer, iid, identifier, 0)

@@ -168,7 +168,7 @@ def _parse_offset(ctx: Session, word: bytes, bits: int) -> int:
     if in_fields:
         offset *= bits
     limit = ctx.engine.config.integer("proto-max-bulk-len")
-    if offset < 0 or (not ctx.must_obey and offset + bits - 1 >> 3 >= limit):
+    if offset < 0 or (not ctx.is_replaying and offset + bits - 1 >> 3 >= limit):
         raise ReplyError(BAD_OFFSET)
     return offset
 

@@ -71,7 +71,7 @@ def check_length(ctx: Session, length: int) -> None:
     """Refuse a string longer than proto-max-bulk-len, unless the command is replayed."""
     if (
         length > MIN_BULK_LIMIT_BYTES
-        and not ctx.must_obey
+        and not ctx.is_replaying
         and length > ctx.engine.config.integer("proto-max-bulk-len")
     ):
         raise ReplyError(TOO_LONG)

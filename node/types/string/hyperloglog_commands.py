@@ -144,7 +144,7 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(NOT_VALID)
     if found < 0:
         found = estimate(_registers(value))
-        if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.must_obey:
+        if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.is_replaying:
             return found  # the bytes must stay those of the master
         target = bytearray(value)
         target[8:HEADER_BYTES] = found.to_bytes(8, "little")
