@@ -66,7 +66,7 @@ class Stage:
         self, kind: str, nodes: int, masters: int, replicas: dict[int, int], protocol: int
     ) -> None:
         self.protocol = protocol
-        self.cluster = make_cluster([kind] * nodes, require_oracle())
+        self.cluster = make_cluster([kind] * nodes, require_oracle()).start()
         self.names: dict[str, str] = {}
         self._connections: dict[str, Client] = {}
         try:
