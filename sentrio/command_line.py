@@ -13,12 +13,12 @@ from typing import ClassVar, NoReturn
 
 import click
 
-from sentrio.help import Command, Group
+from sentrio.help import CliCommand, CliGroup
 from sentrio.node.system.compilation import BUILD, explain_fallback
 from sentrio.node.system.version import SENTRIO_VERSION
 
 
-class _Server(Command):
+class _Server(CliCommand):
     """A server, which parses its arguments itself, as redis-server does."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -42,7 +42,7 @@ class _Server(Command):
         return [item(name) for name in names if name.startswith(incomplete)]
 
 
-class _Programs(Group):
+class _Programs(CliGroup):
     """The group of all commands."""
 
     # Where each command is that other modules declare, and the first paragraph of its help page.
@@ -95,7 +95,7 @@ class _Programs(Group):
         """Return a command with its name and short help. :meth:`resolve_command` imports it."""
         if cmd_name not in self.elsewhere:
             return super().get_command(ctx, cmd_name)
-        return Command(cmd_name, short_help=self.elsewhere[cmd_name][2], examples={})
+        return CliCommand(cmd_name, short_help=self.elsewhere[cmd_name][2], examples={})
 
 
 def show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 
-class Command(click.Command):
+class CliCommand(click.Command):
     """A command whose help page has examples.
 
     ``examples`` maps command lines to what they do, ``exit_codes`` exit codes to their meaning. All
@@ -43,7 +43,7 @@ class Command(click.Command):
                 formatter.write_dl([(str(code), text) for code, text in self.exit_codes.items()])
 
 
-class Group(Command, click.Group):
+class CliGroup(CliCommand, click.Group):
     """A command with subcommands, whose help pages have the same form."""
 
-    command_class = Command
+    command_class = CliCommand

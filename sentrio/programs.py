@@ -50,9 +50,9 @@ from sentrio.node.system.usage import (
 )
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
-SETTLING: Final = 10.0
+STARTUP_PHASE_SECONDS: Final = 10.0
 """Seconds until a new server has usually joined its cluster, or found its master."""
-SMALL_SERVER: Final = 64 << 20
+SMALL_SERVER_BYTES: Final = 64 << 20
 """Bytes of resident memory up to which a server releases what only its start needed."""
 
 # Process titles of forked children, as `ps` shows them.
@@ -290,7 +290,7 @@ def serve(
     server = program.compose(config, log, clock, SystemNetwork(), choose_files(os.environ))
     server.on_crash_request.append(restarts.replace)
     started()
-    introduce(server, program.mode(config))
+    maintain_process_attributes(server, program.mode(config))
     config.on_change("maxclients", lambda: allow_more_clients(config, log))
     config.on_change("dir", lambda: enter_directory(config))
     process.show_banner(
@@ -326,7 +326,7 @@ def serve(
     return code
 
 
-def introduce(server: Server, mode: str) -> None:
+def maintain_process_attributes(server: Server, mode: str) -> None:
     """Maintain the process titles and `oom-score-adj` of the server and its children."""
     config, log = server.config, server.log
     title = Title(config, mode)
@@ -351,7 +351,7 @@ async def run_server(
     take_short_slices()
     async with trio.open_nursery() as nursery:
         await nursery.start(watch_signals, server)
-        nursery.start_soon(release_settled)
+        nursery.start_soon(release_startup_memory)
         try:
             await server.run(initialized=initialized, ready=ready)
         except (CannotListen, LoadFailed):
@@ -360,14 +360,14 @@ async def run_server(
     return code
 
 
-async def release_settled() -> None:
+async def release_startup_memory() -> None:
     """Release the code and memory that starting and joining a cluster or a master have needed.
 
     A server with much data keeps them: it would gain little, and both the search for code and that
     for free memory would stop it for a time that grows with the data.
     """
-    await trio.sleep(SETTLING)
-    if resident_memory() > SMALL_SERVER:
+    await trio.sleep(STARTUP_PHASE_SECONDS)
+    if resident_memory() > SMALL_SERVER_BYTES:
         return
     linecache.clearcache()  # attrs stores the source of what it generates there
     mappings = set()

@@ -21,7 +21,7 @@ from typing import Final
 import click
 
 from sentrio import command_line
-from sentrio.help import Command
+from sentrio.help import CliCommand
 from sentrio.testing import scale_timeout
 from tests.installation import ROOT
 
@@ -136,7 +136,7 @@ def list_examples() -> list[CommandLine]:
     return [
         CommandLine(f"{name} --help", name, number, text)
         for name, command in list_commands().items()
-        if isinstance(command, Command)
+        if isinstance(command, CliCommand)
         for number, text in enumerate(command.examples, start=1)
     ]
 

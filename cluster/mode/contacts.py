@@ -10,7 +10,7 @@ from typing import Final
 
 from sentrio.cluster.machine.state import ClusterNode, State
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol.client_addresses import IPV4_BITS, Network
+from sentrio.node.protocol.client_addresses import IPV4_BITS, Subnet
 
 # The values of cluster-preferred-endpoint-type.
 ENDPOINT_IP: Final = 0
@@ -35,14 +35,14 @@ class Endpoint:
         return self.tls_port if secure else self.port
 
 
-def find_audience(state: State, session: Session) -> Network | None:
+def find_audience(state: State, session: Session) -> Subnet | None:
     """Return the audience that a client belongs to. None: all clients get the same addresses."""
     if state.audiences is None:
         return None
     return state.audiences.find((session.caller or session).socket.address)
 
 
-def find_contact(node: ClusterNode, kind: int, audience: Network | None) -> Endpoint:
+def find_contact(node: ClusterNode, kind: int, audience: Subnet | None) -> Endpoint:
     """Return where an audience finds a node, given the ``cluster-preferred-endpoint-type``.
 
     That type does not matter for networks that the node announces an endpoint for.
@@ -62,7 +62,7 @@ def find_contact(node: ClusterNode, kind: int, audience: Network | None) -> Endp
 
 
 def find_place(
-    node: ClusterNode, kind: int, audience: Network | None, secure: bool
+    node: ClusterNode, kind: int, audience: Subnet | None, secure: bool
 ) -> tuple[str | None, int]:
     """Return the host and the port of a node for clients (:func:`find_contact`)."""
     if audience is None:

@@ -11,12 +11,12 @@ from __future__ import annotations
 from sentrio.cluster.machine.slots import SlotRanges
 from sentrio.cluster.machine.state import HANDSHAKE, ClusterNode, State, slot_bits
 from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_place
-from sentrio.node.protocol.client_addresses import Network
+from sentrio.node.protocol.client_addresses import Subnet
 from sentrio.node.protocol.slots import find_ranges
 
 
 def describe_address(
-    node: ClusterNode, aux: bool, tls: bool = False, audience: Network | None = None
+    node: ClusterNode, aux: bool, tls: bool = False, audience: Subnet | None = None
 ) -> str:
     """Return the second field, with the port for TLS or the other one.
 
@@ -39,7 +39,7 @@ def describe_node(
     node: ClusterNode,
     aux: bool = False,
     tls: bool = False,
-    audience: Network | None = None,
+    audience: Subnet | None = None,
 ) -> str:
     """Return a node's line, without the line break. ``aux``: as in the file.
 
@@ -78,7 +78,7 @@ def _sort_slots(table: dict[int, ClusterNode], hidden: int) -> list[tuple[int, C
 
 
 def describe_nodes(
-    state: State, aux: bool = False, tls: bool = False, audience: Network | None = None
+    state: State, aux: bool = False, tls: bool = False, audience: Subnet | None = None
 ) -> str:
     """Return a line for each node. In the file (``aux``), nodes in a handshake are left out."""
     return "".join(

@@ -29,7 +29,7 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.suspension import BUSY
-from sentrio.node.protocol.replies import ERROR, NotReplies
+from sentrio.node.protocol.replies import ERROR, MalformedReply
 from sentrio.node.protocol.resp import encode_error, encode_request
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.node.system.wire import SocketWire
@@ -241,7 +241,7 @@ class Router(Component):
                     refusal = encode_error(BUSY.text)
         except LoginDenied:
             refusal = NO_ACCESS
-        except (Unreachable, OSError, NotReplies, trio.BrokenResourceError, trio.TooSlowError):
+        except (Unreachable, OSError, MalformedReply, trio.BrokenResourceError, trio.TooSlowError):
             close()
             upstream.fail()
             return

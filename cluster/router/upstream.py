@@ -16,7 +16,7 @@ from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.engine.promises import SUPPRESSED, Promises
 from sentrio.node.engine.session import LARGE_REPLY
-from sentrio.node.protocol.replies import ERROR, PUSH, NotReplies, ReplySplitter
+from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySplitter
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.system.poller import READABLE, WRITABLE
 
@@ -526,7 +526,7 @@ class Upstream:
                     self._take(data)
         except (BlockingIOError, InterruptedError):
             pass
-        except (OSError, NotReplies):
+        except (OSError, MalformedReply):
             self.fail()
         except Exception:  # a bug must not end the server, which may be a node with data
             self.dispatcher.report_bug()
@@ -560,7 +560,7 @@ class Upstream:
                     self.pool.on_push(wire)
                 continue
             if at >= len(sent):
-                raise NotReplies("a reply without a request")
+                raise MalformedReply("a reply without a request")
             request = sent[at]
             if request.group is not None:
                 wire = request.group.add(wire)

@@ -33,14 +33,14 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.node.protocol.slots import SLOTS
 
-LIMIT: Final = float(os.environ.get("FORM_LIMIT", "300"))
+STEP_TIMEOUT_SECONDS: Final = float(os.environ.get("FORM_LIMIT", "300"))
 """Seconds that each step may take."""
-PAUSE: Final = 0.5
+RETRY_DELAY_SECONDS: Final = 0.5
 """Seconds between two attempts."""
-MEET_PAUSE: Final = 3.0
+MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds before CLUSTER MEET is sent again for the same node."""
-TIMEOUT: Final = 5.0
-REFUSED: Final = 4
+REPLY_TIMEOUT_SECONDS: Final = 5.0
+EXIT_REFUSED: Final = 4
 """The exit code of `sentrio cluster` if it refused the request and changed nothing."""
 PASSWORD: Final = os.environ.get("PASSWORD", "")
 CREDENTIALS: Final = Credentials(password=PASSWORD)
@@ -49,7 +49,7 @@ TLS: Final = os.environ.get("TLS", "")
 """The folder with the certificates, if the nodes speak TLS."""
 
 
-class Trouble(Exception):
+class FormationError(Exception):
     """The command failed. The text says why."""
 
 
@@ -59,11 +59,11 @@ class ContainerNode:
     def __init__(self, text: str) -> None:
         host, _, port = text.rpartition(":")
         if not host or not port.isdigit():
-            raise Trouble(f"NODES has {text!r}, which is not host:port")
+            raise FormationError(f"NODES has {text!r}, which is not host:port")
         self.text = text
         self.host = host
         self.port = int(port)
-        # Set by `look`.
+        # Set by `read_members`.
         self.id = ""
         self.bus_port = 0
 
@@ -75,14 +75,16 @@ class ContainerNode:
     def ask(self, *words: str | int) -> Any:
         """Send a request and return the reply. Raises OSError, also for error replies."""
         address = Address(self.host, self.port)
-        connection = BlockingConnection(address, CREDENTIALS, TIMEOUT, tls=make_tls_context())
+        connection = BlockingConnection(
+            address, CREDENTIALS, REPLY_TIMEOUT_SECONDS, tls=make_tls_context()
+        )
         with contextlib.closing(connection):
             try:
                 return connection.call(*words)
             except ErrorReply as error:
                 raise ConnectionError(f"{self.text}: {error}") from None
 
-    def look(self) -> dict[str, NodeLine]:
+    def read_members(self) -> dict[str, NodeLine]:
         """Return the members that the node knows, including itself, by ID. Raises OSError."""
         view = parse_view(self.ask("CLUSTER", "NODES"))
         self.id = view.own.id
@@ -111,82 +113,87 @@ def say(text: str) -> None:
 
 
 def read_nodes() -> list[ContainerNode]:
-    """Return the nodes in NODES. Raises Trouble."""
+    """Return the nodes in NODES. Raises FormationError."""
     nodes = [ContainerNode(word) for word in os.environ.get("NODES", "").replace(",", " ").split()]
     if not nodes:
-        raise Trouble("NODES is empty. Set it to the nodes of the cluster: host:port ...")
+        raise FormationError("NODES is empty. Set it to the nodes of the cluster: host:port ...")
     return nodes
 
 
 def wait_for(attempt: Callable[[], str], what: str) -> None:
-    """Wait until ``attempt`` returns an empty text instead of an obstacle. Raises Trouble after
-    LIMIT.
+    """Wait until ``attempt`` returns an empty text instead of an obstacle. Raises FormationError
+    after STEP_TIMEOUT_SECONDS.
     """
-    deadline = time.monotonic() + LIMIT
-    told = ""
+    deadline = time.monotonic() + STEP_TIMEOUT_SECONDS
+    reported = ""
     while True:
         try:
-            obstacle = attempt()
+            problem = attempt()
         except OSError as error:
-            obstacle = str(error)
-        if not obstacle:
+            problem = str(error)
+        if not problem:
             return
-        if obstacle != told:
-            told = obstacle
-            say(f"waiting for {what}: {obstacle}")
+        if problem != reported:
+            reported = problem
+            say(f"waiting for {what}: {problem}")
         if time.monotonic() > deadline:
-            raise Trouble(f"gave up waiting for {what} after {LIMIT:g} s: {obstacle}")
-        time.sleep(PAUSE)
+            raise FormationError(
+                f"gave up waiting for {what} after {STEP_TIMEOUT_SECONDS:g} s: {problem}"
+            )
+        time.sleep(RETRY_DELAY_SECONDS)
 
 
-class Introduction:
+class Reconnector:
     """Tells nodes the current addresses of nodes that they already know."""
 
     def __init__(self, nodes: Sequence[ContainerNode]) -> None:
         self._nodes = nodes
         self._met: dict[tuple[str, str], float] = {}
 
-    def mend(self, node: ContainerNode) -> str:
+    def reconnect(self, node: ContainerNode) -> str:
         """Send CLUSTER MEET for each node that this one has lost.
 
         Return an obstacle as long as it has lost any. Raises OSError.
         """
-        lines = node.look()
-        obstacle = ""
+        lines = node.read_members()
+        problem = ""
         for other in self._nodes:
             if other is node:
                 continue
             if not other.id:
                 try:
-                    other.look()
+                    other.read_members()
                 except OSError as error:
-                    obstacle = f"{other.text}: {error}"
+                    problem = f"{other.text}: {error}"
                     continue
             line = lines.get(other.id)
             if line is None:
                 continue
             address = other.address
             if (line.host, line.port) != address or not line.is_connected:
-                obstacle = f"{node.text} is not connected to {other.text} at {address[0]}"
+                problem = f"{node.text} is not connected to {other.text} at {address[0]}"
                 self._meet(node, other, address)
-        return obstacle
+        return problem
 
     def _meet(self, node: ContainerNode, other: ContainerNode, address: tuple[str, int]) -> None:
         now = time.monotonic()
-        if now - self._met.get((node.id, other.id), -MEET_PAUSE) >= MEET_PAUSE:
+        if (
+            now - self._met.get((node.id, other.id), -MEET_INTERVAL_SECONDS)
+            >= MEET_INTERVAL_SECONDS
+        ):
             self._met[node.id, other.id] = now
             node.ask("CLUSTER", "MEET", *address, other.bus_port)
 
-    def mend_all(self) -> str:
+    def reconnect_all(self) -> str:
         """Do the same for all nodes. Raises OSError."""
-        obstacles = [self.mend(node) for node in self._nodes]
-        return next(filter(None, obstacles), "")
+        problems = [self.reconnect(node) for node in self._nodes]
+        return next(filter(None, problems), "")
 
 
 def run_tool(*words: str, refusable: bool = False) -> bool:
     """Run `sentrio cluster`. Return False if it refused the request and ``refusable`` is set.
 
-    Raises Trouble if it failed.
+    Raises FormationError if it failed.
     """
     command = [sys.executable, "-m", "sentrio", "cluster", *words, "--yes"]
     if TLS:
@@ -195,20 +202,20 @@ def run_tool(*words: str, refusable: bool = False) -> bool:
     say("$ sentrio " + " ".join(command[3:]))
     environment = {**os.environ, "SENTRIO_AUTH": PASSWORD} if PASSWORD else dict(os.environ)
     code = subprocess.run(command, env=environment, check=False).returncode
-    if code == REFUSED and refusable:
+    if code == EXIT_REFUSED and refusable:
         return False
     if code:
-        raise Trouble(f"`sentrio cluster {words[0]}` failed with exit code {code}")
+        raise FormationError(f"`sentrio cluster {words[0]}` failed with exit code {code}")
     return True
 
 
 def own_lines(nodes: Sequence[ContainerNode]) -> list[NodeLine]:
     """Return what each node reports about itself. Raises OSError."""
-    return [node.look()[node.id] for node in nodes]
+    return [node.read_members()[node.id] for node in nodes]
 
 
 def grow(nodes: Sequence[ContainerNode], members: Sequence[ContainerNode], replicas: int) -> None:
-    """Add the nodes that are not among ``members`` to the cluster. Raises Trouble, OSError."""
+    """Add the nodes that are not in ``members`` to the cluster. Raises FormationError, OSError."""
     # CLUSTER MEET accepts no host names.
     entry = "{}:{}".format(*members[0].address)
     masters = sum(line.is_master for line in own_lines(members))
@@ -226,16 +233,16 @@ def grow(nodes: Sequence[ContainerNode], members: Sequence[ContainerNode], repli
 
 
 def form() -> None:
-    """Form, grow or reconnect the cluster, as described above. Raises Trouble."""
+    """Form, grow or reconnect the cluster, as described above. Raises FormationError."""
     nodes = read_nodes()
     replicas = int(os.environ.get("REPLICAS", "1"))
     for node in nodes:
-        wait_for(lambda node=node: "" if node.look() else "no reply", node.text)  # type: ignore[misc]
-    wait_for(Introduction(nodes).mend_all, "the nodes to connect to each other")
+        wait_for(lambda node=node: "" if node.read_members() else "no reply", node.text)  # type: ignore[misc]
+    wait_for(Reconnector(nodes).reconnect_all, "the nodes to connect to each other")
     members = [
         node
         for node in nodes
-        if len(node.look()) > 1 and int(node.fields()["cluster_slots_assigned"]) == SLOTS
+        if len(node.read_members()) > 1 and int(node.fields()["cluster_slots_assigned"]) == SLOTS
     ]
     create = ["create", *(node.text for node in nodes), "--replicas", str(replicas)]
     if 0 < len(members) < len(nodes):
@@ -253,13 +260,13 @@ def form() -> None:
 
 
 def rejoin(text: str) -> None:
-    """Reconnect one node to the others, as described above. Raises Trouble."""
+    """Reconnect one node to the others, as described above. Raises FormationError."""
     nodes = read_nodes()
     own = next((node for node in nodes if node.text == text), None)
     if own is None:
-        raise Trouble(f"{text} is not in NODES")
-    introduction = Introduction(nodes)
-    wait_for(lambda: introduction.mend(own), "this node to connect to the others")
+        raise FormationError(f"{text} is not in NODES")
+    reconnector = Reconnector(nodes)
+    wait_for(lambda: reconnector.reconnect(own), "this node to connect to the others")
 
 
 def main(words: Sequence[str]) -> int:
@@ -270,8 +277,8 @@ def main(words: Sequence[str]) -> int:
         elif words[:1] == ["rejoin"] and len(words) == 2:
             rejoin(words[1])
         else:
-            raise Trouble("usage: form.py form | rejoin HOST:PORT")
-    except (Trouble, OSError) as error:
+            raise FormationError("usage: form.py form | rejoin HOST:PORT")
+    except (FormationError, OSError) as error:
         say(f"error: {error}")
         return 1
     return 0

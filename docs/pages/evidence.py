@@ -31,7 +31,7 @@ SERVERS: Final[Mapping[str, str]] = {
 
 LEADING: Final = 2
 """How many literals may precede those of a request, such as the name of the server."""
-LONGEST_NAME: Final = 2
+MAX_NAME_LENGTH: Final = 2
 """The maximum length of a server's name in a script."""
 
 
@@ -118,7 +118,7 @@ def _find_lines(text: str, is_part: bool) -> Iterator[list[str]]:
         if len(words) == 1 and is_part:
             continue
         yield words
-        if words and len(words[0]) <= LONGEST_NAME:
+        if words and len(words[0]) <= MAX_NAME_LENGTH:
             yield words[1:]
 
 

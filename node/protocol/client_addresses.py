@@ -18,8 +18,8 @@ from typing import Final
 
 from sentrio.node.protocol.ports import MAX_PORT
 
-MOST_NETWORKS: Final = 32  # of one server
-LONGEST_HOST: Final = 255
+MAX_NETWORKS: Final = 32  # of one server
+MAX_HOST_LENGTH: Final = 255
 SAME: Final = "*"  # in a route: the address or port that the server has anyway
 IPV4_BITS: Final = 32
 IPV6_BITS: Final = 128
@@ -29,14 +29,14 @@ _HOST_CHARACTERS: Final = frozenset(
 )
 _MAPPED: Final = 0xFFFF  # what precedes an IPv4 address in an IPv6 address that stands for it
 # How many addresses of clients an Audiences remembers.
-_REMEMBERED: Final = 1000
+_MAX_CACHED_HOSTS: Final = 1000
 
 
 class InvalidAddress(ValueError):
     """A network, host or port is invalid. The text says which, and what is expected."""
 
 
-class Network:
+class Subnet:
     """A range of IP addresses, such as 10.0.0.0/8."""
 
     __slots__ = ("bits", "length", "first", "text")
@@ -47,7 +47,7 @@ class Network:
         self.first = first  # its first address, as a number
         self.text = text
 
-    def contains(self, other: Network) -> bool:
+    def contains(self, other: Subnet) -> bool:
         """Return whether all addresses of the other network are in this one."""
         shift = self.bits - self.length
         return (
@@ -57,7 +57,7 @@ class Network:
         )
 
 
-def parse_network(text: str) -> Network:
+def parse_network(text: str) -> Subnet:
     """Return a network, given as ``address/length`` or as one address. Raises InvalidAddress."""
     address, slash, length = text.partition("/")
     try:
@@ -70,7 +70,7 @@ def parse_network(text: str) -> Network:
             size = int(length)
         shift = bits - size
         first = type(place)(int(place) >> shift << shift)
-        return Network(bits, size, int(first), f"{first}/{size}")
+        return Subnet(bits, size, int(first), f"{first}/{size}")
     except ValueError:
         raise InvalidAddress(
             f"'{text}' is not a network. Write it like 192.168.0.0/16 or fd00::/8"
@@ -78,9 +78,9 @@ def parse_network(text: str) -> Network:
 
 
 # Made without the module ipaddress, which is loaded only when it is needed.
-EVERY_IPV4: Final = Network(IPV4_BITS, 0, 0, "0.0.0.0/0")
-EVERY_IPV6: Final = Network(IPV6_BITS, 0, 0, "::/0")
-_LOOPBACK: Final = Network(IPV4_BITS, IPV4_BITS, 0x7F000001, "127.0.0.1/32")
+EVERY_IPV4: Final = Subnet(IPV4_BITS, 0, 0, "0.0.0.0/0")
+EVERY_IPV6: Final = Subnet(IPV6_BITS, 0, 0, "::/0")
+_LOOPBACK: Final = Subnet(IPV4_BITS, IPV4_BITS, 0x7F000001, "127.0.0.1/32")
 
 
 class Route:
@@ -88,7 +88,7 @@ class Route:
 
     __slots__ = ("network", "host", "port", "tls_port")
 
-    def __init__(self, network: Network, host: str, port: int, tls_port: int) -> None:
+    def __init__(self, network: Subnet, host: str, port: int, tls_port: int) -> None:
         self.network = network
         self.host = host  # an IP address or a host name; "" for the address that servers use
         self.port = port  # 0 for the server's own port
@@ -109,7 +109,7 @@ def parse_routes(words: Sequence[str]) -> list[Route]:
     """
     found: dict[str, Route] = {}
     at = 0
-    while at < len(words) and len(found) <= MOST_NETWORKS:
+    while at < len(words) and len(found) <= MAX_NETWORKS:
         if at + 3 > len(words):
             raise InvalidAddress(
                 "expected CIDR ENDPOINT PORT [TLS-PORT], such as '192.168.0.0/16 203.0.113.5 7001'"
@@ -122,8 +122,8 @@ def parse_routes(words: Sequence[str]) -> list[Route]:
             tls_port = parse_port(words[at])
             at += 1
         found[network.text] = Route(network, host, port, tls_port)
-    if len(found) > MOST_NETWORKS:
-        raise InvalidAddress(f"at most {MOST_NETWORKS} networks can have addresses of their own")
+    if len(found) > MAX_NETWORKS:
+        raise InvalidAddress(f"at most {MAX_NETWORKS} networks can have addresses of their own")
     return sorted(found.values(), key=_rank_route)
 
 
@@ -135,7 +135,7 @@ def parse_host(text: str) -> str:
     """Return an IP address or a host name, or "" for ``*``. Raises InvalidAddress."""
     if text == SAME:
         return ""
-    if not 0 < len(text) <= LONGEST_HOST or not _HOST_CHARACTERS.issuperset(text):
+    if not 0 < len(text) <= MAX_HOST_LENGTH or not _HOST_CHARACTERS.issuperset(text):
         raise InvalidAddress(f"'{text}' is not an IP address or a host name")
     if text.startswith(".") or ".." in text:
         raise InvalidAddress(f"'{text}' is not a host name: a part of it is empty")
@@ -189,7 +189,7 @@ class ClientAddresses:
         words += ["for=" + ",".join(route.words) for route in self.routes]
         return ";".join(words)
 
-    def find_route(self, audience: Network) -> Route | None:
+    def find_route(self, audience: Subnet) -> Route | None:
         """Return the most specific route for an audience."""
         for route in self.routes:
             if route.network.contains(audience):
@@ -234,19 +234,19 @@ class Audiences:
             for route in addresses.routes:
                 networks[route.network.text] = route.network
         self._networks = sorted(networks.values(), key=_rank_network)
-        self._known: dict[bytes, Network] = {}
+        self._known: dict[bytes, Subnet] = {}
 
-    def find(self, address: bytes) -> Network:
+    def find(self, address: bytes) -> Subnet:
         """Return the audience of a client at ``ip:port``."""
         host = address.rpartition(b":")[0]
         found = self._known.get(host)
         if found is None:
-            if len(self._known) >= _REMEMBERED:
+            if len(self._known) >= _MAX_CACHED_HOSTS:
                 self._known.clear()
             found = self._known[host] = self._search(host)
         return found
 
-    def _search(self, host: bytes) -> Network:
+    def _search(self, host: bytes) -> Subnet:
         client = find_client(host)
         for network in self._networks:
             if network.contains(client):
@@ -254,7 +254,7 @@ class Audiences:
         raise AssertionError("a client outside of all networks")
 
 
-def find_client(host: bytes) -> Network:
+def find_client(host: bytes) -> Subnet:
     """Return the network that is a client's address alone, given its IP.
 
     A client without an IP address is on the server's machine.
@@ -264,9 +264,9 @@ def find_client(host: bytes) -> Network:
         client = parse_network(host.strip(b"[]").decode("latin-1"))
     if client.bits == IPV6_BITS and client.first >> IPV4_BITS == _MAPPED:
         # IPv4 on an IPv6 socket
-        return Network(IPV4_BITS, IPV4_BITS, client.first & 0xFFFFFFFF, "")
+        return Subnet(IPV4_BITS, IPV4_BITS, client.first & 0xFFFFFFFF, "")
     return client
 
 
-def _rank_network(network: Network) -> int:
+def _rank_network(network: Subnet) -> int:
     return -network.length

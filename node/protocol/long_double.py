@@ -20,9 +20,9 @@ MIN_EXPONENT: Final = -16445
 MAX_TOP: Final = 16384
 """Numbers of 2**MAX_TOP or more are infinite."""
 INFINITE: Final = 1 << 20
-LARGEST: Final = (1 << MANTISSA_BITS) - 1, MAX_TOP - MANTISSA_BITS
+MAX_FINITE: Final = (1 << MANTISSA_BITS) - 1, MAX_TOP - MANTISSA_BITS
 """The largest finite number."""
-MAX_TEXT: Final = 5 * 1024
+MAX_TEXT_BYTES: Final = 5 * 1024
 """Texts of this length or more are not accepted (`string2ld` copies into a buffer of this size)."""
 
 DECIMAL: Final = re.compile(rb"([+-]?)(?:([0-9]+)\.?([0-9]*)|\.([0-9]+))(?:[eE]([+-]?[0-9]+))?")
@@ -35,11 +35,11 @@ MAX_MAGNITUDE: Final = 4940
 """Powers of ten outside these bounds are certainly out of range; the others are decided by
 rounding."""
 
-FAR: Final = 100_000
+EXPONENT_CLAMP: Final = 100_000
 """An exponent so large that no mantissa that fits into a text can compensate for it."""
 
 SCALE: Final = 10**17
-LONG: Final = 10**4000
+SPLIT_THRESHOLD: Final = 10**4000
 """Python converts integers of up to 4300 digits at once; the largest number here has 4933."""
 
 
@@ -64,7 +64,7 @@ def parse_long_double(text: bytes) -> LongDouble | None:
 
 def _parse_any(text: bytes) -> LongDouble | None:
     """Parse a number in any notation, as `parse_long_double` does."""
-    if len(text) >= MAX_TEXT:
+    if len(text) >= MAX_TEXT_BYTES:
         return None
     match = DECIMAL.fullmatch(text)
     if match is not None:
@@ -113,12 +113,12 @@ def _parse_infinity(text: bytes) -> LongDouble | None:
 
 
 def _clamp(power: bytes | None) -> int:
-    """Return an exponent's value, limited to -FAR and FAR."""
+    """Return an exponent's value, limited to EXPONENT_CLAMP in magnitude."""
     if power is None:
         return 0
     if len(power.lstrip(b"+-0")) > 6:
-        return -FAR if power[:1] == b"-" else FAR
-    return max(-FAR, min(FAR, int(power)))
+        return -EXPONENT_CLAMP if power[:1] == b"-" else EXPONENT_CLAMP
+    return max(-EXPONENT_CLAMP, min(EXPONENT_CLAMP, int(power)))
 
 
 def _round(mantissa: int, exponent: int, sticky: bool) -> LongDouble:
@@ -202,9 +202,9 @@ def format_long_double(number: LongDouble) -> bytes:
 
 def _print(number: int) -> bytes:
     """Return the decimal digits of an integer that may exceed Python's limit for one conversion."""
-    if number < LONG:
+    if number < SPLIT_THRESHOLD:
         return b"%d" % number
-    high, low = divmod(number, LONG)
+    high, low = divmod(number, SPLIT_THRESHOLD)
     return b"%d%04000d" % (high, low)
 
 

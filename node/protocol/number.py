@@ -15,8 +15,8 @@ MAX_INTEGER: Final = (1 << 63) - 1
 
 
 # The numbers below 1000, without and with leading zeros.
-SHORT: Final = [b"%d" % number for number in range(1000)]
-PADDED: Final = [b"%03d" % number for number in range(1000)]
+DIGITS: Final = [b"%d" % number for number in range(1000)]
+PADDED_DIGITS: Final = [b"%03d" % number for number in range(1000)]
 
 
 def parse_integer(text: bytes) -> int | None:
@@ -66,13 +66,13 @@ def is_integer(text: bytes) -> bool:
 def format_integer(number: i64) -> bytes:
     """Return the text of a 64-bit number, several times as fast as by `%d`."""
     if 0 <= number < 1000:
-        return SHORT[number]
+        return DIGITS[number]
     if 0 <= number < 1_000_000:
-        return SHORT[number // 1000] + PADDED[number % 1000]
+        return DIGITS[number // 1000] + PADDED_DIGITS[number % 1000]
     if 0 <= number < 1_000_000_000:
         thousands: i64 = number // 1000
-        head = SHORT[thousands // 1000] + PADDED[thousands % 1000]
-        return head + PADDED[number % 1000]
+        head = DIGITS[thousands // 1000] + PADDED_DIGITS[thousands % 1000]
+        return head + PADDED_DIGITS[number % 1000]
     return b"%d" % number
 
 
@@ -194,7 +194,7 @@ def parse_bound(text: bytes) -> tuple[float, bool] | None:
     return number, exclusive
 
 
-WHOLE: Final = 4611686018427387904.0
+MAX_PLAIN_INTEGER: Final = 4611686018427387904.0
 """Whole numbers up to 2**62 print all their digits."""
 
 
@@ -206,7 +206,7 @@ def format_double(number: float) -> bytes:
     but 0.000001 and 123456789012345680000. (fpconv's Grisu2 sometimes prints a digit more than
     needed; here the digits are always the fewest.)
     """
-    if -WHOLE <= number <= WHOLE:
+    if -MAX_PLAIN_INTEGER <= number <= MAX_PLAIN_INTEGER:
         whole = int(number)
         if whole == number:
             if whole == 0 and str(number)[0] == "-":

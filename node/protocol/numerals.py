@@ -5,7 +5,7 @@ from __future__ import annotations
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from sentrio.node.protocol.number import PADDED, SHORT
+from sentrio.node.protocol.number import DIGITS, PADDED_DIGITS
 
 
 def write_number(out: BytesWriter, number: i64) -> None:
@@ -14,10 +14,10 @@ def write_number(out: BytesWriter, number: i64) -> None:
         out.write(b"-")
         number = -number
     if number < 1000:
-        out.write(SHORT[number])
+        out.write(DIGITS[number])
     else:
         write_number(out, number // 1000)
-        out.write(PADDED[number % 1000])
+        out.write(PADDED_DIGITS[number % 1000])
 
 
 def human_size(count: int) -> str:

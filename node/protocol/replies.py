@@ -12,10 +12,10 @@ from mypy_extensions import i64
 
 PUSH: Final = 62  # >
 ERROR: Final = 45  # -
-MAX_HEADER: Final = 32  # no line with a length or a count is longer
+MAX_HEADER_BYTES: Final = 32  # no line with a length or a count is longer
 
 
-class NotReplies(ValueError):
+class MalformedReply(ValueError):
     """The data are not RESP."""
 
 
@@ -44,11 +44,11 @@ class ReplySplitter:
         """Keep nothing of the incomplete reply. At its end, :meth:`feed` returns the substitute."""
         self._substitute = substitute
         self._parts = [b""]
-        self._rest = self._rest[:MAX_HEADER]
+        self._rest = self._rest[:MAX_HEADER_BYTES]
         self.size = len(self._rest)
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the replies that ``data`` completes. Raises NotReplies."""
+        """Return the replies that ``data`` completes. Raises MalformedReply."""
         replies: list[bytes] = []
         if self._rest:
             self.size -= len(self._rest)
@@ -114,7 +114,7 @@ class ReplySplitter:
             elif kind == 124:  # |, which precedes the element that it describes
                 missing += 2 * number + 1
             elif kind != 58 and kind != 95 and kind != 35:  # : _ #
-                raise NotReplies(f"a reply cannot begin with {data[start - 1 : start]!r}")
+                raise MalformedReply(f"a reply cannot begin with {data[start - 1 : start]!r}")
         self._missing = missing
         if at > end:
             self._skip = at - end
@@ -122,7 +122,7 @@ class ReplySplitter:
         else:
             self._skip = 0
         if self._substitute:
-            self._rest = data[at : at + MAX_HEADER]
+            self._rest = data[at : at + MAX_HEADER_BYTES]
             self.size = len(self._rest)
             return replies
         if begin < at:

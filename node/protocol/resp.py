@@ -137,7 +137,7 @@ class CachedReply:
         self._source: object = None
         self._replies: dict[int, Encoded] = {}
 
-    def tell(self, source: object, protocol: int) -> Encoded:
+    def get(self, source: object, protocol: int) -> Encoded:
         """Return the reply for ``source``, which must not be None."""
         if source != self._source:
             self._source = source
@@ -298,7 +298,7 @@ def join_request(argv: list[bytes]) -> bytes:
 
 def scan_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]]) -> int:
     """Do the work of `take_requests`, without scanner.c."""
-    largest: i64 = bulk_limit
+    max_size: i64 = bulk_limit
     end: i64 = len(data)
     begin: i64 = 0
     while begin < end:
@@ -336,7 +336,7 @@ def scan_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]]) -> 
                 or at + 1 >= end
                 or data[at] != 13
                 or (data[start] == 48 and at - start > 1)
-                or size > largest
+                or size > max_size
             ):
                 return begin
             start = at + 2
@@ -363,18 +363,18 @@ def scan_placed_requests(
 
 
 class PlainArgument:
-    """A large argument that arrives in pieces, without scanner.c."""
+    """A large argument that arrives in chunks, without scanner.c."""
 
-    __slots__ = ("missing", "_pieces")
+    __slots__ = ("missing", "_chunks")
 
     def __init__(self, size: int, data: bytes, start: int) -> None:
         self.missing = size + len(CRLF)
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
         self.add(data[start:])
 
     def add(self, data: bytes) -> int:
         used = min(len(data), self.missing)
-        self._pieces.append(data[:used])
+        self._chunks.append(data[:used])
         self.missing -= used
         return used
 
@@ -382,7 +382,7 @@ class PlainArgument:
         raise NotImplementedError  # it is no buffer, so `Wire.can_fill` is false
 
     def take(self) -> bytes:
-        return b"".join(self._pieces)[: -len(CRLF)]
+        return b"".join(self._chunks)[: -len(CRLF)]
 
 
 def choose_version(name: str, plain: object) -> Any:
@@ -416,12 +416,12 @@ take_placed_requests: Final[Callable[[bytes, int, list[list[bytes]], list[int], 
 The last argument is the offset of the data."""
 
 
-LARGE_REST: Final = 16 * 1024
-INLINE_LIMIT: Final = 64 * 1024  # PROTO_INLINE_MAX_SIZE
-COUNT_LIMIT: Final = 2**31 - 1
+LARGE_ARGUMENT_BYTES: Final = 16 * 1024
+MAX_INLINE_BYTES: Final = 64 * 1024  # PROTO_INLINE_MAX_SIZE
+MAX_ARGUMENTS: Final = 2**31 - 1
 # Limits for clients that have not authenticated (in Redis since 6.2.6).
-UNAUTHENTICATED_COUNT_LIMIT: Final = 10
-UNAUTHENTICATED_BULK_LIMIT: Final = 16384
+MAX_UNAUTHENTICATED_ARGUMENTS: Final = 10
+MAX_UNAUTHENTICATED_BULK_BYTES: Final = 16384
 
 
 class RequestParser:
@@ -430,7 +430,7 @@ class RequestParser:
     error             the text of a protocol error, without "ERR ", or None. :meth:`feed` still
                       returns the requests before the error, and must not be called again.
     size              about how many bytes are held for an incomplete request
-    argument          an incomplete argument of which at least LARGE_REST bytes were missing, or
+    argument          an incomplete argument that lacked at least LARGE_ARGUMENT_BYTES, or
                       None. Instead of calling :meth:`feed`, more of it can be filled in;
                       then call :meth:`advance`.
     sends_large       The last request had such an argument, so the next one may, too.
@@ -462,7 +462,7 @@ class RequestParser:
         self.sends_large = False
         self.bulk_limit = bulk_limit
         self.unauthenticated = False
-        # The pieces of an incomplete element, their total size, and the size of the whole element
+        # The chunks of an incomplete element, their total size, and the size of the whole element
         # (0 if unknown).
         self._held: list[bytes] = []
         self._held_size = 0
@@ -479,7 +479,7 @@ class RequestParser:
         return rest
 
     @property
-    def lacking(self) -> int:
+    def missing_bytes(self) -> int:
         """The number of bytes that the incomplete element still needs, or 0 if unknown."""
         if self.argument is not None:
             return self.argument.missing
@@ -574,8 +574,8 @@ class RequestParser:
             if after < 0:
                 if self.error is None:
                     self.size = max(self.size, end)
-                    if self._need - (end - at) >= LARGE_REST:
-                        start = _find_return(data, at) + 2
+                    if self._need - (end - at) >= LARGE_ARGUMENT_BYTES:
+                        start = _find_cr(data, at) + 2
                         self.argument = make_argument(self._need - 2 - (start - at), data, start)
                     else:
                         self._held = [data[at:]]
@@ -603,25 +603,25 @@ class RequestParser:
             return self._parse_bulk(data, at)
         if data[at] != 42:  # *
             return self._parse_inline(data, at)
-        line_end = _find_return(data, at)
+        line_end = _find_cr(data, at)
         if line_end < 0 or line_end + 1 >= len(data):
-            if len(data) - at > INLINE_LIMIT:
+            if len(data) - at > MAX_INLINE_BYTES:
                 self.error = b"Protocol error: too big mbulk count string"
             return -1
         count = _parse_length(data, at + 1, line_end)
-        if count is None or count > COUNT_LIMIT:
+        if count is None or count > MAX_ARGUMENTS:
             self.error = b"Protocol error: invalid multibulk length"
             return -1
-        if self.unauthenticated and count > UNAUTHENTICATED_COUNT_LIMIT:
+        if self.unauthenticated and count > MAX_UNAUTHENTICATED_ARGUMENTS:
             self.error = b"Protocol error: unauthenticated multibulk length"
             return -1
         self._missing = max(count, 0)
         return line_end + 2
 
     def _parse_bulk(self, data: bytes, at: int) -> int:
-        line_end = _find_return(data, at)
+        line_end = _find_cr(data, at)
         if line_end < 0 or line_end + 1 >= len(data):
-            if len(data) - at > INLINE_LIMIT:
+            if len(data) - at > MAX_INLINE_BYTES:
                 self.error = b"Protocol error: too big bulk count string"
             return -1
         if data[at] != 36:  # $
@@ -631,7 +631,7 @@ class RequestParser:
         if size is None or size < 0 or size > self.bulk_limit:
             self.error = b"Protocol error: invalid bulk length"
             return -1
-        if self.unauthenticated and size > UNAUTHENTICATED_BULK_LIMIT:
+        if self.unauthenticated and size > MAX_UNAUTHENTICATED_BULK_BYTES:
             self.error = b"Protocol error: unauthenticated bulk length"
             return -1
         start = line_end + 2
@@ -646,7 +646,7 @@ class RequestParser:
     def _parse_inline(self, data: bytes, at: int) -> int:
         line_end = data.find(b"\n", at)
         if line_end < 0:
-            if len(data) - at > INLINE_LIMIT:
+            if len(data) - at > MAX_INLINE_BYTES:
                 self.error = b"Protocol error: too big inline request"
             return -1
         line = data[at:line_end]
@@ -660,7 +660,7 @@ class RequestParser:
         return line_end + 1
 
 
-SHORT_NUMBER: Final = 10  # digits
+MAX_FAST_DIGITS: Final = 10  # digits
 _BULK_SIZES: Final = [n + len(b"%d" % n) + 5 for n in range(CACHED_LENGTHS)]
 
 
@@ -676,10 +676,10 @@ def wire_size(requests: list[list[bytes]]) -> int:
         return size + sum(len(b"%d" % n) + 3 for n in counts)
 
 
-def _find_return(data: bytes, start: i64) -> int:
+def _find_cr(data: bytes, start: i64) -> int:
     """Return the position of the next CR, or -1. A loop is faster than a call if it is near."""
     at = start
-    while at < len(data) and at <= start + SHORT_NUMBER:
+    while at < len(data) and at <= start + MAX_FAST_DIGITS:
         if data[at] == 13:
             return at
         at += 1
@@ -688,7 +688,7 @@ def _find_return(data: bytes, start: i64) -> int:
 
 def _parse_length(data: bytes, start: i64, end: i64) -> int | None:
     """Parse a count or length as Redis's ``string2ll`` does. Return None if it is invalid."""
-    if start < end <= start + SHORT_NUMBER and data[start] != 48:
+    if start < end <= start + MAX_FAST_DIGITS and data[start] != 48:
         number: i64 = 0
         at = start
         while at < end and 48 <= data[at] <= 57:

@@ -428,7 +428,7 @@ class Hub:
         elif parser.argument is not None or parser.size >= READ_SIZE:
             # Do not read beyond the large argument, or the requests after it would be parsed in one
             # piece with it.
-            size = max(READ_SIZE, min(parser.lacking, LARGE_READ_SIZE))
+            size = max(READ_SIZE, min(parser.missing_bytes, LARGE_READ_SIZE))
             if parser.size + size > self.engine.meter.large_request:
                 session.set_gate(GATE_LARGE, True)
         elif parser.sends_large:

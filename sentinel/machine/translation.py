@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from sentrio.node.protocol.client_addresses import (
     SAME,
-    Network,
+    Subnet,
     parse_host,
     parse_network,
     parse_port,
@@ -27,7 +27,7 @@ class Translation:
     __slots__ = ("network", "server", "server_port", "host", "port")
 
     def __init__(
-        self, network: Network, server: str, server_port: int, host: str, port: int
+        self, network: Subnet, server: str, server_port: int, host: str, port: int
     ) -> None:
         self.network = network
         self.server = server  # the IP or host name that the sentinel knows
@@ -46,7 +46,7 @@ class Translation:
         """The order in which translations are tried: the most specific first."""
         return (-self.network.length, not self.server, not self.server_port)
 
-    def applies(self, client: Network, hosts: Sequence[str], port: int) -> bool:
+    def applies(self, client: Subnet, hosts: Sequence[str], port: int) -> bool:
         """Return whether it is for this client and a server with these names and this port."""
         return (
             self.network.contains(client)

@@ -26,7 +26,14 @@ from sentrio.cluster.operator.chaos.disk import NotPossible
 from sentrio.node.system.clock import SHIFT_READ_INTERVAL_NS, SHIFT_VARIABLE
 from sentrio.node.system.files import FULL_VARIABLE
 
-__all__ = ["NotPossible", "fill_disk", "free_disk", "is_prepared", "prepare_clock", "shift_clock"]
+__all__ = [
+    "NotPossible",
+    "fill_disk",
+    "free_disk",
+    "is_prepared",
+    "prepare_clock",
+    "shift_clock",
+]
 
 CLOCK_NAME: Final = "clock"
 """A file in the server's folder that holds the seconds by which its clock is shifted."""

@@ -8,7 +8,7 @@ from collections.abc import Collection
 import trio
 
 from sentrio.cluster.operator.deployment.encryption import open_network
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import execute_moves
 from sentrio.cluster.operator.tool.planning import Move
@@ -44,13 +44,13 @@ async def _move_slots(
 ) -> None:
     authority = access.authority
     network = SystemNetwork() if authority is None else open_network(cacert=str(authority))
-    fleet = Fleet(network, Address(*entry), Credentials("", access.password), TIMEOUT)
+    pool = NodePool(network, Address(*entry), Credentials("", access.password), TIMEOUT)
     try:
-        topology = await fleet.survey()
-        owners = topology.last_word()
+        topology = await pool.survey()
+        owners = topology.effective_owners()
         moves = [
             Move(slot, owners[slot], target) for slot in sorted(slots) if owners[slot] != target
         ]
-        await execute_moves(fleet, topology, moves, MoveOptions(), EventDisplay(lambda _: None))
+        await execute_moves(pool, topology, moves, MoveOptions(), EventDisplay(lambda _: None))
     finally:
-        fleet.close()
+        pool.close()

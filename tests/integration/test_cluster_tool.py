@@ -407,7 +407,7 @@ def test_stopped_after_any_request(
             outcome = run_tool(*again, state=tmp_path)
             assert outcome.code == 0, (number, outcome)
         assert contents(masters) == keys
-        assert check(shared[0], "--no-strays").code == 0
+        assert check(shared[0], "--no-stray-keys").code == 0
         if then == "again":
             assert set(slots) <= target.view().own.slot_set, number
         if done:
@@ -536,7 +536,7 @@ def test_fix_collects_stray_keys(shared: list[ClusterNode], masters: list[Cluste
     strays = {b"{%s}stray%d" % (tag, n): b"stray" for n in range(30)}
     plant(b, a, slot, {**strays, **dict(list(keys.items())[:2])})  # two are equal on both
     assert list_errors(check(shared[0], "--json")) == ["strays"]
-    assert check(shared[0], "--no-strays").code == 0
+    assert check(shared[0], "--no-stray-keys").code == 0
     outcome = run_tool("fix", shared[0].endpoint, "--yes")
     assert outcome.code == 0, outcome
     assert contents(masters) == {**keys, **strays}
@@ -613,7 +613,7 @@ def test_members_come_and_go(
     assert refused.code == 4
     assert "7 slots" in refused.stdout
     keys = fill(new, sorted(new.view().own.slot_set), 3)
-    gone = run_tool("del-node", entry, new.id[:12], "--empty", "--yes")
+    gone = run_tool("del-node", entry, new.id[:12], "--drain", "--yes")
     assert gone.code == 0, gone
     assert replica.view().own.master in {node.id for node in masters}
     assert contents(masters) == keys

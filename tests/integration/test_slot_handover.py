@@ -84,7 +84,7 @@ def test_source_hears_the_claim_before_the_tool(
 ) -> None:
     """Otherwise Redis 7.0.15 may delete the slot's keys when they come back."""
     source, target, _ = cluster.nodes
-    monkeypatch.setattr(handover, "GOSSIP_LIMIT", scale_timeout(30))
+    monkeypatch.setattr(handover, "GOSSIP_TIMEOUT_SECONDS", scale_timeout(30))
     seen: list[int] = []
 
     def miss_broadcast() -> None:

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 import trio
 
-from sentrio.cluster.operator.top.observer import Observer
-from sentrio.cluster.operator.top.survey import Event, Failover, Survey
+from sentrio.cluster.operator.top.observer import DeploymentObserver
+from sentrio.cluster.operator.top.survey import FailoverEvent, LogEvent, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
@@ -83,17 +83,17 @@ def test_json(cluster: Sequence[ClusterNode]) -> None:
     assert document["nodes"][1]["master"] == document["nodes"][0]["address"]
 
 
-def observe(entry: ServerProcess, act: Any, is_done: Any) -> tuple[Survey, list[Event]]:
+def observe(entry: ServerProcess, act: Any, is_done: Any) -> tuple[Survey, list[LogEvent]]:
     """Observe servers until a condition holds for the survey.
 
     Call ``act`` with the first survey that has all servers.
     """
-    events: list[Event] = []
+    events: list[LogEvent] = []
     pending = [act]
 
     async def run() -> Survey:
         network = SystemNetwork()
-        observer = Observer(network, [Address(*entry.address)], Credentials(), 5.0)
+        observer = DeploymentObserver(network, [Address(*entry.address)], Credentials(), 5.0)
         with trio.fail_after(scale_timeout(LIMIT)), trio.CancelScope() as scope:
 
             def examine(survey: Survey) -> None:
@@ -164,7 +164,7 @@ def test_failover_by_sentinels_is_measured(guarded: Sentinels) -> None:
         return bool(survey.failovers)
 
     survey, _ = observe(guarded.nodes[1], lambda _: master.kill(), is_done)
-    failover: Failover = survey.failovers[0]
+    failover: FailoverEvent = survey.failovers[0]
     assert failover.old == f"127.0.0.1:{master.port}"
     assert failover.seconds is not None
     assert failover.seconds >= 1.0

@@ -346,7 +346,7 @@ def test_a_removed_master_hands_its_slots_over_whole() -> None:
         leaving, *heirs = nodes
         slots = leaving.view().own.slot_set
         data = fill("ours", leaving, [min(slots), max(slots)])
-        outcome = run_tool("del-node", heirs[0].endpoint, leaving.id, "--empty", "--yes")
+        outcome = run_tool("del-node", heirs[0].endpoint, leaving.id, "--drain", "--yes")
         assert outcome.code == 0, outcome
         assert contents("ours", heirs) == data
         jobs = [job for heir in heirs for job in VALKEY.parse(call(heir, *VALKEY.listing))]

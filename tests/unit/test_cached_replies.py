@@ -43,10 +43,10 @@ def test_source_that_changes_and_comes_back() -> None:
 
     kept = CachedReply(make)
     for _ in range(3):
-        assert kept.tell((1,), 2).wire == b"(1,) in RESP2"
-        assert kept.tell((1,), 3).wire == b"(1,) in RESP3"
-    assert kept.tell((2,), 3).wire == b"(2,) in RESP3"
-    assert kept.tell((1,), 3).wire == b"(1,) in RESP3"
+        assert kept.get((1,), 2).wire == b"(1,) in RESP2"
+        assert kept.get((1,), 3).wire == b"(1,) in RESP3"
+    assert kept.get((2,), 3).wire == b"(2,) in RESP3"
+    assert kept.get((1,), 3).wire == b"(1,) in RESP3"
     assert made == [((1,), 2), ((1,), 3), ((2,), 3), ((1,), 3)]
 
 

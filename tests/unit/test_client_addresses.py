@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.protocol.client_addresses import (
-    MOST_NETWORKS,
+    MAX_NETWORKS,
     UNIFORM,
     Audiences,
     ClientAddresses,
@@ -71,7 +71,7 @@ def test_networks_and_ports_are_normalized() -> None:
         ("10.0.0.0/8 host 0", "'0' is not a port"),
         ("10.0.0.0/8 host x", "'x' is not a port: a number from 1 to 65535, or "),
         ("10.0.0.0/8 host 1 65536", "'65536' is not a port"),
-        (" ".join(f"10.0.0.{n} host 1" for n in range(MOST_NETWORKS + 1)), "at most 32 networks"),
+        (" ".join(f"10.0.0.{n} host 1" for n in range(MAX_NETWORKS + 1)), "at most 32 networks"),
     ],
 )
 def test_invalid_routes(words: str, why: str) -> None:

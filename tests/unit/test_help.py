@@ -12,14 +12,14 @@ import pytest
 from click.testing import CliRunner
 
 from sentrio import command_line
-from sentrio.help import Command
+from sentrio.help import CliCommand
 from tests.pages import list_commands
 
 COMMANDS = list_commands()
 every_command = pytest.mark.parametrize("name", COMMANDS)
 
 
-def list_sentences(command: Command) -> list[str]:
+def list_sentences(command: CliCommand) -> list[str]:
     """Return all texts of a help page."""
     return [
         *(command.help or "").split("\n\n"),
@@ -32,7 +32,7 @@ def list_sentences(command: Command) -> list[str]:
 @every_command
 def test_examples(name: str) -> None:
     command = COMMANDS[name]
-    assert isinstance(command, Command), "declare it with cls=sentrio.help.Command"
+    assert isinstance(command, CliCommand), "declare it with cls=sentrio.help.CliCommand"
     assert command.examples, f"{name} has no examples"
     if name != "sentrio":
         assert all(name in line for line in command.examples)
@@ -41,7 +41,7 @@ def test_examples(name: str) -> None:
 @every_command
 def test_whole_sentences(name: str) -> None:
     command = COMMANDS[name]
-    assert isinstance(command, Command)
+    assert isinstance(command, CliCommand)
     for text in list_sentences(command):
         assert re.fullmatch(r"[A-Z`].*[.]", text.strip(), re.DOTALL), f"{name}: {text!r}"
 

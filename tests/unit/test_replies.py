@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from sentrio.node.protocol.replies import MAX_HEADER, NotReplies, ReplySplitter
+from sentrio.node.protocol.replies import MAX_HEADER_BYTES, MalformedReply, ReplySplitter
 
 REPLIES = [
     b"+OK\r\n",
@@ -68,11 +68,11 @@ def test_a_reply_can_be_discarded_at_any_point(reply: bytes) -> None:
         splitter.discard(b"-gone\r\n")
         for at in range(cut, len(reply) - 1):
             assert splitter.feed(reply[at : at + 1]) == []
-            assert splitter.size <= MAX_HEADER
+            assert splitter.size <= MAX_HEADER_BYTES
         assert splitter.feed(b"\n_\r\n$1\r\n") == [b"-gone\r\n", b"_\r\n"]
         assert splitter.feed(b"a\r\n") == [b"$1\r\na\r\n"]
 
 
 def test_other_data_are_refused() -> None:
-    with pytest.raises(NotReplies):
+    with pytest.raises(MalformedReply):
         ReplySplitter().feed(b"HTTP/1.1 400 Bad Request\r\n")

@@ -43,11 +43,11 @@ async def test_a_settled_server_is_not_stopped(
     """A small one serves clients during the search for code, and a large one does not search."""
     turns = 0
     released: list[int] = []
-    monkeypatch.setattr(programs, "SETTLING", 0)
+    monkeypatch.setattr(programs, "STARTUP_PHASE_SECONDS", 0)
     monkeypatch.setattr(programs, "resident_memory", lambda: 30 << (20 if is_small else 30))
     monkeypatch.setattr(programs, "release_memory", lambda: released.append(turns))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(programs.release_settled)
+        nursery.start_soon(programs.release_startup_memory)
         while nursery.child_tasks:
             turns += 1
             await trio.lowlevel.checkpoint()

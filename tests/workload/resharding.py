@@ -10,7 +10,7 @@ from rich.console import Console
 
 from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
 from sentrio.cluster.operator.deployment.errors import ToolError, find_failure
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.fixing import fix
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.reshaping import ReshardRequest, reshard
@@ -52,17 +52,17 @@ async def move_slot(cluster: Cluster, slot: int, target: Shard, *, key_by_key: b
     display = Display(yes=True)
     display.terminal = False
     display.console = Console(file=_Lines(platform.note), width=PLAIN_WIDTH, color_system=None)
-    options = MoveOptions(most_keys=4, patience=5 * platform.timeout, key_by_key=key_by_key)
+    options = MoveOptions(max_keys=4, stall_timeout=5 * platform.timeout, key_by_key=key_by_key)
     timeout = 2 * platform.timeout
 
     async def attempt() -> None:
         entry = Address(cluster.voter.host, platform.port)
         master = await cluster.identify(await cluster.find_master(target))
         request = ReshardRequest(sources="all", target=master, slots=(slot,))
-        with closing(Fleet(platform.connector, entry, Credentials(), timeout)) as fleet:
-            problem = await _try(reshard(fleet, request, options, display), display)
+        with closing(NodePool(platform.connector, entry, Credentials(), timeout)) as pool:
+            problem = await _try(reshard(pool, request, options, display), display)
             if "cluster fix" in problem:
-                await _try(fix(fleet, options, False, display), display)
+                await _try(fix(pool, options, False, display), display)
         if problem:
             raise NotYet(f"reshard: {problem}")
 

@@ -216,7 +216,7 @@ class ClusterInquiries(ClusterFamily):
         epochs = state.current_epoch, (state.myself.master or state.myself).config_epoch
         slots = state.up, state.assigned, state.size
         source = engine.ended_ns // INFO_CACHE_NS, len(state.nodes), epochs, slots
-        return self._info.tell(source, ctx.protocol)
+        return self._info.get(source, ctx.protocol)
 
     def _encode_info(self, source: object, protocol: int) -> bytes:
         text = "".join(f"{name}:{value}\r\n" for name, value in self.collect_info())

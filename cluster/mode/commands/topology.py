@@ -21,7 +21,7 @@ from sentrio.cluster.mode.contacts import (
     choose_endpoint,
     find_contact,
 )
-from sentrio.node.protocol.client_addresses import Network
+from sentrio.node.protocol.client_addresses import Subnet
 from sentrio.node.protocol.resp import CachedReply, Encoded, Map, Reply, encode
 
 Place: TypeAlias = tuple[str, int, str, str, int]
@@ -64,7 +64,7 @@ class TopologyEncoder:
         self._uniform = _Replies()  # for all clients, if all get the same
         self._by_audience: dict[str, _Replies] = {}  # the one that was made last comes last
 
-    def _replies_for(self, audience: Network | None) -> _Replies:
+    def _replies_for(self, audience: Subnet | None) -> _Replies:
         if audience is None:
             return self._uniform
         kept = self._by_audience
@@ -76,7 +76,7 @@ class TopologyEncoder:
         return replies
 
     def tell_slots(
-        self, endpoint: int, protocol: int, tls: bool = False, audience: Network | None = None
+        self, endpoint: int, protocol: int, tls: bool = False, audience: Subnet | None = None
     ) -> Encoded:
         """Return for each range, in order: first slot, last slot, master, replicas.
 
@@ -93,9 +93,9 @@ class TopologyEncoder:
                         if self._serves(other)
                     ]
                 holders.append((node.slot_ranges, places))
-        return self._replies_for(audience).slots[tls].tell(holders, protocol)
+        return self._replies_for(audience).slots[tls].get(holders, protocol)
 
-    def tell_shards(self, endpoint: int, protocol: int, audience: Network | None = None) -> Encoded:
+    def tell_shards(self, endpoint: int, protocol: int, audience: Subnet | None = None) -> Encoded:
         """Return the slots and nodes of each shard."""
         replies = self._replies_for(audience)
         # Offsets change with every write, so each shard's part is kept separately.
@@ -111,8 +111,8 @@ class TopologyEncoder:
                 members = [
                     self._describe(member, endpoint, audience) for member in state.shard_of(node)
                 ]
-                shards.append(kept.tell((node.slot_ranges, members), protocol).wire)
-        return replies.shards.tell(shards, protocol)
+                shards.append(kept.get((node.slot_ranges, members), protocol).wire)
+        return replies.shards.get(shards, protocol)
 
     def _offset_of(self, node: ClusterNode) -> int:
         return self._own_offset() if node is self._state.myself else node.offset
@@ -121,7 +121,7 @@ class TopologyEncoder:
         """Return whether a replica is reachable and has loaded its data."""
         return not replica.flags & FAIL and self._offset_of(replica) != 0
 
-    def _describe(self, node: ClusterNode, endpoint: int, audience: Network | None) -> Member:
+    def _describe(self, node: ClusterNode, endpoint: int, audience: Subnet | None) -> Member:
         offset = self._offset_of(node)
         health = b"online"
         if node.flags & FAIL:
@@ -136,7 +136,7 @@ class TopologyEncoder:
         return (place, tls_port, node.flags & MASTER != 0, offset, health)
 
 
-def _locate(node: ClusterNode, endpoint: int, tls: bool, audience: Network | None) -> Place:
+def _locate(node: ClusterNode, endpoint: int, tls: bool, audience: Subnet | None) -> Place:
     if audience is None:
         return (node.name, endpoint, node.ip, node.hostname, node.client_port(tls))
     contact = find_contact(node, endpoint, audience)

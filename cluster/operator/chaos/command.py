@@ -13,20 +13,31 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from sentrio.cluster.operator.chaos.history import ROLES
-from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, draw_schedule
-from sentrio.cluster.operator.cli.options import authenticated, encrypted, take_network
-from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, Refused, run_to_end
-from sentrio.help import Command
+from sentrio.cluster.operator.chaos.history import CLIENT_ROLES
+from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, generate_schedule
+from sentrio.cluster.operator.cli.options import (
+    auth_options,
+    make_context_settings,
+    take_network,
+    tls_options,
+)
+from sentrio.cluster.operator.deployment.errors import (
+    EXIT_DONE,
+    EXIT_PROBLEMS,
+    Refused,
+    run_reporting_errors,
+)
+from sentrio.help import CliCommand
 
 if TYPE_CHECKING:
-    from sentrio.cluster.operator.chaos.report import Report
-    from sentrio.cluster.operator.chaos.target import Target
+    from sentrio.cluster.operator.chaos.report import ChaosReport
+    from sentrio.cluster.operator.chaos.target import FaultTarget
 
-MOST_SEED = 2**31 - 1
+MAX_SEED = 2**31 - 1
+OPTION_ALIASES = {"patience": "recovery-timeout"}  # retired: ok
 
 
-def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> list[str]:
+def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) -> list[str]:
     """Parse a list of kinds such as `kill,stop`."""
     kinds = [word.strip() for word in text.split(",")]
     for kind in kinds:
@@ -36,7 +47,7 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
 
 
 @click.command(
-    cls=Command,
+    cls=CliCommand,
     examples={
         "sentrio chaos --dry-run": "Show which faults a run would inject.",
         "sentrio chaos --seed 7 --kinds kill,stop --seconds 300": (
@@ -51,7 +62,7 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
         3: "No node can be reached.",
         4: "There is no cluster, or it was not healthy before the first fault.",
     },
-    context_settings={"help_option_names": ["-h", "--help"]},
+    context_settings=make_context_settings(OPTION_ALIASES),
 )
 @click.option(
     "--dir",
@@ -71,7 +82,7 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
 )
 @click.option(
     "--seed",
-    type=click.IntRange(0, MOST_SEED),
+    type=click.IntRange(0, MAX_SEED),
     default=1,
     show_default=True,
     help="The seed of the schedule. The same seed gives the same schedule.",
@@ -85,7 +96,7 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
 )
 @click.option(
     "--faults",
-    "most",
+    "count",
     type=click.IntRange(min=1),
     default=None,
     help="Run until this many faults are done, instead of a fixed time.",
@@ -103,12 +114,12 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
     type=(click.FloatRange(min=0), click.FloatRange(min=0)),
     default=(2.0, 8.0),
     show_default=True,
-    metavar="LEAST MOST",
+    metavar="MIN MAX",
     help="The shortest and the longest duration of a fault, in seconds.",
 )
 @click.option(
     "--kinds",
-    callback=read_kinds,
+    callback=parse_kinds,
     default=",".join(KINDS),
     show_default=True,
     help="The kinds of faults.",
@@ -123,8 +134,8 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
 )
 @click.option(
     "--clients",
-    type=click.IntRange(min=ROLES),
-    default=2 * ROLES,
+    type=click.IntRange(min=CLIENT_ROLES),
+    default=2 * CLIENT_ROLES,
     show_default=True,
     help="The number of clients that write and read.",
 )
@@ -153,7 +164,7 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
     help="The number of reads that may be stale.",
 )
 @click.option(
-    "--patience",
+    "--recovery-timeout",
     type=click.FloatRange(min=1),
     default=60.0,
     show_default=True,
@@ -161,7 +172,7 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
     help="How long the cluster may take to recover, before each fault and at the end.",
 )
 @click.option("--keep", is_flag=True, help="Do not delete the test's keys (chaos:...).")
-@authenticated
+@auth_options
 @click.option("--json", "is_json", is_flag=True, help="Print one JSON document to standard output.")
 @click.option(
     "--svg",
@@ -170,7 +181,7 @@ def read_kinds(_context: click.Context, _option: click.Parameter, text: str) -> 
     metavar="FILE",
     help="Draw a timeline of the run to this file.",
 )
-@encrypted
+@tls_options
 @click.pass_context
 def chaos(
     context: click.Context,
@@ -180,7 +191,7 @@ def chaos(
     project: str,
     seed: int,
     seconds: float,
-    most: int | None,
+    count: int | None,
     pause: float,
     length: tuple[float, float],
     kinds: list[str],
@@ -190,7 +201,7 @@ def chaos(
     wait_replicas: int,
     allow_lost: int,
     allow_stale: int,
-    patience: float,
+    recovery_timeout: float,
     keep: bool,
     user: str,
     password: str,
@@ -209,47 +220,47 @@ def chaos(
     from sentrio.node.client.login import Credentials
 
     if length[0] > length[1]:
-        raise click.UsageError("--length: LEAST must not be greater than MOST.")
-    settings = run.Settings(
+        raise click.UsageError("--length: MIN must not be greater than MAX.")
+    settings = run.ChaosSettings(
         seed=seed,
         seconds=seconds,
-        limited=most is None,
+        is_time_limited=count is None,
         rate=rate,
         clients=clients,
         wait_replicas=wait_replicas,
-        patience=patience,
-        allowance=report.Allowance(allow_lost, allow_stale),
+        recovery_timeout=recovery_timeout,
+        tolerance=report.Tolerance(allow_lost, allow_stale),
         keep=keep,
     )
 
     given = take_network(dict(encryption))
 
-    def tell(text: str) -> None:
+    def log(text: str) -> None:
         click.echo(text, err=is_json)
 
     async def work() -> int:
-        target: Target
+        target: FaultTarget
         if compose:
-            target = found = containers.Containers(project)
+            target = found = containers.ComposeTarget(project)
             await found.find()
         else:
-            target = processes.Processes(folder)
-        reasons = await target.find_impossible(kinds)
-        impossible: dict[str, str] = {kind: reasons[kind] for kind in KINDS if kind in reasons}
-        faults = draw_schedule(
+            target = processes.LocalTarget(folder)
+        reasons = await target.find_unsupported(kinds)
+        unsupported: dict[str, str] = {kind: reasons[kind] for kind in KINDS if kind in reasons}
+        faults = generate_schedule(
             seed,
             target.size,
-            [kind for kind in kinds if kind not in impossible],
+            [kind for kind in kinds if kind not in unsupported],
             seconds=seconds,
-            most=most or 0,
+            count=count or 0,
             pause=pause,
             length=length,
         )
-        for line in run.announce(faults, impossible):
-            tell(line)
+        for line in run.format_plan(faults, unsupported):
+            log(line)
         if dry_run:
             if is_json:
-                click.echo(json.dumps(describe_plan(seed, target, impossible, faults)))
+                click.echo(json.dumps(describe_plan(seed, target, unsupported, faults)))
             return EXIT_DONE
         if not faults:
             raise Refused(
@@ -259,26 +270,28 @@ def chaos(
         credentials = Credentials(user, password)
         network = given
         if not compose and not encryption["tls"] and (await control.ask(folder, "options"))["tls"]:
-            network = certificates.open_folder(folder, True)
-        chaos = run.Chaos(target, settings, faults, impossible, network, credentials, tell)
+            network = certificates.open_local_network(folder, True)
+        chaos = run.Chaos(target, settings, faults, unsupported, network, credentials, log)
         return show(await chaos.run(), is_json, svg)
 
-    context.exit(run_to_end(lambda: trio.run(work), lambda text: click.echo(text, err=True)))
+    context.exit(
+        run_reporting_errors(lambda: trio.run(work), lambda text: click.echo(text, err=True))
+    )
 
 
 def describe_plan(
-    seed: int, target: Target, impossible: dict[str, str], faults: list[Fault]
+    seed: int, target: FaultTarget, unsupported: dict[str, str], faults: list[Fault]
 ) -> dict[str, object]:
     """Return the schedule for `--json`."""
     return {
         "seed": seed,
         "topology": asdict(target.size),
-        "impossible": impossible,
+        "impossible": unsupported,
         "faults": [fault.as_json() for fault in faults],
     }
 
 
-def show(result: Report, is_json: bool, svg: Path | None) -> int:
+def show(result: ChaosReport, is_json: bool, svg: Path | None) -> int:
     """Print the report, draw the timeline if wanted, and return the exit code."""
     from sentrio.cluster.operator.chaos import report, timeline
     from sentrio.node.system.replacement import replace_file
@@ -288,5 +301,5 @@ def show(result: Report, is_json: bool, svg: Path | None) -> int:
     if is_json:
         click.echo(json.dumps(report.as_json(result)))
     else:
-        click.echo("\n".join(["", *report.write_text(result)]))
+        click.echo("\n".join(["", *report.format_report(result)]))
     return EXIT_PROBLEMS if result.problems() else EXIT_DONE

@@ -8,14 +8,19 @@ from dataclasses import dataclass
 from typing import Final
 
 from sentrio.cluster.operator.chaos import schedule
-from sentrio.cluster.operator.chaos.processes import DELAY, FILL_NAME, JUMP, SMALL_DISK
+from sentrio.cluster.operator.chaos.processes import (
+    CLOCK_JUMP_SECONDS,
+    DELAY,
+    FILL_NAME,
+    MAX_FILLED_DISK_BYTES,
+)
 from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, PARTITION, SLOW, ClusterSize
 from sentrio.cluster.operator.chaos.target import run
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 
-FORMAT: Final = '{{.Label "com.docker.compose.service"}}\t{{.Names}}\t{{.Ports}}\t{{.Networks}}'
+PS_FORMAT: Final = '{{.Label "com.docker.compose.service"}}\t{{.Names}}\t{{.Ports}}\t{{.Networks}}'
 _PUBLISHED: Final = re.compile(r":(\d+)->(\d+)/tcp")
 
 
@@ -34,10 +39,10 @@ class Container:
         return self.service.startswith("sentinel")
 
 
-def list_words(project: str) -> list[str]:
+def list_command(project: str) -> list[str]:
     """Return the command that lists the containers of a project, or of all if it is empty."""
     label = f"com.docker.compose.project{f'={project}' if project else ''}"
-    return ["docker", "ps", "--no-trunc", "--filter", f"label={label}", "--format", FORMAT]
+    return ["docker", "ps", "--no-trunc", "--filter", f"label={label}", "--format", PS_FORMAT]
 
 
 def parse_containers(text: str) -> list[Container]:
@@ -56,7 +61,7 @@ def parse_containers(text: str) -> list[Container]:
     return sorted(found, key=lambda container: container.port)
 
 
-def begin_words(kind: str, container: Container) -> list[list[str]]:
+def begin_commands(kind: str, container: Container) -> list[list[str]]:
     """Return the commands that begin a fault. Raises Failed if the kind is not possible."""
     name = container.name
     match kind:
@@ -72,12 +77,12 @@ def begin_words(kind: str, container: Container) -> list[list[str]]:
             script = f"dd if=/dev/zero of=/data/{FILL_NAME} bs=1M; true"
             return [["docker", "exec", name, "sh", "-c", script]]
         case schedule.CLOCK:
-            script = f'echo {JUMP} > "${SHIFT_VARIABLE}"'
+            script = f'echo {CLOCK_JUMP_SECONDS} > "${SHIFT_VARIABLE}"'
             return [["docker", "exec", name, "sh", "-c", script]]
     raise Failed(f"the fault {kind} is not possible here")
 
 
-def end_words(kind: str, container: Container) -> list[list[str]]:
+def end_commands(kind: str, container: Container) -> list[list[str]]:
     """Return the commands that end a fault."""
     name = container.name
     match kind:
@@ -110,13 +115,13 @@ def parse_disk(text: str) -> int:
     return int(words[1]) * 1024
 
 
-def measure(containers: Sequence[Container]) -> ClusterSize:
+def count_topology(containers: Sequence[Container]) -> ClusterSize:
     """Return the cluster's size. In the compose files, each master has one replica."""
     sentinels = sum(container.is_sentinel for container in containers)
     return ClusterSize((len(containers) - sentinels) // 2, 1, sentinels)
 
 
-class Containers:
+class ComposeTarget:
     """The cluster of a compose project. Call :meth:`find` first."""
 
     def __init__(self, project: str) -> None:
@@ -128,7 +133,7 @@ class Containers:
 
     async def find(self) -> None:
         """Find the project's containers. Raises Failed, Refused."""
-        found = parse_containers(await run(list_words(self._project)))
+        found = parse_containers(await run(list_command(self._project)))
         nodes = [container for container in found if not container.is_sentinel]
         if not nodes:
             raise Refused(
@@ -140,9 +145,9 @@ class Containers:
         self._containers = {container.port: container for container in found}
         self.entries = [Address(LOOPBACK, container.port) for container in nodes]
         self.sentinels = [Address(LOOPBACK, c.port) for c in found if c.is_sentinel]
-        self.size = measure(found)
+        self.size = count_topology(found)
 
-    async def find_impossible(self, kinds: Sequence[str]) -> dict[str, str]:
+    async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
         found = {}
         nodes = [c for c in self._containers.values() if not c.is_sentinel]
         if CLOCK in kinds:
@@ -164,17 +169,17 @@ class Containers:
         if FULL in kinds:
             for container in nodes:
                 words = ["docker", "exec", container.name, "df", "-kP", "/data"]
-                if parse_disk(await run(words)) > SMALL_DISK:
+                if parse_disk(await run(words)) > MAX_FILLED_DISK_BYTES:
                     found[FULL] = f"the volume /data of {container.name} is larger than 1 GiB"
                     break
         return found
 
     async def begin(self, kind: str, port: int) -> None:
-        for words in begin_words(kind, self._find(port)):
+        for words in begin_commands(kind, self._find(port)):
             await run(words)
 
     async def end(self, kind: str, port: int) -> None:
-        for words in end_words(kind, self._find(port)):
+        for words in end_commands(kind, self._find(port)):
             await run(words)
 
     async def close(self) -> None:

@@ -25,35 +25,35 @@ def fill_disk(pid: int) -> None:
     """Let all writes to files fail, in this process and its children. Raises NotPossible."""
     if sys.platform != "linux":
         raise NotPossible("A full disk needs Linux: other systems limit no running process.")
-    if not _survives(pid):
+    if not _handles_sigxfsz(pid):
         raise NotPossible(
             f"Process {pid} would be killed by its first write, since it does not ignore SIGXFSZ. "
             "Start it with the signal ignored (in Python, with subprocess's restore_signals=False)."
         )
-    _limit(pid, full=True)
+    _set_file_size_limit(pid, full=True)
 
 
 def free_disk(pid: int) -> None:
     """Let the process and its children write again. The process may have ended."""
     if pid:  # 0 would be this process
-        _limit(pid, full=False)
+        _set_file_size_limit(pid, full=False)
 
 
-def _survives(pid: int) -> bool:
+def _handles_sigxfsz(pid: int) -> bool:
     """Return whether the process ignores or handles the signal of a write beyond the limit."""
     text = (PROC / str(pid) / "status").read_text()
     masks = [int(line.split()[1], 16) for line in text.splitlines() if line[:4] in ("SigI", "SigC")]
     return any(mask >> signal.SIGXFSZ - 1 & 1 for mask in masks)
 
 
-def _limit(pid: int, *, full: bool) -> None:
+def _set_file_size_limit(pid: int, *, full: bool) -> None:
     if sys.platform == "linux":
         with suppress(ProcessLookupError):
-            _, most = resource.prlimit(pid, resource.RLIMIT_FSIZE)
-            resource.prlimit(pid, resource.RLIMIT_FSIZE, (0 if full else most, most))
+            _, hard_limit = resource.prlimit(pid, resource.RLIMIT_FSIZE)
+            resource.prlimit(pid, resource.RLIMIT_FSIZE, (0 if full else hard_limit, hard_limit))
             # A child may be writing a snapshot.
             for child in _list_children(pid):
-                _limit(child, full=full)
+                _set_file_size_limit(child, full=full)
 
 
 def _list_children(pid: int) -> Iterator[int]:

@@ -17,9 +17,9 @@ ACKNOWLEDGED: Final = "acknowledged"
 REFUSED: Final = "refused"
 UNKNOWN: Final = "unknown"
 
-ROLES: Final = 6
+CLIENT_ROLES: Final = 6
 """The number of roles that clients have: add, increment, push, write, read and pop."""
-OBSERVED_LATE: Final = 3.0
+MAX_DETECTION_DELAY_SECONDS: Final = 3.0
 """The most seconds by which a failover is observed later than clients notice it."""
 
 
@@ -45,14 +45,14 @@ class CounterRecord:
 class QueueRecord:
     """A list to which each ID is pushed once, and from which IDs are popped.
 
-    IDs are ``doubtful`` if they were popped, but too few replicas confirmed it; they may be popped
-    again.
+    IDs are ``unconfirmed`` if they were popped, but too few replicas confirmed it; they may be
+    popped again.
     """
 
     pushed: set[str] = field(default_factory=set)
     refused: set[str] = field(default_factory=set)
     popped: list[str] = field(default_factory=list)
-    doubtful: set[str] = field(default_factory=set)
+    unconfirmed: set[str] = field(default_factory=set)
     unknown_pops: int = 0
     rest: list[str] = field(default_factory=list)
 
@@ -85,7 +85,7 @@ class RegisterRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class Failover:
+class MasterChange:
     """A shard has got another master."""
 
     shard: int
@@ -95,23 +95,24 @@ class Failover:
 
 
 @dataclass(slots=True)
-class History:
+class OperationHistory:
     """All records by key, and the failovers."""
 
     sets: dict[str, SetRecord] = field(default_factory=dict)
     counters: dict[str, CounterRecord] = field(default_factory=dict)
     queues: dict[str, QueueRecord] = field(default_factory=dict)
     registers: dict[str, RegisterRecord] = field(default_factory=dict)
-    failovers: list[Failover] = field(default_factory=list)
+    failovers: list[MasterChange] = field(default_factory=list)
 
 
 @dataclass(slots=True)
-class Findings:
+class Analysis:
     """The results of the analysis.
 
     ``lost`` and ``duplicated`` count acknowledged writes by the type of their key. ``stale`` counts
-    reads. ``resurrected`` counts refused writes that were executed all the same. ``untold`` counts
-    missing IDs that a pop without a reply may have removed. ``examples`` are texts for people.
+    reads. ``resurrected`` counts refused writes that were executed all the same. ``indeterminate``
+    counts missing IDs that a pop without a reply may have removed. ``examples`` are texts for
+    people.
     """
 
     writes: int = 0
@@ -120,7 +121,7 @@ class Findings:
     duplicated: Counter[str] = field(default_factory=Counter)
     stale: int = 0
     resurrected: int = 0
-    untold: int = 0
+    indeterminate: int = 0
     examples: list[str] = field(default_factory=list)
 
     @property
@@ -134,38 +135,38 @@ class Findings:
         return self.duplicated.total()
 
 
-def analyse(history: History) -> Findings:
+def analyse(history: OperationHistory) -> Analysis:
     """Compare the acknowledged operations with the final data."""
-    findings = Findings()
+    findings = Analysis()
     for name, record in history.sets.items():
-        _judge_set(name, record, findings)
+        _check_set(name, record, findings)
     for name, counter in history.counters.items():
-        _judge_counter(name, counter, findings)
+        _check_counter(name, counter, findings)
     for name, queue in history.queues.items():
-        _judge_queue(name, queue, findings)
+        _check_queue(name, queue, findings)
     for name, register in history.registers.items():
-        _judge_register(name, register, history.failovers, findings)
+        _check_register(name, register, history.failovers, findings)
     return findings
 
 
-def _tell(findings: Findings, name: str, what: str, ids: Iterable[str]) -> None:
+def _add_example(findings: Analysis, name: str, what: str, ids: Iterable[str]) -> None:
     shown = sorted(ids)
     if shown:
         more = ", ..." if len(shown) > 5 else ""
         findings.examples.append(f"{name}: {what} {', '.join(shown[:5])}{more}")
 
 
-def _judge_set(name: str, record: SetRecord, findings: Findings) -> None:
+def _check_set(name: str, record: SetRecord, findings: Analysis) -> None:
     lost = record.acknowledged - record.found
-    risen = record.refused & record.found
+    resurrected = record.refused & record.found
     findings.writes += len(record.acknowledged)
     findings.lost["set"] += len(lost)
-    findings.resurrected += len(risen)
-    _tell(findings, name, "lost", lost)
-    _tell(findings, name, "refused, but found", risen)
+    findings.resurrected += len(resurrected)
+    _add_example(findings, name, "lost", lost)
+    _add_example(findings, name, "refused, but found", resurrected)
 
 
-def _judge_counter(name: str, record: CounterRecord, findings: Findings) -> None:
+def _check_counter(name: str, record: CounterRecord, findings: Analysis) -> None:
     findings.writes += record.acknowledged
     missing = record.acknowledged - record.found
     excess = record.found - record.acknowledged - record.unknown
@@ -178,26 +179,28 @@ def _judge_counter(name: str, record: CounterRecord, findings: Findings) -> None
         )
 
 
-def _judge_queue(name: str, record: QueueRecord, findings: Findings) -> None:
+def _check_queue(name: str, record: QueueRecord, findings: Analysis) -> None:
     seen = Counter(record.popped)
     seen.update(record.rest)
-    findings.writes += len(record.pushed) + len(record.popped) - len(record.doubtful)
+    findings.writes += len(record.pushed) + len(record.popped) - len(record.unconfirmed)
     missing = record.pushed - seen.keys()
-    untold = min(len(missing), record.unknown_pops)
-    findings.untold += untold
-    findings.lost["queue"] += len(missing) - untold
-    again = {text for text, times in seen.items() if times > 1 and text not in record.doubtful}
+    indeterminate = min(len(missing), record.unknown_pops)
+    findings.indeterminate += indeterminate
+    findings.lost["queue"] += len(missing) - indeterminate
+    again = {text for text, times in seen.items() if times > 1 and text not in record.unconfirmed}
     findings.duplicated["queue"] += sum(seen[text] - 1 for text in again)
-    risen = record.refused & seen.keys()
-    findings.resurrected += len(risen)
-    if len(missing) > untold:
-        _tell(findings, name, f"lost ({untold} possibly popped without a reply)", missing)
-    _tell(findings, name, "popped twice", again)
-    _tell(findings, name, "refused, but found", risen)
+    resurrected = record.refused & seen.keys()
+    findings.resurrected += len(resurrected)
+    if len(missing) > indeterminate:
+        _add_example(
+            findings, name, f"lost ({indeterminate} possibly popped without a reply)", missing
+        )
+    _add_example(findings, name, "popped twice", again)
+    _add_example(findings, name, "refused, but found", resurrected)
 
 
-def _judge_register(
-    name: str, record: RegisterRecord, failovers: Iterable[Failover], findings: Findings
+def _check_register(
+    name: str, record: RegisterRecord, failovers: Iterable[MasterChange], findings: Analysis
 ) -> None:
     """Classify the reads of older versions than the last acknowledged one.
 
@@ -220,7 +223,9 @@ def _judge_register(
         if read.final:
             lost.update(version for version, _ in newer)
             continue
-        change = max((c for c in changes if c <= read.end + OBSERVED_LATE), default=None)
+        change = max(
+            (c for c in changes if c <= read.end + MAX_DETECTION_DELAY_SECONDS), default=None
+        )
         last, since = newer[-1]
         if change is not None and since <= change:
             lost.update(version for version, _ in newer)
@@ -231,11 +236,11 @@ def _judge_register(
                 f"{last} was acknowledged at {since:.2f} s"
             )
     findings.lost["register"] += len(lost)
-    _tell(findings, name, "lost versions", (f"{version}" for version in lost))
+    _add_example(findings, name, "lost versions", (f"{version}" for version in lost))
 
 
 @dataclass(frozen=True, slots=True)
-class Outage:
+class WriteOutage:
     """The time from the last successful write to the next one, with failures in between."""
 
     start: float
@@ -247,22 +252,24 @@ class Outage:
         return self.end - self.start
 
 
-def find_outages(probes: Sequence[tuple[float, bool]], start: float, end: float) -> list[Outage]:
+def find_outages(
+    probes: Sequence[tuple[float, bool]], start: float, end: float
+) -> list[WriteOutage]:
     """Return when a shard was not writable.
 
     Each probe is the time of its reply and whether it succeeded.
     """
-    outages: list[Outage] = []
+    outages: list[WriteOutage] = []
     last = start
     failing = False
     for time, good in probes:
         if good:
             if failing:
-                outages.append(Outage(last, time))
+                outages.append(WriteOutage(last, time))
             last = time
         failing = not good
     if failing:
-        outages.append(Outage(last, end))
+        outages.append(WriteOutage(last, end))
     return outages
 
 
@@ -275,7 +282,7 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 @dataclass(slots=True)
-class Second:
+class SecondStats:
     """What clients observed within one second. Latencies are in seconds, of acknowledged
     operations.
     """
@@ -285,12 +292,12 @@ class Second:
     latencies: list[float] = field(default_factory=list)
 
 
-class Load:
+class LoadRecorder:
     """Counts operations by the second in which they ended, relative to ``start``."""
 
     def __init__(self, start: float) -> None:
         self.start = start
-        self._seconds: defaultdict[int, Second] = defaultdict(Second)
+        self._seconds: defaultdict[int, SecondStats] = defaultdict(SecondStats)
 
     def add(self, begin: float, end: float, good: bool) -> None:
         """Count one operation."""
@@ -301,7 +308,7 @@ class Load:
         else:
             second.bad += 1
 
-    def seconds(self) -> list[Second]:
+    def seconds(self) -> list[SecondStats]:
         """Return all seconds from the first one, including empty ones."""
         last = max(self._seconds, default=-1)
-        return [self._seconds.get(number, Second()) for number in range(last + 1)]
+        return [self._seconds.get(number, SecondStats()) for number in range(last + 1)]

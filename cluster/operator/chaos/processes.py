@@ -49,18 +49,18 @@ LOSS: Final = ("-m", "statistic", "--mode", "random", "--probability", "0.2")
 """Packet loss for kernels that cannot delay packets. Lost ones are sent again after 200 ms
 or more.
 """
-JUMP: Final = 3600
+CLOCK_JUMP_SECONDS: Final = 3600
 """Seconds by which a clock jumps ahead. It jumps back when the fault ends."""
-SMALL_DISK: Final = 1 << 30
+MAX_FILLED_DISK_BYTES: Final = 1 << 30
 """The largest file system that is filled, in bytes."""
 FILL_NAME: Final = "chaos.fill"
 BLOCK: Final = bytes(1 << 20)
-ENDING_LIMIT: Final = 3.0
+EXIT_TIMEOUT_SECONDS: Final = 3.0
 """Seconds to wait for a node that may exit because its disk was full."""
-POLL_INTERVAL: Final = 0.1
+POLL_INTERVAL_SECONDS: Final = 0.1
 
 
-class Processes:
+class LocalTarget:
     """The cluster in a folder of `sentrio up`. Raises Refused if there is none."""
 
     def __init__(self, folder: Path) -> None:
@@ -82,13 +82,13 @@ class Processes:
         self._folder = folder
         self._stopped: dict[int, int] = {}
         self._full: dict[int, int] = {}  # processes whose writes fail, by port
-        self._cut: set[int] = set()
+        self._partitioned: set[int] = set()
         self._slow: set[int] = set()
         self._is_lossy = False
         self._clocks: dict[int, Path] = {}
-        self._chained = False
+        self._has_chain = False
 
-    async def find_impossible(self, kinds: Sequence[str]) -> dict[str, str]:
+    async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
         found = {}
         if CLOCK in kinds and not all(self._find_clock(port) for port in self._homes):
             found[CLOCK] = (
@@ -122,7 +122,7 @@ class Processes:
                     await run(words)
             finally:
                 with contextlib.suppress(Failed):
-                    await run(UNSLOW)
+                    await run(DELETE_QDISC)
         except Failed as error:
             self._is_lossy = True
             self._slow.add(1)
@@ -142,14 +142,14 @@ class Processes:
             os.kill(pid, signal.SIGSTOP)
             self._stopped[port] = pid
         elif kind == PARTITION:
-            self._cut.add(port)
+            self._partitioned.add(port)
             await self._set_chain()
         elif kind == SLOW:
             self._slow.add(port)
             await self._set_slow()
         elif kind == CLOCK and (clock := self._find_clock(port)) is not None:
             self._clocks[port] = clock
-            clock.write_text(f"{JUMP}\n")
+            clock.write_text(f"{CLOCK_JUMP_SECONDS}\n")
         elif kind == FULL and port in {address.port for address in self.entries}:
             await self._fill_disk(port)
         else:
@@ -163,7 +163,7 @@ class Processes:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._stopped.pop(port), signal.SIGCONT)
         elif kind == PARTITION:
-            self._cut.discard(port)
+            self._partitioned.discard(port)
             await self._set_chain()
         elif kind == SLOW:
             self._slow.discard(port)
@@ -173,14 +173,14 @@ class Processes:
         elif kind == FULL:
             (self._homes[port] / FILL_NAME).unlink(missing_ok=True)
             free_disk(self._full.pop(port, 0))
-            await self._start_if_it_ends(port)
+            await self._restart_if_exited(port)
 
     async def close(self) -> None:
-        if self._chained:
-            for words in UNCUT:
+        if self._has_chain:
+            for words in DELETE_CHAIN:
                 with contextlib.suppress(*EXPECTED_ERRORS):
                     await run(words)
-            self._chained = False
+            self._has_chain = False
 
     async def _fill_disk(self, port: int) -> None:
         """Fill the node's file system if it is small, or else let only the node's writes fail."""
@@ -190,17 +190,17 @@ class Processes:
         pid = self._find(port)
         try:
             fill_disk(pid)
-        except NotPossible as obstacle:
-            raise Failed(str(obstacle)) from None
+        except NotPossible as problem:
+            raise Failed(str(problem)) from None
         self._full[port] = pid
 
-    async def _start_if_it_ends(self, port: int) -> None:
+    async def _restart_if_exited(self, port: int) -> None:
         """Restart a node that exits because it could not save its data. It may still be
         about to.
         """
-        with trio.move_on_after(ENDING_LIMIT):
+        with trio.move_on_after(EXIT_TIMEOUT_SECONDS):
             while find_process(self._homes[port], port) is not None:  # noqa: ASYNC110
-                await trio.sleep(POLL_INTERVAL)
+                await trio.sleep(POLL_INTERVAL_SECONDS)
             await ask(self._folder, "start", str(port))
 
     def _find(self, port: int) -> int:
@@ -227,16 +227,16 @@ class Processes:
         return None
 
     async def _set_chain(self) -> None:
-        if not self._chained:
-            self._chained = True
+        if not self._has_chain:
+            self._has_chain = True
             # Remove the rules that a killed run has left.
-            for words in UNCUT:
+            for words in DELETE_CHAIN:
                 with contextlib.suppress(Failed):
                     await run(words)
-            for words in CHAINED:
+            for words in CREATE_CHAIN:
                 await run(words)
         lossy = self._all_ports(self._slow) if self._is_lossy else []
-        for words in cut_commands(self._all_ports(self._cut), lossy):
+        for words in partition_commands(self._all_ports(self._partitioned), lossy):
             await run(words)
 
     async def _set_slow(self) -> None:
@@ -244,7 +244,7 @@ class Processes:
             await self._set_chain()
             return
         with contextlib.suppress(Failed):
-            await run(UNSLOW)
+            await run(DELETE_QDISC)
         for words in slow_commands(self._all_ports(self._slow)):
             await run(words)
 
@@ -273,19 +273,19 @@ def find_process(home: Path, port: int, proc: Path = Path("/proc")) -> int | Non
     return None
 
 
-CHAINED: Final = (
+CREATE_CHAIN: Final = (
     ["iptables", "-w", "-N", CHAIN],
     ["iptables", "-w", "-I", "INPUT", "-i", "lo", "-p", "tcp", "-j", CHAIN],
 )
-UNCUT: Final = (
+DELETE_CHAIN: Final = (
     ["iptables", "-w", "-D", "INPUT", "-i", "lo", "-p", "tcp", "-j", CHAIN],
     ["iptables", "-w", "-F", CHAIN],
     ["iptables", "-w", "-X", CHAIN],
 )
-UNSLOW: Final = ["tc", "qdisc", "del", "dev", "lo", "root"]
+DELETE_QDISC: Final = ["tc", "qdisc", "del", "dev", "lo", "root"]
 
 
-def cut_commands(ports: Sequence[int], lossy: Sequence[int] = ()) -> list[list[str]]:
+def partition_commands(ports: Sequence[int], lossy: Sequence[int] = ()) -> list[list[str]]:
     """Return the commands that drop all packets of ``ports``, and some packets of ``lossy`` ports.
 
     Earlier rules of the chain are removed. The chain must exist.
@@ -332,7 +332,7 @@ def is_small_disk(folder: Path) -> bool:
     if not folder.is_mount():
         return False
     state = os.statvfs(folder)
-    return state.f_frsize * state.f_blocks <= SMALL_DISK
+    return state.f_frsize * state.f_blocks <= MAX_FILLED_DISK_BYTES
 
 
 def fill(path: Path) -> None:

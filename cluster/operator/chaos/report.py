@@ -6,14 +6,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-from sentrio.cluster.operator.chaos.history import Failover, Findings, Outage, Second, percentile
+from sentrio.cluster.operator.chaos.history import (
+    Analysis,
+    MasterChange,
+    SecondStats,
+    WriteOutage,
+    percentile,
+)
 from sentrio.cluster.operator.chaos.schedule import DESCRIPTIONS, ClusterSize, Fault
 
-MOST_EXAMPLES: Final = 20
+MAX_EXAMPLES: Final = 20
 
 
 @dataclass(slots=True)
-class Event:
+class FaultRecord:
     """A fault as it was carried out.
 
     ``who`` are the addresses of the nodes. Times are in seconds since the start. ``trouble`` is
@@ -24,7 +30,7 @@ class Event:
     who: list[str] = field(default_factory=list)
     begun: float | None = None
     ended: float | None = None
-    trouble: str = ""
+    problem: str = ""
 
     def __str__(self) -> str:
         when = f"{self.begun:7.1f} s" if self.begun is not None else "  never  "
@@ -32,12 +38,12 @@ class Event:
         if self.begun is not None and self.ended is not None:
             length = f" for {self.ended - self.begun:.1f} s"
         who = f" ({', '.join(self.who)})" if self.who else ""
-        trouble = f": {self.trouble}" if self.trouble else ""
-        return f"{when}  {self.fault.number:3}. {self.fault}{who}{length}{trouble}"
+        problem = f": {self.problem}" if self.problem else ""
+        return f"{when}  {self.fault.number:3}. {self.fault}{who}{length}{problem}"
 
 
 @dataclass(frozen=True, slots=True)
-class Allowance:
+class Tolerance:
     """The lost or duplicated writes and the stale reads that the verdict tolerates."""
 
     lost: int = 0
@@ -45,22 +51,22 @@ class Allowance:
 
 
 @dataclass(slots=True)
-class Report:
+class ChaosReport:
     """The result of one run. Times are in seconds since its start; it took ``seconds``."""
 
     seed: int
     size: ClusterSize
     wait_replicas: int
-    impossible: Mapping[str, str]
+    unsupported: Mapping[str, str]
     seconds: float
     planned: int
-    events: list[Event]
-    failovers: list[Failover]
-    outages: dict[int, list[Outage]]
-    load: list[Second]
-    findings: Findings
-    allowance: Allowance
-    broken: str = ""
+    events: list[FaultRecord]
+    failovers: list[MasterChange]
+    outages: dict[int, list[WriteOutage]]
+    load: list[SecondStats]
+    findings: Analysis
+    tolerance: Tolerance
+    final_problem: str = ""
     """The problem that the cluster still had at the end."""
 
     @property
@@ -71,17 +77,17 @@ class Report:
     def problems(self) -> list[str]:
         """Return everything that exceeds the allowance."""
         found = []
-        harmed = self.findings.all_lost + self.findings.all_duplicated
-        if harmed > self.allowance.lost:
+        affected = self.findings.all_lost + self.findings.all_duplicated
+        if affected > self.tolerance.lost:
             found.append(
-                f"{harmed} acknowledged writes lost or duplicated, {self.allowance.lost} allowed"
+                f"{affected} acknowledged writes lost or duplicated, {self.tolerance.lost} allowed"
             )
-        if self.findings.stale > self.allowance.stale:
-            found.append(f"{self.findings.stale} stale reads, {self.allowance.stale} allowed")
+        if self.findings.stale > self.tolerance.stale:
+            found.append(f"{self.findings.stale} stale reads, {self.tolerance.stale} allowed")
         if self.findings.resurrected:
             found.append(f"{self.findings.resurrected} refused writes were executed")
-        if self.broken:
-            found.append(self.broken)
+        if self.final_problem:
+            found.append(self.final_problem)
         if self.planned and not self.done:
             found.append("no fault was carried out")
         if not self.findings.writes:
@@ -93,17 +99,17 @@ class Report:
         return [latency for second in self.load for latency in second.latencies]
 
 
-def list_impossible(impossible: Mapping[str, str]) -> list[str]:
+def list_unsupported(unsupported: Mapping[str, str]) -> list[str]:
     """Return a line for each kind of fault that is not possible, with the reason."""
     return [
         f"Not possible here: {kind} ({DESCRIPTIONS[kind]}): {reason}"
-        for kind, reason in impossible.items()
+        for kind, reason in unsupported.items()
     ]
 
 
-def write_text(report: Report) -> list[str]:
+def format_report(report: ChaosReport) -> list[str]:
     """Return the report as lines for people."""
-    lines = list_impossible(report.impossible)
+    lines = list_unsupported(report.unsupported)
     size = report.size
     lines.append(
         f"{size.shards} shards, {size.replicas} replicas each, {size.sentinels} sentinels; "
@@ -127,24 +133,24 @@ def write_text(report: Report) -> list[str]:
         + f"; lost: {_count(found.lost)}; duplicated: {_count(found.duplicated)}"
     )
     lines.append(f"Reads of registers: {found.reads}; stale: {found.stale}")
-    if found.untold:
-        lines.append(f"Missing, but possibly popped without a reply: {found.untold}")
-    lines += [f"  {example}" for example in found.examples[:MOST_EXAMPLES]]
-    if len(found.examples) > MOST_EXAMPLES:
-        lines.append(f"  and {len(found.examples) - MOST_EXAMPLES} more")
+    if found.indeterminate:
+        lines.append(f"Missing, but possibly popped without a reply: {found.indeterminate}")
+    lines += [f"  {example}" for example in found.examples[:MAX_EXAMPLES]]
+    if len(found.examples) > MAX_EXAMPLES:
+        lines.append(f"  and {len(found.examples) - MAX_EXAMPLES} more")
     problems = report.problems()
     lines.append("Verdict: " + ("; ".join(problems) if problems else "good"))
     return lines
 
 
-def _describe_shard(report: Report, shard: int, outages: Sequence[Outage]) -> str:
+def _describe_shard(report: ChaosReport, shard: int, outages: Sequence[WriteOutage]) -> str:
     down = sum(outage.length for outage in outages)
     share = 100 * (1 - down / report.seconds) if report.seconds else 100.0
-    longest = max((outage.length for outage in outages), default=0.0)
+    max_length = max((outage.length for outage in outages), default=0.0)
     failovers = sum(failover.shard == shard for failover in report.failovers)
     return (
         f"Shard {shard + 1}: writable {share:.2f} %; outages: {len(outages)}, {down:.1f} s in "
-        f"total, longest {longest:.1f} s; failovers: {failovers}"
+        f"total, longest {max_length:.1f} s; failovers: {failovers}"
     )
 
 
@@ -154,7 +160,7 @@ def _count(counts: Mapping[str, int]) -> str:
     return f"{total} ({parts})" if total else "0"
 
 
-def as_json(report: Report) -> dict[str, Any]:
+def as_json(report: ChaosReport) -> dict[str, Any]:
     """Return the report for `--json`."""
     latencies = report.latencies()
     found = report.findings
@@ -163,7 +169,7 @@ def as_json(report: Report) -> dict[str, Any]:
         "problems": report.problems(),
         "seed": report.seed,
         "topology": asdict(report.size),
-        "impossible": dict(report.impossible),
+        "impossible": dict(report.unsupported),
         "seconds": round(report.seconds, 3),
         "planned": report.planned,
         "faults": [
@@ -172,7 +178,7 @@ def as_json(report: Report) -> dict[str, Any]:
                 "who": event.who,
                 "begun": event.begun,
                 "ended": event.ended,
-                "trouble": event.trouble,
+                "trouble": event.problem,
             }
             for event in report.events
         ],
@@ -197,8 +203,8 @@ def as_json(report: Report) -> dict[str, Any]:
         "duplicated": dict(found.duplicated),
         "stale": found.stale,
         "resurrected": found.resurrected,
-        "untold": found.untold,
+        "untold": found.indeterminate,  # retired: ok
         "examples": found.examples,
         "wait_replicas": report.wait_replicas,
-        "whole": not report.broken,
+        "whole": not report.final_problem,
     }

@@ -26,7 +26,7 @@ DESCRIPTIONS: Final = {
 MASTER: Final = "master"
 REPLICA: Final = "replica"
 SENTINEL: Final = "sentinel"
-PAIR_CHANCE: Final = 0.25
+PAIR_PROBABILITY: Final = 0.25
 """The probability that a fault hits two nodes at once."""
 
 
@@ -40,7 +40,7 @@ class ClusterSize:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Victim:
     """A role in the cluster: the master of a shard, one of its replicas, or a sentinel."""
 
     role: str
@@ -64,7 +64,7 @@ class Fault:
 
     number: int
     kind: str
-    places: tuple[Place, ...]
+    places: tuple[Victim, ...]
     start: float
     length: float
 
@@ -76,13 +76,13 @@ class Fault:
         return asdict(self)
 
 
-def draw_schedule(
+def generate_schedule(
     seed: int,
     size: ClusterSize,
     kinds: Sequence[str] = (KILL, STOP),
     *,
     seconds: float = 60.0,
-    most: int = 0,
+    count: int = 0,
     pause: float = 3.0,
     length: tuple[float, float] = (2.0, 8.0),
 ) -> list[Fault]:
@@ -102,39 +102,39 @@ def draw_schedule(
             len(faults) + 1,
             kind,
             # Sentinels rarely write to disk, and have no file system of their own.
-            _draw_places(source, replace(size, sentinels=0) if kind == FULL else size),
+            _choose_victims(source, replace(size, sentinels=0) if kind == FULL else size),
             round(now, 1),
             round(source.uniform(*length), 1),
         )
         now = fault.start + fault.length
-        if len(faults) >= most if most else now > seconds:
+        if len(faults) >= count if count else now > seconds:
             break
         faults.append(fault)
     return faults
 
 
-def _draw_places(source: random.Random, size: ClusterSize) -> tuple[Place, ...]:
-    first = _draw_place(source, size)
-    if source.random() >= PAIR_CHANCE:
+def _choose_victims(source: random.Random, size: ClusterSize) -> tuple[Victim, ...]:
+    first = _choose_victim(source, size)
+    if source.random() >= PAIR_PROBABILITY:
         return (first,)
-    second = _draw_place(source, size)
+    second = _choose_victim(source, size)
     # With two of three sentinels down, there is no majority, and no failover is possible.
     if second == first or second.role == first.role == SENTINEL:
         return (first,)
     return (first, second)
 
 
-def _draw_place(source: random.Random, size: ClusterSize) -> Place:
+def _choose_victim(source: random.Random, size: ClusterSize) -> Victim:
     roles = [MASTER, MASTER]
     roles += [REPLICA] if size.replicas else []
     roles += [SENTINEL] if size.sentinels else []
     role = source.choice(roles)
     if role == SENTINEL:
-        return Place(SENTINEL, number=source.randrange(size.sentinels))
+        return Victim(SENTINEL, number=source.randrange(size.sentinels))
     shard = source.randrange(size.shards)
     if role == MASTER:
-        return Place(MASTER, shard)
-    return Place(REPLICA, shard, source.randrange(size.replicas))
+        return Victim(MASTER, shard)
+    return Victim(REPLICA, shard, source.randrange(size.replicas))
 
 
 def list_schedule(faults: Iterable[Fault]) -> list[str]:

@@ -12,7 +12,7 @@ from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.node.client.address import Address
 
 
-class Target(Protocol):
+class FaultTarget(Protocol):
     """The nodes and sentinels of a cluster, and the ways to disturb them.
 
     A node or sentinel is identified by its port, which is the same on all networks.
@@ -23,7 +23,7 @@ class Target(Protocol):
     """The addresses of all nodes, as reached from this machine."""
     sentinels: Sequence[Address]
 
-    async def find_impossible(self, kinds: Sequence[str]) -> dict[str, str]:
+    async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
         """Return which of these kinds of faults are not possible, with the reasons. Raises
         ToolError.
         """

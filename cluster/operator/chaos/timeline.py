@@ -9,7 +9,7 @@ from typing import Final
 from xml.sax.saxutils import escape, quoteattr
 
 from sentrio.cluster.operator.chaos.history import percentile
-from sentrio.cluster.operator.chaos.report import Report
+from sentrio.cluster.operator.chaos.report import ChaosReport
 
 WIDTH: Final = 1200
 LEFT: Final = 110
@@ -65,14 +65,14 @@ class _Canvas:
 
     def plot(self, values: Sequence[float], top: float, name: str, unit: str, colour: str) -> None:
         """Plot one value per second, in a frame of its own."""
-        most = max([*values, 0.0]) or 1.0
+        peak = max([*values, 0.0]) or 1.0
         bottom = top + PLOT
         self.text(LEFT - 8, top + 14, name, "end")
-        self.text(LEFT - 8, top + 30, f"max {most:.0f} {unit}", "end")
+        self.text(LEFT - 8, top + 30, f"max {peak:.0f} {unit}", "end")
         self.line(LEFT, top, WIDTH - RIGHT, top)
         self.line(LEFT, bottom, WIDTH - RIGHT, bottom)
         points = " ".join(
-            f"{self.x(second + 0.5)},{bottom - value / most * PLOT:.1f}"
+            f"{self.x(second + 0.5)},{bottom - value / peak * PLOT:.1f}"
             for second, value in enumerate(values)
         )
         self.parts.append(
@@ -80,7 +80,7 @@ class _Canvas:
         )
 
 
-def draw(report: Report) -> str:
+def draw(report: ChaosReport) -> str:
     """Return the drawing as the text of an SVG file."""
     canvas = _Canvas(report.seconds)
     seconds = report.load[: int(report.seconds) + 1]

@@ -7,28 +7,28 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.chaos.follower import Denied, Follower, Unanswered
 from sentrio.cluster.operator.chaos.history import (
     ACKNOWLEDGED,
+    CLIENT_ROLES,
     REFUSED,
-    ROLES,
     UNKNOWN,
     CounterRecord,
-    History,
-    Load,
+    LoadRecorder,
+    OperationHistory,
     QueueRecord,
     Read,
     RegisterRecord,
     SetRecord,
 )
+from sentrio.cluster.operator.chaos.shard_client import NotExecuted, OutcomeUnknown, ShardClient
 from sentrio.node.client.codec import Reply, Request
 
-PROBE_INTERVAL: Final = 0.05
-WAIT_LIMIT: Final = 500
+PROBE_INTERVAL_SECONDS: Final = 0.05
+WAIT_TIMEOUT_MS: Final = 500
 """The timeout of WAIT in milliseconds."""
-SETTLE_LIMIT: Final = 30.0
+FINAL_READ_TIMEOUT_SECONDS: Final = 30.0
 """Seconds that reading a key at the end may take."""
-RETRY_INTERVAL: Final = 0.2
+RETRY_INTERVAL_SECONDS: Final = 0.2
 NO_REPLY: Final = object()
 
 
@@ -41,8 +41,8 @@ class Workload:
 
     def __init__(
         self,
-        follower: Follower,
-        prober: Follower,
+        client: ShardClient,
+        prober: ShardClient,
         run: str,
         *,
         seed: int,
@@ -51,10 +51,10 @@ class Workload:
         replicas: int,
         start: float,
     ) -> None:
-        self.history = History()
-        self.load = Load(0.0)
-        self.probes: list[list[tuple[float, bool]]] = [[] for _ in follower.tags]
-        self._follower = follower
+        self.history = OperationHistory()
+        self.load = LoadRecorder(0.0)
+        self.probes: list[list[tuple[float, bool]]] = [[] for _ in client.tags]
+        self._client = client
         self._prober = prober
         self._run = run
         self._seed = seed
@@ -69,7 +69,7 @@ class Workload:
 
     def key(self, kind: str, shard: int, number: int = 0) -> str:
         """Return the name of a key of that kind on a shard."""
-        return f"chaos:{self._run}:{kind}:{number}:{{{self._follower.tags[shard]}}}"
+        return f"chaos:{self._run}:{kind}:{number}:{{{self._client.tags[shard]}}}"
 
     async def work(self) -> None:
         """Write, read and probe until cancelled.
@@ -90,9 +90,9 @@ class Workload:
             self._write,
             self._read,
             self._pop,
-        )[number % ROLES]
+        )[number % CLIENT_ROLES]
         source = random.Random(f"{self._seed}:{number}")
-        shards = len(self._follower.tags)
+        shards = len(self._client.tags)
         due = trio.current_time() + source.random() * self._period
         turn = 0
         while True:
@@ -107,19 +107,19 @@ class Workload:
         """Do one operation. Return its outcome, and the reply or NO_REPLY."""
         requests: list[Request] = [words]
         if write and self._replicas:
-            requests.append(["WAIT", self._replicas, WAIT_LIMIT])
+            requests.append(["WAIT", self._replicas, WAIT_TIMEOUT_MS])
         begin = self.now()
         reply: Reply = NO_REPLY
         try:
-            replies = await self._follower.call(shard, requests)
+            replies = await self._client.call(shard, requests)
             reply = replies[0]
             enough = len(replies) == 1 or (
                 isinstance(replies[1], int) and replies[1] >= self._replicas
             )
             outcome = ACKNOWLEDGED if enough else UNKNOWN
-        except Denied:
+        except NotExecuted:
             outcome = REFUSED
-        except Unanswered:
+        except OutcomeUnknown:
             outcome = UNKNOWN
         self.load.add(begin, self.now(), outcome == ACKNOWLEDGED)
         return outcome, reply
@@ -158,7 +158,7 @@ class Workload:
         if isinstance(reply, bytes):
             record.popped.append(reply.decode())
             if outcome == UNKNOWN:
-                record.doubtful.add(reply.decode())
+                record.unconfirmed.add(reply.decode())
         record.unknown_pops += outcome == UNKNOWN and reply is NO_REPLY
 
     async def _write(self, number: int, turn: int, shard: int, source: random.Random) -> None:
@@ -171,7 +171,7 @@ class Workload:
             record.unknown.add(turn)
 
     async def _read(self, number: int, turn: int, shard: int, source: random.Random) -> None:
-        writers = [other for other in range(self._clients) if other % ROLES == 3]
+        writers = [other for other in range(self._clients) if other % CLIENT_ROLES == 3]
         key = self.key("register", shard, source.choice(writers))
         begin = self.now()
         outcome, reply = await self._call(shard, ["GET", key], write=False)
@@ -187,13 +187,16 @@ class Workload:
             try:
                 await self._prober.call(shard, [["SET", key, "1"]])
                 good = True
-            except (Denied, Unanswered):
+            except (NotExecuted, OutcomeUnknown):
                 good = False
             self.probes[shard].append((self.now(), good))
-            await trio.sleep_until(began + PROBE_INTERVAL)
+            await trio.sleep_until(began + PROBE_INTERVAL_SECONDS)
 
     async def collect(self) -> None:
-        """Read all keys at the end. Raises Denied or Unanswered if a key cannot be read."""
+        """Read the final value of every key.
+
+        Raises NotExecuted or OutcomeUnknown if a key cannot be read.
+        """
         history = self.history
         for shard in range(len(self.probes)):
             if record := history.sets.get(self.key("set", shard)):
@@ -212,14 +215,14 @@ class Workload:
             register.reads.append(Read(begin, self.now(), int(reply or 0), final=True))
 
     async def _fetch(self, shard: int, words: Request) -> Reply:
-        deadline = trio.current_time() + SETTLE_LIMIT
+        deadline = trio.current_time() + FINAL_READ_TIMEOUT_SECONDS
         while True:
             try:
-                return (await self._follower.call(shard, [words]))[0]
-            except (Denied, Unanswered):
+                return (await self._client.call(shard, [words]))[0]
+            except (NotExecuted, OutcomeUnknown):
                 if trio.current_time() > deadline:
                     raise
-            await trio.sleep(RETRY_INTERVAL)
+            await trio.sleep(RETRY_INTERVAL_SECONDS)
 
     async def remove(self) -> None:
         """Delete all keys of the run."""

@@ -32,7 +32,7 @@ from sentrio.node.client.errors import WrongPassword
 
 T = TypeVar("T")
 
-LINE_INTERVAL: Final = 3.0
+PROGRESS_INTERVAL_SECONDS: Final = 3.0
 """Seconds between two lines of progress."""
 PLAIN_WIDTH: Final = 200
 """Columns without a terminal, wide enough that tables are not folded."""
@@ -105,7 +105,7 @@ class Display:
         """Ask whether to continue. Raises Declined, or Refused if there is no answer."""
         if self.yes:
             return
-        with _explain_end("The plan was not confirmed. Without a terminal, use --yes."):
+        with _refuse_on_eof("The plan was not confirmed. Without a terminal, use --yes."):
             answer = click.confirm(question, err=self.as_json)
         if not answer:
             raise Declined("Not confirmed. Nothing was changed.")
@@ -124,7 +124,9 @@ class Display:
         answer.
         """
         while True:
-            with _explain_end(f"The question was not answered. Without a terminal, use {instead}."):
+            with _refuse_on_eof(
+                f"The question was not answered. Without a terminal, use {instead}."
+            ):
                 answer = click.prompt(question, hide_input=hidden, err=hidden or self.as_json)
             try:
                 return await read(answer)
@@ -132,7 +134,7 @@ class Display:
                 self.bad(str(error))
 
     @contextmanager
-    def progress(self, what: str, slots: int, keys: int) -> Iterator[Meter]:
+    def progress(self, what: str, slots: int, keys: int) -> Iterator[ProgressMeter]:
         """Show the progress of a move of ``slots`` slots with about ``keys`` keys."""
         if self.terminal and not self.as_json:
             bar = Progress(
@@ -146,17 +148,17 @@ class Display:
             )
             with bar:
                 task = bar.add_task(what, total=max(keys, 1), slots=0, of=slots)
-                meter = Meter(self, what, slots, keys, bar, task)
+                meter = ProgressMeter(self, what, slots, keys, bar, task)
                 yield meter
                 bar.update(task, completed=max(keys, 1), slots=meter.slots_done)
         else:
-            meter = Meter(self, what, slots, keys)
+            meter = ProgressMeter(self, what, slots, keys)
             yield meter
         meter.finish()
 
 
 @contextmanager
-def _explain_end(text: str) -> Iterator[None]:
+def _refuse_on_eof(text: str) -> Iterator[None]:
     """Raise Refused with this text if the input ends at a prompt. Ctrl-C stays what it is."""
     try:
         yield
@@ -167,7 +169,7 @@ def _explain_end(text: str) -> Iterator[None]:
         raise Refused(text) from None
 
 
-class Meter:
+class ProgressMeter:
     """Counts the slots and keys that have moved, and shows the progress."""
 
     def __init__(
@@ -189,7 +191,7 @@ class Meter:
         self._bar = bar
         self._task = task
         self._begin = trio.current_time()
-        self._told = self._begin
+        self._printed_at = self._begin
         self._estimates: dict[str, int] = {}
 
     def add(self, keys: int = 0, slots: int = 0) -> None:
@@ -217,8 +219,8 @@ class Meter:
                 total=max(self._keys, 1),
                 slots=self.slots_done,
             )
-        elif trio.current_time() - self._told >= LINE_INTERVAL:
-            self._told = trio.current_time()
+        elif trio.current_time() - self._printed_at >= PROGRESS_INTERVAL_SECONDS:
+            self._printed_at = trio.current_time()
             self._display.say(self.describe())
 
     @property

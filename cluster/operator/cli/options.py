@@ -5,7 +5,7 @@ A shell that completes a command line waits for this module, so it imports the n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-class Notation(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
+class ParsedType(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
     """A type of values that ``read`` parses. It raises ValueError for typing errors."""
 
     def __init__(self, name: str, read: Callable[[str], Any]) -> None:
@@ -35,7 +35,19 @@ class Notation(click.ParamType):  # type: ignore[type-arg]  # not generic before
             self.fail(str(error), param, ctx)
 
 
-ADDRESS: Final = Notation("address", parse_address)
+ADDRESS: Final = ParsedType("address", parse_address)
+
+
+def make_context_settings(aliases: Mapping[str, str]) -> dict[str, Any]:
+    """Return click's settings for a command and its subcommands.
+
+    ``aliases`` maps former option names to current ones, both without the leading dashes. A former
+    name is still accepted, but appears neither in the help nor in shell completion.
+    """
+    return {
+        "help_option_names": ["-h", "--help"],
+        "token_normalize_func": lambda name: aliases.get(name, name),
+    }
 
 
 def add_options(function: F, options: Sequence[Callable[[F], F]]) -> F:
@@ -45,7 +57,7 @@ def add_options(function: F, options: Sequence[Callable[[F], F]]) -> F:
     return function
 
 
-def authenticated(function: F) -> F:
+def auth_options(function: F) -> F:
     """Add the options for a user and its password."""
     options = [
         click.option("--user", default="", help="The user to authenticate as."),
@@ -60,7 +72,7 @@ def authenticated(function: F) -> F:
     return add_options(function, options)
 
 
-def common(function: F) -> F:
+def common_options(function: F) -> F:
     """Add the options that all commands have."""
     options = [
         click.option("--askpass", is_flag=True, help="Ask for the password."),
@@ -76,10 +88,10 @@ def common(function: F) -> F:
             "--json", "as_json", is_flag=True, help="Print one JSON document to standard output."
         ),
     ]
-    return authenticated(add_options(encrypted(function), options))
+    return auth_options(add_options(tls_options(function), options))
 
 
-def encrypted(function: F) -> F:
+def tls_options(function: F) -> F:
     """Add redis-cli's options for TLS."""
     options = [
         click.option("--tls", is_flag=True, help="Connect with TLS."),

@@ -19,7 +19,7 @@ from sentrio.cluster.operator.deployment.errors import (
     find_failure,
     get_exit_code,
 )
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -28,7 +28,7 @@ from sentrio.node.client.login import Credentials
 Outcome = Any  # the JSON document, or a pair of the document and whether the command succeeded
 
 
-class Run:
+class CommandRunner:
     """One run of a command. It removes the options that all commands have from ``options``."""
 
     def __init__(self, options: dict[str, Any], entry: Address) -> None:
@@ -38,23 +38,21 @@ class Run:
             yes=options.pop("yes", False),
             dry_run=options.pop("dry_run", False),
         )
-        self._asks = options.pop("askpass")
+        self._askpass = options.pop("askpass")
         credentials = Credentials(options.pop("user"), options.pop("password"))
-        if credentials.user and not credentials.password and not self._asks:
+        if credentials.user and not credentials.password and not self._askpass:
             raise click.UsageError("--user needs a password: -a, --askpass or SENTRIO_AUTH.")
-        self.fleet = Fleet(self.network, entry.on(LOOPBACK), credentials, options.pop("timeout"))
+        self.pool = NodePool(self.network, entry.on(LOOPBACK), credentials, options.pop("timeout"))
 
     def place(self, address: Address) -> Address:
         """Return the address. A port alone is on the host of the entry node."""
-        return address.on(self.fleet.entry.host)
+        return address.on(self.pool.entry.host)
 
     async def log_in(self) -> None:
         """Ask for the password if that is an option. Raises Refused, Unreachable."""
-        if self._asks:
-            user, entry = self.fleet.credentials.user, self.fleet.entry
-            self.fleet.credentials = await self.ask_password(
-                "Password", user, entry, "SENTRIO_AUTH"
-            )
+        if self._askpass:
+            user, entry = self.pool.credentials.user, self.pool.entry
+            self.pool.credentials = await self.ask_password("Password", user, entry, "SENTRIO_AUTH")
 
     async def ask_password(
         self, question: str, user: str, address: Address, variable: str
@@ -67,7 +65,7 @@ class Run:
 
         async def log_in(password: str) -> Credentials:
             credentials = Credentials(user, password)
-            connection = AsyncConnection(self.network, address, credentials, self.fleet.timeout)
+            connection = AsyncConnection(self.network, address, credentials, self.pool.timeout)
             await connection.connect()
             connection.close()
             return credentials
@@ -93,8 +91,8 @@ class Run:
             self.display.bad(text)
             self.display.emit({"error": text, "exit_code": code})
         else:
-            document, well = outcome if isinstance(outcome, tuple) else (outcome, True)
-            code = EXIT_DONE if well else EXIT_PROBLEMS
+            document, ok = outcome if isinstance(outcome, tuple) else (outcome, True)
+            code = EXIT_DONE if ok else EXIT_PROBLEMS
             self.display.emit(document)
         click.get_current_context().exit(code)
 
@@ -103,4 +101,4 @@ class Run:
             await self.log_in()
             return await work()
         finally:
-            self.fleet.close()
+            self.pool.close()

@@ -22,7 +22,7 @@ STATE: Final = "state"
 DIVERGED: Final = "diverged"
 LINK_DOWN: Final = "link-down"
 
-SHOWN: Final = 12
+MAX_RANGES_SHOWN: Final = 12
 """The most ranges of slots in one finding's text."""
 
 
@@ -111,7 +111,7 @@ def _find_gaps(topology: Topology) -> list[Finding]:
     if not gaps:
         return []
     text = f"{len(gaps)} of {SLOTS} slots have no reachable master: "
-    return [Finding(UNCOVERED, text + format_ranges(gaps, SHOWN), tuple(sorted(gaps)))]
+    return [Finding(UNCOVERED, text + format_ranges(gaps, MAX_RANGES_SHOWN), tuple(sorted(gaps)))]
 
 
 def _find_double_claims(topology: Topology) -> list[Finding]:
@@ -121,7 +121,7 @@ def _find_double_claims(topology: Topology) -> list[Finding]:
     return [
         Finding(
             CLAIMED_TWICE,
-            f"Slots {format_ranges(slots, SHOWN)} are claimed by "
+            f"Slots {format_ranges(slots, MAX_RANGES_SHOWN)} are claimed by "
             + " and ".join(topology.name(node_id) for node_id in ids),
             tuple(sorted(slots)),
             ids,
@@ -137,15 +137,15 @@ def disputed(topology: Topology) -> dict[int, dict[str, list[str]]]:
     """
     if topology.agreed():
         return {}
-    opinions: dict[int, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
+    reports: dict[int, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for member in topology.members.values():
         table = [""] * SLOTS
         for node_id, line in member.view.lines.items():
             for slot in line.slot_set:
                 table[slot] = node_id
         for slot, node_id in enumerate(table):
-            opinions[slot][node_id].append(member.id)
-    return {slot: dict(found) for slot, found in opinions.items() if len(found) > 1}
+            reports[slot][node_id].append(member.id)
+    return {slot: dict(found) for slot, found in reports.items() if len(found) > 1}
 
 
 def _find_disagreement(topology: Topology) -> list[Finding]:
@@ -155,11 +155,12 @@ def _find_disagreement(topology: Topology) -> list[Finding]:
     slots = sorted(disputes)
     said = "; ".join(
         f"{topology.name(owner)} according to "
-        f"{', '.join(topology.name(node_id) for node_id in voices[:3])}"
-        f"{f' and {len(voices) - 3} more' if len(voices) > 3 else ''}"
-        for owner, voices in disputes[slots[0]].items()
+        f"{', '.join(topology.name(node_id) for node_id in reporters[:3])}"
+        f"{f' and {len(reporters) - 3} more' if len(reporters) > 3 else ''}"
+        for owner, reporters in disputes[slots[0]].items()
     )
-    text = f"Nodes disagree about the owners of {len(slots)} slots ({format_ranges(slots, SHOWN)})"
+    ranges = format_ranges(slots, MAX_RANGES_SHOWN)
+    text = f"Nodes disagree about the owners of {len(slots)} slots ({ranges})"
     return [Finding(DISAGREEMENT, f"{text}. Slot {slots[0]}: {said}", tuple(slots))]
 
 
@@ -173,8 +174,8 @@ def _find_open_slots(topology: Topology) -> list[Finding]:
     return [
         Finding(
             OPEN,
-            f"Slots {format_ranges(slots, SHOWN)} are open: {topology.name(node_id)} is {how} "
-            f"{topology.name(other)}",
+            f"Slots {format_ranges(slots, MAX_RANGES_SHOWN)} are open: "
+            f"{topology.name(node_id)} is {how} {topology.name(other)}",
             tuple(slots),
             (node_id, other),
         )
@@ -196,7 +197,7 @@ def _find_strays(topology: Topology, strays: Strays) -> list[Finding]:
         Finding(
             STRAYS,
             f"{topology.name(node_id)} has {keys[node_id]} keys in slots that it does not own: "
-            + format_ranges(slots[node_id], SHOWN),
+            + format_ranges(slots[node_id], MAX_RANGES_SHOWN),
             tuple(sorted(slots[node_id])),
             (node_id,),
         )

@@ -72,7 +72,7 @@ def find_failure(error: BaseException) -> BaseException:
     return error
 
 
-def run_to_end(work: Callable[[], int], tell: Callable[[str], None]) -> int:
+def run_reporting_errors(work: Callable[[], int], log: Callable[[str], None]) -> int:
     """Do a program's work and return its exit code. ``tell`` prints an expected error."""
     try:
         return work()
@@ -80,5 +80,5 @@ def run_to_end(work: Callable[[], int], tell: Callable[[str], None]) -> int:
         error = find_failure(raised)
         if not isinstance(error, EXPECTED_ERRORS):
             raise error from None
-        tell(f"Error: {error}")
+        log(f"Error: {error}")
         return get_exit_code(error)

@@ -32,7 +32,7 @@ def list_ranges(slots: Iterable[int]) -> list[tuple[int, int]]:
     return ranges
 
 
-def format_ranges(slots: Iterable[int], most: int = 0) -> str:
+def format_ranges(slots: Iterable[int], max_ranges: int = 0) -> str:
     """Format slots as `0-99,200`, or `-` for none.
 
     ``most`` limits the number of ranges; the rest are counted.
@@ -40,7 +40,7 @@ def format_ranges(slots: Iterable[int], most: int = 0) -> str:
     ranges = list_ranges(slots)
     if not ranges:
         return "-"
-    shown = ranges[:most] if most else ranges
+    shown = ranges[:max_ranges] if max_ranges else ranges
     text = ",".join(str(a) if a == b else f"{a}-{b}" for a, b in shown)
     more = len(ranges) - len(shown)
     return f"{text} and {more} more" if more else text

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from sentrio.cluster.operator.deployment.diagnosis import Finding
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, parse_pairs
@@ -22,7 +22,7 @@ DOWN_FLAGS: Final = ("o_down", "s_down")
 
 
 @dataclass(frozen=True, slots=True)
-class MonitoredNode:
+class ReportedNode:
     """A node as a sentinel sees it. ``flags`` are those of SENTINEL MASTERS."""
 
     id: str
@@ -37,14 +37,14 @@ class MonitoredNode:
 
 
 @dataclass(frozen=True, slots=True)
-class MonitoredShard:
+class ReportedShard:
     """A shard as a sentinel sees it. ``others`` is the number of other sentinels that
     monitor it.
     """
 
     name: str
-    master: MonitoredNode
-    replicas: tuple[MonitoredNode, ...]
+    master: ReportedNode
+    replicas: tuple[ReportedNode, ...]
     slots: int
     epoch: int
     others: int
@@ -56,13 +56,13 @@ class MonitoredShard:
 
 
 @dataclass(frozen=True, slots=True)
-class MonitoredCluster:
+class ReportedCluster:
     """A cluster as one sentinel sees it."""
 
     sentinel: Address
     name: str
     quorum: int
-    shards: tuple[MonitoredShard, ...]
+    shards: tuple[ReportedShard, ...]
 
     @property
     def others(self) -> int:
@@ -89,17 +89,17 @@ class MonitoredCluster:
         }
 
 
-def _node_json(node: MonitoredNode) -> dict[str, Any]:
+def _node_json(node: ReportedNode) -> dict[str, Any]:
     fields = asdict(node)
     fields["address"] = str(node.address)
     fields["flags"] = sorted(node.flags)
     return fields
 
 
-def parse_cluster(sentinel: Address, reply: Reply) -> MonitoredCluster:
+def parse_cluster(sentinel: Address, reply: Reply) -> ReportedCluster:
     """Parse the reply to SENTINEL CLUSTER. Raises ValueError, KeyError."""
     fields = parse_pairs(reply)
-    return MonitoredCluster(
+    return ReportedCluster(
         sentinel=sentinel,
         name=fields["name"],
         quorum=int(fields["quorum"]),
@@ -107,8 +107,8 @@ def parse_cluster(sentinel: Address, reply: Reply) -> MonitoredCluster:
     )
 
 
-def _parse_shard(fields: dict[str, Any]) -> MonitoredShard:
-    return MonitoredShard(
+def _parse_shard(fields: dict[str, Any]) -> ReportedShard:
+    return ReportedShard(
         name=fields["name"],
         master=_parse_node(parse_pairs(fields["master"])),
         replicas=tuple(_parse_node(parse_pairs(replica)) for replica in fields["replicas"]),
@@ -118,23 +118,23 @@ def _parse_shard(fields: dict[str, Any]) -> MonitoredShard:
     )
 
 
-def _parse_node(fields: dict[str, Any]) -> MonitoredNode:
-    return MonitoredNode(
+def _parse_node(fields: dict[str, Any]) -> ReportedNode:
+    return ReportedNode(
         id=fields["id"],
         address=Address(fields["ip"], int(fields["port"])),
         flags=frozenset(fields["flags"].split(",")),
     )
 
 
-async def ask_sentinel(fleet: Fleet, sentinel: Address) -> list[MonitoredCluster]:
+async def fetch_monitored_clusters(pool: NodePool, sentinel: Address) -> list[ReportedCluster]:
     """Return all clusters that a sentinel monitors.
 
     Raises Unreachable, or Refused if the server is not a sentinel that monitors clusters.
     """
     try:
-        clusters = [parse_pairs(row) for row in await fleet.call(sentinel, "SENTINEL", "CLUSTERS")]
+        clusters = [parse_pairs(row) for row in await pool.call(sentinel, "SENTINEL", "CLUSTERS")]
         names = [fields["name"] for fields in clusters]
-        replies = await fleet.pipeline(sentinel, [["SENTINEL", "CLUSTER", name] for name in names])
+        replies = await pool.pipeline(sentinel, [["SENTINEL", "CLUSTER", name] for name in names])
         return [parse_cluster(sentinel, reply) for reply in replies]
     except ErrorReply as error:
         raise Refused(f"{sentinel} is not a sentinel that monitors clusters: {error}") from None
@@ -142,17 +142,19 @@ async def ask_sentinel(fleet: Fleet, sentinel: Address) -> list[MonitoredCluster
         raise Refused(f"{sentinel} did not answer like a sentinel: {error}") from None
 
 
-async def ask_about(fleet: Fleet, sentinel: Address, topology: Topology) -> MonitoredCluster:
+async def fetch_sentinel_view(
+    pool: NodePool, sentinel: Address, topology: Topology
+) -> ReportedCluster:
     """Return a sentinel's view of the cluster with this topology. Raises Unreachable, Refused."""
     ids = topology.members.keys() | topology.absent.keys()
-    for monitored in await ask_sentinel(fleet, sentinel):
+    for monitored in await fetch_monitored_clusters(pool, sentinel):
         nodes = [node for shard in monitored.shards for node in (shard.master, *shard.replicas)]
         if any(node.id in ids for node in nodes):
             return monitored
     raise Refused(f"The sentinel {sentinel} does not monitor this cluster")
 
 
-def list_shards(monitored: MonitoredCluster) -> tuple[list[str], list[list[object]]]:
+def list_shards(monitored: ReportedCluster) -> tuple[list[str], list[list[object]]]:
     """Return the columns and rows of a table of the cluster's shards."""
     rows: list[list[object]] = []
     for shard in monitored.shards:
@@ -172,12 +174,12 @@ def list_shards(monitored: MonitoredCluster) -> tuple[list[str], list[list[objec
     return ["shard", "node", "slots#", "epoch#", "state", "id"], rows
 
 
-def diagnose_sentinel(monitored: MonitoredCluster, topology: Topology) -> list[Finding]:
+def diagnose_sentinel(monitored: ReportedCluster, topology: Topology) -> list[Finding]:
     """Compare a sentinel's view with that of the nodes. All findings are warnings."""
     found: list[Finding] = []
     place = f"The sentinel {monitored.sentinel}"
 
-    def tell(text: str, ids: Iterable[str] = ()) -> None:
+    def warn(text: str, ids: Iterable[str] = ()) -> None:
         found.append(Finding(SENTINEL, f"{place} {text}", (), tuple(ids), warning=True))
 
     named = {shard.master.id for shard in monitored.shards}
@@ -185,22 +187,22 @@ def diagnose_sentinel(monitored: MonitoredCluster, topology: Topology) -> list[F
         node = shard.master
         member = topology.members.get(node.id)
         if member is not None and not (member.is_master and member.me.slots):
-            tell(f"wrongly reports {member.name} as the master of {shard.name}", [node.id])
+            warn(f"wrongly reports {member.name} as the master of {shard.name}", [node.id])
         elif member is not None and member.me.address.port != node.address.port:
-            tell(f"has another address for {member.name}: {node.address}", [node.id])
+            warn(f"has another address for {member.name}: {node.address}", [node.id])
         found_down = _list_down((node, *shard.replicas))
         if found_down:
             ids = [n.id for n in (node, *shard.replicas)]
-            tell(f"reports nodes of {shard.name} as down: {found_down}", ids)
+            warn(f"reports nodes of {shard.name} as down: {found_down}", ids)
     for master in topology.masters():
         if master.me.slots and master.id not in named:
-            tell(f"does not monitor {master.name}", [master.id])
+            warn(f"does not monitor {master.name}", [master.id])
     if monitored.shards and monitored.others + 1 < monitored.quorum:
-        tell(
+        warn(
             f"knows {monitored.others} other sentinels, too few for a quorum of {monitored.quorum}"
         )
     return found
 
 
-def _list_down(nodes: Sequence[MonitoredNode]) -> str:
+def _list_down(nodes: Sequence[ReportedNode]) -> str:
     return ", ".join(str(node.address) for node in nodes if node.state != "ok")

@@ -22,7 +22,7 @@ FAILED: Final = "failed"
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class SlotJob:
     """A move of slots, as one of its two nodes lists it.
 
     ``source`` and ``target`` are node IDs. Redis tries again without end: ``retries`` counts its
@@ -78,13 +78,13 @@ class Dialect:
             return ["CLUSTER", "MIGRATION", "IMPORT", *ends]
         return ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ends, "NODE", target]
 
-    def cancel_words(self, job: Job) -> list[Word]:
+    def cancel_words(self, job: SlotJob) -> list[Word]:
         """Return the request that cancels a job. Valkey's cancels all jobs of the same source."""
         if self.on_target:
             return ["CLUSTER", "MIGRATION", "CANCEL", "ID", job.id]
         return ["CLUSTER", "CANCELSLOTMIGRATIONS"]
 
-    def parse(self, reply: Reply) -> list[Job]:
+    def parse(self, reply: Reply) -> list[SlotJob]:
         """Return the jobs of a reply to ``listing``, the newest first."""
         jobs = []
         for row in reply:
@@ -92,7 +92,7 @@ class Dialect:
             texts = {ours: fields[theirs].strip() for ours, theirs in self.names.items()}
             unended = fields.get("operation") == "import" and fields.get("end_time") == -1
             again = unended and texts["state"] == FAILED
-            jobs.append(Job(retries=fields.get("retries", 0), will_retry=again, **texts))
+            jobs.append(SlotJob(retries=fields.get("retries", 0), will_retry=again, **texts))
         return jobs
 
 

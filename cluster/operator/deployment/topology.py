@@ -108,7 +108,7 @@ class Topology:
             for slot in sorted(twice)
         }
 
-    def last_word(self) -> dict[int, str]:
+    def effective_owners(self) -> dict[int, str]:
         """Return the owner of each claimed slot. Of several masters, the greatest config epoch
         wins.
         """
@@ -119,7 +119,7 @@ class Topology:
 
     def owner(self, slot: int) -> str:
         """Return the ID of the slot's owner, or an empty one if no master claims the slot."""
-        return self.last_word().get(slot, "")
+        return self.effective_owners().get(slot, "")
 
     def is_owner(self, node_id: str) -> bool:
         """Return whether any member believes that this node has slots."""
@@ -166,18 +166,20 @@ class Topology:
             return f"{self.absent[node_id].address} ({node_id[:8]})"
         return node_id[:8] or "no node"
 
-    def fewest_replicas(self, besides: Iterable[str] = ()) -> Member:
+    def master_with_fewest_replicas(self, exclude: Iterable[str] = ()) -> Member:
         """Return the master with slots that has the fewest replicas, without ``besides``.
 
         Raises Refused.
         """
-        without = set(besides)
-        able = [m for m in self.masters() if m.me.slots and m.id not in without]
-        if not able:
+        without = set(exclude)
+        candidates = [m for m in self.masters() if m.me.slots and m.id not in without]
+        if not candidates:
             raise Refused("The cluster has no reachable master with slots")
-        return min(able, key=lambda m: (len(set(self.replicas_of_id(m.id)) - without), m.address))
+        return min(
+            candidates, key=lambda m: (len(set(self.replica_ids(m.id)) - without), m.address)
+        )
 
-    def replicas_of_id(self, node_id: str) -> list[str]:
+    def replica_ids(self, node_id: str) -> list[str]:
         """Return the IDs of a master's replicas, including unreachable ones."""
         found = [member.id for member in self.replicas_of(node_id)]
         return found + [line.id for line in self.absent.values() if line.master == node_id]

@@ -17,13 +17,13 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.cli.display import Display, Meter
-from sentrio.cluster.operator.deployment.disturbances import FATAL, Disturbed, classify
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.fleet import Fleet
-from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect, Job
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.retries import FATAL, StaleTopology, classify
+from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect, SlotJob
 from sentrio.cluster.operator.deployment.topology import Member
-from sentrio.cluster.operator.tool.planning import cut_groups
+from sentrio.cluster.operator.tool.planning import split_groups
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
@@ -31,19 +31,19 @@ from sentrio.node.protocol.slots import SLOTS
 
 JOB_BYTES: Final = 1 << 30
 """About how much memory the slots of one job take."""
-MOST_JOBS: Final = 8
+MAX_JOBS: Final = 8
 """About how many jobs empty a master with more data. Their slots take more memory, then."""
-FIRST_INTERVAL: Final = 0.01
+MIN_POLL_INTERVAL_SECONDS: Final = 0.01
 """Seconds from the start of a job until the tool asks for its state."""
-GROWTH: Final = 0.02
+POLL_INTERVAL_RATIO: Final = 0.02
 """The part of a job's duration so far after which the tool asks again, up to the next interval."""
-LONGEST_INTERVAL: Final = 0.1
-ESTIMATE_INTERVAL: Final = 1.0
-SAMPLE: Final = 64
+MAX_POLL_INTERVAL_SECONDS: Final = 0.1
+ESTIMATE_INTERVAL_SECONDS: Final = 1.0
+SAMPLE_SLOTS: Final = 64
 """How many slots' keys are counted on the target, to estimate the progress."""
-MOST_RETRIES: Final = 3
+MAX_RETRIES: Final = 3
 """Failed attempts after which a job is cancelled. Redis would try without end."""
-CANCEL_LIMIT: Final = 5.0
+CANCEL_TIMEOUT_SECONDS: Final = 5.0
 """Seconds that cancelling may take."""
 
 _OTHER_JOB: Final = ("already in progress", "already migrating")
@@ -52,12 +52,12 @@ _NO_MEMORY: Final = "OOM"
 _NO_DATABASE: Final = "out of range"
 
 
-class _NotWhole(Exception):
+class _AtomicMoveRefused(Exception):
     """The nodes refuse to move slots whole. The tool may still move them key by key."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Route:
+class _JobRoute:
     """The nodes between which slots move, and their dialect."""
 
     dialect: Dialect
@@ -73,8 +73,8 @@ class _Route:
 class AtomicMover:
     """Moves slots whole between masters that know how."""
 
-    def __init__(self, fleet: Fleet, display: Display, meter: Meter) -> None:
-        self._fleet = fleet
+    def __init__(self, pool: NodePool, display: Display, meter: ProgressMeter) -> None:
+        self._pool = pool
         self._display = display
         self._meter = meter
         self._refused: set[tuple[str, str]] = set()  # IDs of sources and targets
@@ -83,12 +83,12 @@ class AtomicMover:
     async def move(self, source: Member, target: Member, slots: Sequence[int]) -> list[int]:
         """Move the slots, and return those that have to move key by key.
 
-        Raises Disturbed, Failed, Unreachable.
+        Raises StaleTopology, Failed, Unreachable.
         """
-        dialect = await self._fleet.find_dialect(source)
+        dialect = await self._pool.find_dialect(source)
         if (
             dialect is None
-            or dialect is not await self._fleet.find_dialect(target)
+            or dialect is not await self._pool.find_dialect(target)
             or (source.id, target.id) in self._refused
         ):
             return list(slots)
@@ -100,19 +100,19 @@ class AtomicMover:
                 "by key."
             )
             return list(slots)
-        route = _Route(dialect, source, target)
+        route = _JobRoute(dialect, source, target)
         opened = source.view.own.migrating.keys() | target.view.own.importing.keys()
         closed = [slot for slot in slots if slot not in opened]
         # If the target has keys of a slot already, Redis drops them, and Valkey 9.1 crashes.
-        there = await self._fleet.count_foreign_keys(target, closed, source.id)
+        there = await self._pool.count_foreign_keys(target, closed, source.id)
         whole = [slot for slot in closed if slot not in there]
         left = [slot for slot in slots if slot in opened or slot in there]
-        keys = await self._fleet.count_own_keys(source, whole)
-        groups = cut_groups(whole, keys, SLOTS, await self._most_keys(source))
+        keys = await self._pool.count_own_keys(source, whole)
+        groups = split_groups(whole, keys, SLOTS, await self._max_keys(source))
         for at, group in enumerate(groups):
             try:
                 await self._move_group(route, group, keys)
-            except _NotWhole as refusal:
+            except _AtomicMoveRefused as refusal:
                 self._refused.add((source.id, target.id))
                 self._display.warn(f"{refusal}. The slots will be moved key by key.")
                 return left + [slot for rest in groups[at:] for slot in rest]
@@ -126,21 +126,23 @@ class AtomicMover:
         client may write to one before the snapshot begins.
         """
         for member in (source, target):
-            server = parse_info(await self._fleet.call(member.address, "INFO", "server"))
+            server = parse_info(await self._pool.call(member.address, "INFO", "server"))
             if "sentrio_version" in server:
                 return False
         # CONFIG GET would tell as well, but is often forbidden.
-        reply, _ = await self._fleet.pipeline(source.address, [["SELECT", 1], ["SELECT", 0]])
+        reply, _ = await self._pool.pipeline(source.address, [["SELECT", 1], ["SELECT", 0]])
         return not (isinstance(reply, ErrorReply) and _NO_DATABASE in reply.text)
 
-    async def _most_keys(self, source: Member) -> int:
+    async def _max_keys(self, source: Member) -> int:
         """Return how many keys a job may have, by the mean size of the source's keys."""
-        memory = parse_info(await self._fleet.call(source.address, "INFO", "memory"))
+        memory = parse_info(await self._pool.call(source.address, "INFO", "memory"))
         used = max(int(memory.get("used_memory", 0)), 1)
-        return max(source.keys, 1) * max(JOB_BYTES, used // MOST_JOBS) // used + 1
+        return max(source.keys, 1) * max(JOB_BYTES, used // MAX_JOBS) // used + 1
 
-    async def _move_group(self, route: _Route, slots: list[int], keys: Mapping[int, int]) -> None:
-        """Move slots by one job. Raises _NotWhole if the nodes refuse."""
+    async def _move_group(
+        self, route: _JobRoute, slots: list[int], keys: Mapping[int, int]
+    ) -> None:
+        """Move slots by one job. Raises _AtomicMoveRefused if the nodes refuse."""
         job = None
         async with self._reserved(route):
             while job is None:
@@ -153,7 +155,7 @@ class AtomicMover:
         self._meter.add(keys=sum(keys.get(slot, 0) for slot in slots), slots=len(slots))
 
     @asynccontextmanager
-    async def _reserved(self, route: _Route) -> AsyncIterator[None]:
+    async def _reserved(self, route: _JobRoute) -> AsyncIterator[None]:
         """Wait until this tool has no other job in the way: a node of Redis has one at a time."""
         nodes = {route.source.id, route.target.id} if route.dialect.on_target else set()
         async with AsyncExitStack() as stack:
@@ -161,59 +163,67 @@ class AtomicMover:
                 await stack.enter_async_context(self._locks.setdefault(node_id, trio.Lock()))
             yield
 
-    async def _await_others(self, route: _Route, slots: list[int]) -> list[int]:
+    async def _await_others(self, route: _JobRoute, slots: list[int]) -> list[int]:
         """Wait for jobs that others have started, and return the slots that the source still has.
 
         An earlier run of the tool may have started them, even for the same slots.
         """
         if route.dialect.on_target:
-            waited = await await_jobs(self._fleet, [route.source, route.target], self._display)
+            waited = await await_jobs(self._pool, [route.source, route.target], self._display)
         else:
-            waited = await await_jobs(self._fleet, [route.source], self._display, route.source.id)
+            waited = await await_jobs(self._pool, [route.source], self._display, route.source.id)
         if not waited:
             return slots
-        owned = (await self._fleet.look(route.source.address)).me.slot_set
+        owned = (await self._pool.inspect(route.source.address)).me.slot_set
         left = [slot for slot in slots if slot in owned]
         self._meter.add(slots=len(slots) - len(left))
         return left
 
-    async def _run(self, route: _Route, slots: list[int], keys: Mapping[int, int]) -> Job | None:
+    async def _run(
+        self, route: _JobRoute, slots: list[int], keys: Mapping[int, int]
+    ) -> SlotJob | None:
         """Start a job and return it when it has ended, or None if another one came first."""
-        earlier = {job.id for job in await self._fleet.list_jobs(route.manager)}
+        earlier = {job.id for job in await self._pool.list_jobs(route.manager)}
         words = route.dialect.start_words(slots, route.target.id)
         try:
-            await self._fleet.call(route.manager.address, *words)
+            await self._pool.call(route.manager.address, *words)
             return await self._watch(route, earlier, slots, keys)
         except ErrorReply as error:
             if any(text in error.text for text in _OTHER_JOB):
                 return None
             text = f"{route.manager.name}: {error.text}"
-            raise (_NotWhole if classify(error.text) == FATAL else Disturbed)(text) from None
+            raise (_AtomicMoveRefused if classify(error.text) == FATAL else StaleTopology)(
+                text
+            ) from None
         except (KeyboardInterrupt, trio.Cancelled):
-            with trio.move_on_after(CANCEL_LIMIT) as scope:
+            with trio.move_on_after(CANCEL_TIMEOUT_SECONDS) as scope:
                 scope.shield = True
                 await self._cancel(route, earlier)
             raise
 
     async def _watch(
-        self, route: _Route, earlier: Collection[str], slots: list[int], keys: Mapping[int, int]
-    ) -> Job:
+        self, route: _JobRoute, earlier: Collection[str], slots: list[int], keys: Mapping[int, int]
+    ) -> SlotJob:
         """Return the job that is not one of the earlier ones, as soon as it has ended."""
-        databases = list(await self._fleet.find_databases([route.source]))
+        databases = list(await self._pool.find_databases([route.source]))
         begin = estimated = trio.current_time()
         try:
             while True:
-                interval = GROWTH * (trio.current_time() - begin)
-                await trio.sleep(min(max(FIRST_INTERVAL, interval), LONGEST_INTERVAL))
-                jobs = await self._fleet.list_jobs(route.manager)
+                interval = POLL_INTERVAL_RATIO * (trio.current_time() - begin)
+                await trio.sleep(
+                    min(max(MIN_POLL_INTERVAL_SECONDS, interval), MAX_POLL_INTERVAL_SECONDS)
+                )
+                jobs = await self._pool.list_jobs(route.manager)
                 job = next((job for job in jobs if job.id not in earlier), None)
                 if job is None:
-                    raise Disturbed(f"{route.manager.name} has forgotten that slots were moving")
+                    raise StaleTopology(
+                        f"{route.manager.name} has forgotten that slots were moving"
+                    )
                 if not job.is_active:
                     return job
-                if await _give_up(self._fleet, route.manager, job):
+                if await _cancel_if_stuck(self._pool, route.manager, job):
                     return job
-                if trio.current_time() - estimated > ESTIMATE_INTERVAL:
+                if trio.current_time() - estimated > ESTIMATE_INTERVAL_SECONDS:
                     moved = await self._estimate(route, databases, slots, keys)
                     self._meter.estimate(route.source.id, moved)
                     estimated = trio.current_time()
@@ -222,30 +232,30 @@ class AtomicMover:
 
     async def _estimate(
         self,
-        route: _Route,
+        route: _JobRoute,
         databases: Sequence[int],
         slots: Sequence[int],
         keys: Mapping[int, int],
     ) -> int:
         """Return about how many keys the target has received."""
         full = [slot for slot in slots if slot in keys]
-        sample = full[:: len(full) // SAMPLE + 1]
+        sample = full[:: len(full) // SAMPLE_SLOTS + 1]
         requests: list[list[Word]] = [["CLUSTER", "COUNTKEYSINSLOT", slot] for slot in sample]
         there = 0
         for database in databases:
-            replies = await self._fleet.pipeline(route.target.address, requests, database)
+            replies = await self._pool.pipeline(route.target.address, requests, database)
             there += sum(reply for reply in replies if isinstance(reply, int))
         expected = sum(keys[slot] for slot in sample)
         total = sum(keys[slot] for slot in full)
         return min(total, total * there // max(expected, 1))
 
-    async def _cancel(self, route: _Route, earlier: Collection[str]) -> None:
+    async def _cancel(self, route: _JobRoute, earlier: Collection[str]) -> None:
         """Cancel the job that is not one of the earlier ones, and wait until the target has ended
         it, too.
         """
         manager = route.manager
         try:
-            jobs = [job for job in await self._fleet.list_jobs(manager) if job.is_active]
+            jobs = [job for job in await self._pool.list_jobs(manager) if job.is_active]
             ours = next((job for job in jobs if job.id not in earlier), None)
             if ours is None:
                 return
@@ -257,7 +267,7 @@ class AtomicMover:
                     "it together with others."
                 )
                 return
-            await self._fleet.call(manager.address, *route.dialect.cancel_words(ours))
+            await self._pool.call(manager.address, *route.dialect.cancel_words(ours))
             for member in (route.source, route.target):
                 await self._await_end(member, ours.id)
         except (ErrorReply, Unreachable) as error:
@@ -270,62 +280,60 @@ class AtomicMover:
 
     async def _await_end(self, member: Member, job_id: str) -> None:
         while True:
-            jobs = await self._fleet.list_jobs(member)
+            jobs = await self._pool.list_jobs(member)
             if not any(job.id == job_id and job.is_active for job in jobs):
                 return
-            await trio.sleep(LONGEST_INTERVAL)
+            await trio.sleep(MAX_POLL_INTERVAL_SECONDS)
 
-    async def _explain(self, route: _Route, job: Job) -> Exception:
+    async def _explain(self, route: _JobRoute, job: SlotJob) -> Exception:
         """Return the exception for a job that has not succeeded."""
         reasons = [job.message]
         # The other side may know better why the connection was lost.
         other = route.source if route.dialect.on_target else route.target
-        reasons += [
-            also.message for also in await self._fleet.list_jobs(other) if also.id == job.id
-        ]
+        reasons += [also.message for also in await self._pool.list_jobs(other) if also.id == job.id]
         text = (
             f"{len(job.slots)} slots are still on {route.source.name}. Their move to "
             f"{route.target.name} failed: {'; '.join(filter(None, reasons)) or job.state}"
         )
         if any(refusal in text for refusal in _REFUSALS):
-            return _NotWhole(text)
-        return Failed(text) if job.was_cancelled or _NO_MEMORY in text else Disturbed(text)
+            return _AtomicMoveRefused(text)
+        return Failed(text) if job.was_cancelled or _NO_MEMORY in text else StaleTopology(text)
 
 
 async def await_jobs(
-    fleet: Fleet, members: Sequence[Member], display: Display, source: str = ""
+    pool: NodePool, members: Sequence[Member], display: Display, source: str = ""
 ) -> bool:
     """Wait until these nodes do not move slots any more, and return whether they did.
 
     With ``source``, only moves from this node count.
     """
-    told: set[str] = set()
+    announced: set[str] = set()
     while True:
         waiting = False
         for member in members:
-            for job in await fleet.list_jobs(member):
+            for job in await pool.list_jobs(member):
                 if not job.is_active or source not in ("", job.source):
                     continue
-                if job.id not in told:
-                    told.add(job.id)
+                if job.id not in announced:
+                    announced.add(job.id)
                     display.say(f"{describe_job(job)} already. Waiting until that has ended.")
-                if await _give_up(fleet, member, job):
+                if await _cancel_if_stuck(pool, member, job):
                     display.warn(f"Cancelled after {job.retries} attempts: {job.message}")
                 else:
                     waiting = True
         if not waiting:
-            return bool(told)
-        await trio.sleep(LONGEST_INTERVAL)
+            return bool(announced)
+        await trio.sleep(MAX_POLL_INTERVAL_SECONDS)
 
 
-async def _give_up(fleet: Fleet, member: Member, job: Job) -> bool:
+async def _cancel_if_stuck(pool: NodePool, member: Member, job: SlotJob) -> bool:
     """Cancel a job that fails again and again. Return whether it was one."""
-    if not job.will_retry or job.retries < MOST_RETRIES:
+    if not job.will_retry or job.retries < MAX_RETRIES:
         return False
-    await fleet.call(member.address, *REDIS.cancel_words(job))
+    await pool.call(member.address, *REDIS.cancel_words(job))
     return True
 
 
-def describe_job(job: Job) -> str:
+def describe_job(job: SlotJob) -> str:
     """Return a sentence without its period."""
     return f"{job.source[:8]} is moving {len(job.slots)} slots to {job.target[:8]}"

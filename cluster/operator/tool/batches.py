@@ -14,22 +14,22 @@ from typing import Final
 
 ROUND_SECONDS: Final = 0.01
 """The longest that a round should take on an idle machine, since other clients wait that long."""
-TRIPS: Final = 8
+RTT_SAMPLES: Final = 8
 """How many trips the mean is taken of."""
-FIRST_COUNT: Final = 32
-MOST_KEYS: Final = 1000
+INITIAL_KEYS: Final = 32
+MAX_KEYS: Final = 1000
 ROUND_BYTES: Final = 512 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class KeyBatch:
     """Keys of one slot for one MIGRATE request."""
 
     slot: int
     keys: tuple[bytes, ...]
 
 
-class Sizer:
+class RoundSizer:
     """Chooses how many keys a round has: more while rounds are short, fewer when they take long.
 
     On a busy machine each process waits for a processor, so a MIGRATE takes long however few keys
@@ -38,73 +38,73 @@ class Sizer:
     nothing to do. As other clients wait for the whole round, it then has fewer slots instead.
     """
 
-    __slots__ = ("count", "_most", "_trip")
+    __slots__ = ("count", "_max_keys", "_rtt")
 
-    def __init__(self, most: int = MOST_KEYS) -> None:
-        self._most = most
-        self._trip = 0.0  # seconds, the mean of the last ones
-        self.count = min(FIRST_COUNT, most)
+    def __init__(self, max_keys: int = MAX_KEYS) -> None:
+        self._max_keys = max_keys
+        self._rtt = 0.0  # seconds, the mean of the last ones
+        self.count = min(INITIAL_KEYS, max_keys)
 
     @property
     def limit(self) -> float:
         """The seconds that a MIGRATE may take. If it takes longer, measure a trip."""
-        return max(ROUND_SECONDS, 3 * self._trip)
+        return max(ROUND_SECONDS, 3 * self._rtt)
 
     @property
     def slots(self) -> int:
         """The most slots of a round, each of which needs a MIGRATE of its own."""
-        return max(1, int(ROUND_SECONDS / self._trip)) if self._trip else self._most
+        return max(1, int(ROUND_SECONDS / self._rtt)) if self._rtt else self._max_keys
 
-    def learn_trip(self, seconds: float) -> None:
+    def record_rtt(self, seconds: float) -> None:
         """Take a trip into account that was just made."""
-        self._trip += (seconds - self._trip) / (TRIPS if self._trip else 1)
+        self._rtt += (seconds - self._rtt) / (RTT_SAMPLES if self._rtt else 1)
 
-    def learn(self, keys: int, seconds: float) -> None:
+    def record_round(self, keys: int, seconds: float) -> None:
         """Adjust the number of keys after a round of ``keys`` keys, whose MIGRATEs took ``seconds``
         each.
         """
-        if seconds < self._trip:  # the machine is less busy now
-            self.learn_trip(seconds)
+        if seconds < self._rtt:  # the machine is less busy now
+            self.record_rtt(seconds)
         if seconds > self.limit:
             if keys > 1:  # a single key takes as long as it takes
                 self.count = min(self.count, keys) // 2
         elif keys >= self.count and seconds < self.limit / 2:
-            self.count = min(self._most, self.count * 2)
+            self.count = min(self._max_keys, self.count * 2)
 
 
-def cut_round(
-    waiting: list[Batch],
+def take_round(
+    waiting: list[KeyBatch],
     sizes: Mapping[bytes, int],
-    most_keys: int,
-    most_bytes: int = ROUND_BYTES,
-    most_slots: int = MOST_KEYS,
-) -> list[Batch]:
+    max_keys: int,
+    max_bytes: int = ROUND_BYTES,
+    max_slots: int = MAX_KEYS,
+) -> list[KeyBatch]:
     """Remove the next round from the front of ``waiting`` and return it; it has at least one key.
 
     A key that is missing in ``sizes`` counts as 0 bytes.
     """
-    taken: list[Batch] = []
+    taken: list[KeyBatch] = []
     count = 0
     size = 0
-    while waiting and len(taken) < most_slots:
+    while waiting and len(taken) < max_slots:
         batch = waiting[0]
         fit = 0
         for key in batch.keys:
             bytes_ = sizes.get(key, 0)
-            if count and (count >= most_keys or size + bytes_ > most_bytes):
+            if count and (count >= max_keys or size + bytes_ > max_bytes):
                 break
             count += 1
             size += bytes_
             fit += 1
         if fit:
-            taken.append(Batch(batch.slot, batch.keys[:fit]))
+            taken.append(KeyBatch(batch.slot, batch.keys[:fit]))
         if fit < len(batch.keys):
-            waiting[0] = Batch(batch.slot, batch.keys[fit:])
+            waiting[0] = KeyBatch(batch.slot, batch.keys[fit:])
             break
         waiting.pop(0)
     return taken
 
 
-def make_batches(keys: Mapping[int, Sequence[bytes]]) -> list[Batch]:
+def make_batches(keys: Mapping[int, Sequence[bytes]]) -> list[KeyBatch]:
     """Return one batch for each slot that has keys."""
-    return [Batch(slot, tuple(found)) for slot, found in keys.items() if found]
+    return [KeyBatch(slot, tuple(found)) for slot, found in keys.items() if found]

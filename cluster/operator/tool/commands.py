@@ -11,20 +11,20 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from sentrio.cluster.operator.cli.options import ADDRESS, common
+from sentrio.cluster.operator.cli.options import ADDRESS, common_options, make_context_settings
 from sentrio.cluster.operator.tool.move_options import OWNER, REPORT, STRAY
 from sentrio.cluster.operator.tool.options import (
     SLOTS,
     WEIGHT,
-    changing,
-    moving,
+    confirmation_options,
+    migration_options,
+    sentinel_option,
     take_move_options,
-    with_sentinel,
 )
-from sentrio.help import Group
+from sentrio.help import CliGroup
 
 if TYPE_CHECKING:
-    from sentrio.cluster.operator.cli.run import Run
+    from sentrio.cluster.operator.cli.run import CommandRunner
     from sentrio.node.client.address import Address
 
 EXIT_CODES = {
@@ -37,17 +37,26 @@ EXIT_CODES = {
     130: "The command was interrupted by Ctrl-C.",
 }
 
+OPTION_ALIASES = {
+    "anew": "new-plan",  # retired: ok
+    "empty": "drain",
+    "no-strays": "no-stray-keys",
+    "patience": "stall-timeout",  # retired: ok
+    "round-bytes": "pipeline-bytes",
+    "strays": "stray-keys",
+}
 
-def start_run(options: dict[str, Any], entry: Address) -> Run:
+
+def start_run(options: dict[str, Any], entry: Address) -> CommandRunner:
     """Return the run of a command. It takes the common options out of ``options``."""
-    from sentrio.cluster.operator.cli.run import Run
+    from sentrio.cluster.operator.cli.run import CommandRunner
 
-    return Run(options, entry)
+    return CommandRunner(options, entry)
 
 
 @click.group(
-    cls=Group,
-    context_settings={"help_option_names": ["-h", "--help"]},
+    cls=CliGroup,
+    context_settings=make_context_settings(OPTION_ALIASES),
     examples={
         "sentrio cluster check 7000": "Check the cluster of the node on port 7000 of this machine.",
         "sentrio cluster nodes 10.0.0.1:7000": "Show all nodes of the cluster of another machine.",
@@ -81,8 +90,8 @@ def cluster() -> None:
     show_default=True,
     help="Replicas of each master. They are placed on other hosts than their master if possible.",
 )
-@changing
-@common
+@confirmation_options
+@common_options
 def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
     """Form a cluster of empty nodes.
 
@@ -90,9 +99,9 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
     """
     from sentrio.cluster.operator.tool import membership
 
-    task = start_run(options, nodes[0])
-    places = [task.place(node) for node in nodes]
-    task(lambda: membership.create(task.fleet, places, replicas, task.display))
+    runner = start_run(options, nodes[0])
+    places = [runner.place(node) for node in nodes]
+    runner(lambda: membership.create(runner.pool, places, replicas, runner.display))
 
 
 @cluster.command(
@@ -104,23 +113,23 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
 )
 @click.argument("entry", type=ADDRESS)
 @click.option(
-    "--strays/--no-strays",
+    "--stray-keys/--no-stray-keys",
     default=True,
     show_default=True,
     help="Also look for keys on nodes that do not own their slot.",
 )
 @click.option("--strict", is_flag=True, help="Treat warnings as problems.")
-@with_sentinel
-@common
+@sentinel_option
+@common_options
 def check(
-    entry: Address, strays: bool, strict: bool, sentinel: Address | None, **options: Any
+    entry: Address, stray_keys: bool, strict: bool, sentinel: Address | None, **options: Any
 ) -> None:
     """Check the cluster for problems. The exit code is 1 if there are any."""
     from sentrio.cluster.operator.tool import inspection
 
-    task = start_run(options, entry)
-    monitor = task.place(sentinel) if sentinel else None
-    task(lambda: inspection.check(task.fleet, strays, strict, monitor, task.display))
+    runner = start_run(options, entry)
+    monitor = runner.place(sentinel) if sentinel else None
+    runner(lambda: inspection.check(runner.pool, stray_keys, strict, monitor, runner.display))
 
 
 @cluster.command(
@@ -145,9 +154,9 @@ def check(
     "node. `report` changes neither.",
 )
 @click.option("--replace", is_flag=True, help="The same as --conflicts stray.")
-@moving
-@changing
-@common
+@migration_options
+@confirmation_options
+@common_options
 def fix(
     entry: Address,
     fix_with_unreachable_masters: bool,
@@ -159,8 +168,8 @@ def fix(
     from sentrio.cluster.operator.tool import fixing
 
     moves = take_move_options(options, STRAY if replace else conflicts)
-    task = start_run(options, entry)
-    task(lambda: fixing.fix(task.fleet, moves, fix_with_unreachable_masters, task.display))
+    runner = start_run(options, entry)
+    runner(lambda: fixing.fix(runner.pool, moves, fix_with_unreachable_masters, runner.display))
 
 
 @cluster.command(
@@ -170,15 +179,15 @@ def fix(
     },
 )
 @click.argument("entry", type=ADDRESS)
-@with_sentinel
-@common
+@sentinel_option
+@common_options
 def info(entry: Address, sentinel: Address | None, **options: Any) -> None:
     """Show the keys, slots and replicas of each master."""
     from sentrio.cluster.operator.tool import inspection
 
-    task = start_run(options, entry)
-    monitor = task.place(sentinel) if sentinel else None
-    task(lambda: inspection.inform(task.fleet, monitor, task.display))
+    runner = start_run(options, entry)
+    monitor = runner.place(sentinel) if sentinel else None
+    runner(lambda: inspection.show_info(runner.pool, monitor, runner.display))
 
 
 @cluster.command(
@@ -189,13 +198,13 @@ def info(entry: Address, sentinel: Address | None, **options: Any) -> None:
     },
 )
 @click.argument("entry", type=ADDRESS)
-@common
+@common_options
 def nodes(entry: Address, **options: Any) -> None:
     """Show all nodes: role, keys, slots, master, epoch and ID."""
     from sentrio.cluster.operator.tool import inspection
 
-    task = start_run(options, entry)
-    task(lambda: inspection.list_nodes(task.fleet, task.display))
+    runner = start_run(options, entry)
+    runner(lambda: inspection.list_nodes(runner.pool, runner.display))
 
 
 @cluster.command(
@@ -213,15 +222,15 @@ def nodes(entry: Address, **options: Any) -> None:
     "--replica", is_flag=True, help="Add it as a replica of the master with the fewest replicas."
 )
 @click.option("--master-id", default="", metavar="NODE", help="Add it as a replica of this master.")
-@changing
-@common
+@confirmation_options
+@common_options
 def add_node(new: Address, entry: Address, replica: bool, master_id: str, **options: Any) -> None:
     """Add the empty node NEW to the cluster of ENTRY."""
     from sentrio.cluster.operator.tool import membership
 
-    task = start_run(options, entry)
-    place = task.place(new)
-    task(lambda: membership.add_node(task.fleet, place, replica, master_id, task.display))
+    runner = start_run(options, entry)
+    place = runner.place(new)
+    runner(lambda: membership.add_node(runner.pool, place, replica, master_id, runner.display))
 
 
 @cluster.command(
@@ -229,22 +238,22 @@ def add_node(new: Address, entry: Address, replica: bool, master_id: str, **opti
     exit_codes=EXIT_CODES,
     examples={
         "sentrio cluster del-node 7000 7008": "Remove the node on port 7008.",
-        "sentrio cluster del-node 7000 7001 --empty": "Move its slots to other masters first.",
+        "sentrio cluster del-node 7000 7001 --drain": "Move its slots to other masters first.",
     },
 )
 @click.argument("entry", type=ADDRESS)
 @click.argument("node")
-@click.option("--empty", is_flag=True, help="First move its slots to the other masters.")
-@moving
-@changing
-@common
-def del_node(entry: Address, node: str, empty: bool, **options: Any) -> None:
+@click.option("--drain", is_flag=True, help="First move its slots to the other masters.")
+@migration_options
+@confirmation_options
+@common_options
+def del_node(entry: Address, node: str, drain: bool, **options: Any) -> None:
     """Remove a node from the cluster. If it has no slots, it need not answer."""
     from sentrio.cluster.operator.tool import membership
 
     moves = take_move_options(options, REPORT)
-    task = start_run(options, entry)
-    task(lambda: membership.del_node(task.fleet, node, empty, moves, task.display))
+    runner = start_run(options, entry)
+    runner(lambda: membership.del_node(runner.pool, node, drain, moves, runner.display))
 
 
 @cluster.command(
@@ -272,7 +281,9 @@ def del_node(entry: Address, node: str, empty: bool, **options: Any) -> None:
     help="How many slots to move, or which ones (0-99,200).",
 )
 @click.option("--replace", is_flag=True, help="Overwrite keys that the target already has.")
-@click.option("--anew", is_flag=True, help="Make a new plan, even if a reshard was interrupted.")
+@click.option(
+    "--new-plan", is_flag=True, help="Make a new plan, even if a reshard was interrupted."
+)
 @click.option(
     "--journal",
     "folder",
@@ -280,16 +291,16 @@ def del_node(entry: Address, node: str, empty: bool, **options: Any) -> None:
     show_default="~/.local/state/sentrio",
     help="Where to keep the plan until it is complete.",
 )
-@moving
-@changing
-@common
+@migration_options
+@confirmation_options
+@common_options
 def reshard(
     entry: Address,
     sources: str,
     target: str,
     slots: int | tuple[int, ...] | None,
     replace: bool,
-    anew: bool,
+    new_plan: bool,
     folder: Path | None,
     **options: Any,
 ) -> None:
@@ -306,10 +317,10 @@ def reshard(
         count=slots if isinstance(slots, int) else None,
         slots=slots if isinstance(slots, tuple) else (),
         journal=folder or journal.default_folder(),
-        anew=anew,
+        new_plan=new_plan,
     )
-    task = start_run(options, entry)
-    task(lambda: reshaping.reshard(task.fleet, request, moves, task.display))
+    runner = start_run(options, entry)
+    runner(lambda: reshaping.reshard(runner.pool, request, moves, runner.display))
 
 
 @cluster.command(
@@ -360,9 +371,9 @@ def reshard(
 @click.option("--use-empty-masters", is_flag=True, help="Also give slots to masters without any.")
 @click.option("--simulate", is_flag=True, help="The same as --dry-run.")
 @click.option("--replace", is_flag=True, help="Overwrite keys that a target already has.")
-@moving
-@changing
-@common
+@migration_options
+@confirmation_options
+@common_options
 def rebalance(
     entry: Address,
     weights: tuple[tuple[str, float], ...],
@@ -382,9 +393,9 @@ def rebalance(
 
     moves = take_move_options(options, STRAY if replace else REPORT)
     options["dry_run"] = options["dry_run"] or simulate
-    task = start_run(options, entry)
+    runner = start_run(options, entry)
     request = reshaping.RebalanceRequest(dict(weights), threshold, use_empty_masters, by, measure)
-    task(lambda: reshaping.rebalance(task.fleet, request, moves, task.display))
+    runner(lambda: reshaping.rebalance(runner.pool, request, moves, runner.display))
 
 
 @cluster.command(
@@ -397,13 +408,13 @@ def rebalance(
 @click.argument("entry", type=ADDRESS)
 @click.argument("milliseconds", type=int)
 @click.option("--dry-run", is_flag=True, help="Show which nodes would change.")
-@common
+@common_options
 def set_timeout(entry: Address, milliseconds: int, **options: Any) -> None:
     """Set cluster-node-timeout on all nodes."""
     from sentrio.cluster.operator.tool import inspection
 
-    task = start_run(options, entry)
-    task(lambda: inspection.set_timeout(task.fleet, milliseconds, task.display))
+    runner = start_run(options, entry)
+    runner(lambda: inspection.set_timeout(runner.pool, milliseconds, runner.display))
 
 
 @cluster.command(
@@ -427,8 +438,8 @@ def set_timeout(entry: Address, milliseconds: int, **options: Any) -> None:
     metavar="SECONDS",
     help="How long the failover may take.",
 )
-@changing
-@common
+@confirmation_options
+@common_options
 def failover(
     entry: Address, replica: str, force: bool, takeover: bool, wait: float, **options: Any
 ) -> None:
@@ -441,9 +452,9 @@ def failover(
     if force and takeover:
         raise click.UsageError("--force and --takeover cannot be combined.")
     how = "FORCE" if force else "TAKEOVER" if takeover else ""
-    task = start_run(options, entry)
-    name = replica or str(task.fleet.entry)
-    task(lambda: membership.fail_over(task.fleet, name, how, wait, task.display))
+    runner = start_run(options, entry)
+    name = replica or str(runner.pool.entry)
+    runner(lambda: membership.fail_over(runner.pool, name, how, wait, runner.display))
 
 
 @cluster.command(
@@ -457,7 +468,7 @@ def failover(
 @click.option("--only-masters", is_flag=True, help="Send it only to masters.")
 @click.option("--only-replicas", is_flag=True, help="Send it only to replicas.")
 @click.option("--dry-run", is_flag=True, help="Show the nodes without sending the command.")
-@common
+@common_options
 @click.argument("entry", type=ADDRESS)
 @click.argument("words", nargs=-1, required=True, type=click.UNPROCESSED)
 def call(
@@ -472,8 +483,8 @@ def call(
     if only_masters and only_replicas:
         raise click.UsageError("--only-masters and --only-replicas cannot be combined.")
     only = "masters" if only_masters else "replicas" if only_replicas else ""
-    task = start_run(options, entry)
-    task(lambda: inspection.call_all(task.fleet, words, only, task.display))
+    runner = start_run(options, entry)
+    runner(lambda: inspection.call_all(runner.pool, words, only, runner.display))
 
 
 @cluster.command(
@@ -503,9 +514,9 @@ def call(
 @click.option("--from-askpass", is_flag=True, help="Ask for the password on that server.")
 @click.option("--copy", is_flag=True, help="Copy the keys instead of moving them.")
 @click.option("--replace", is_flag=True, help="Overwrite keys and libraries that the cluster has.")
-@moving
-@changing
-@common
+@migration_options
+@confirmation_options
+@common_options
 def import_(
     entry: Address,
     source: Address,
@@ -521,19 +532,19 @@ def import_(
     from sentrio.node.client.login import Credentials
 
     moves = take_move_options(options, REPORT)
-    task = start_run(options, entry)
-    place = task.place(source)
+    runner = start_run(options, entry)
+    place = runner.place(source)
 
     async def work() -> dict[str, Any]:
         credentials = Credentials(from_user, from_password)
         if from_askpass:
             question, variable = "Password of the source", "SENTRIO_FROM_AUTH"
-            credentials = await task.ask_password(question, from_user, place, variable)
+            credentials = await runner.ask_password(question, from_user, place, variable)
         return await importing.import_keys(
-            task.fleet, task.network, place, credentials, copy, replace, moves, task.display
+            runner.pool, runner.network, place, credentials, copy, replace, moves, runner.display
         )
 
-    task(work)
+    runner(work)
 
 
 @cluster.command(
@@ -546,7 +557,7 @@ def import_(
 @click.argument("entry", type=ADDRESS)
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--dry-run", is_flag=True, help="Show the files without writing them.")
-@common
+@common_options
 def backup_(entry: Address, folder: Path, **options: Any) -> None:
     """Save a snapshot of each master to FOLDER.
 
@@ -554,5 +565,5 @@ def backup_(entry: Address, folder: Path, **options: Any) -> None:
     """
     from sentrio.cluster.operator.tool import backup
 
-    task = start_run(options, entry)
-    task(lambda: backup.back_up(task.fleet, folder, task.display))
+    runner = start_run(options, entry)
+    runner(lambda: backup.back_up(runner.pool, folder, runner.display))

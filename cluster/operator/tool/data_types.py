@@ -14,10 +14,10 @@ from typing import Final, TypeAlias
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.cluster.operator.tool.mover import SHOWN_KEYS, show_typed
-from sentrio.cluster.operator.tool.planning import Move, gather
+from sentrio.cluster.operator.tool.mover import MAX_KEYS_SHOWN, format_typed_keys
+from sentrio.cluster.operator.tool.planning import Move, group_by_route
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -39,33 +39,33 @@ EXPIRING_HASHES: Final = (HASH_METADATA, HASH_LISTPACK_EX, VALKEY_HASH)  # first
 SCAN_COUNT: Final = 1000
 
 
-async def check_moves(fleet: Fleet, topology: Topology, moves: Sequence[Move]) -> None:
+async def check_moves(pool: NodePool, topology: Topology, moves: Sequence[Move]) -> None:
     """Raise Refused if the target of a move cannot read some keys. Raises Failed, Unreachable."""
     members = topology.members
     transfers = [
         (members[source], members[target].address, slots)
-        for (source, target), slots in gather(moves).items()
+        for (source, target), slots in group_by_route(moves).items()
         if source in members and target in members
     ]
-    await check_transfers(fleet, transfers)
+    await check_transfers(pool, transfers)
 
 
 async def check_transfers(
-    fleet: Fleet, transfers: Iterable[tuple[Member, Address, Iterable[int]]]
+    pool: NodePool, transfers: Iterable[tuple[Member, Address, Iterable[int]]]
 ) -> None:
     """Do the same, given the source, the target and the slots of each transfer."""
     sources: dict[str, Member] = {}
     # By source: the slots that each check must look at, so that no check scans it twice.
     leaving: dict[str, dict[Check, set[int]]] = defaultdict(lambda: defaultdict(set))
     for source, target, slots in transfers:
-        async with fleet.connected(target) as connection:
+        async with pool.connected(target) as connection:
             check = await choose_check(connection)
         if check is not None:
             sources[source.id] = source
             leaving[source.id][check].update(slots)
-    for database, holders in (await fleet.find_databases(sources.values())).items():
+    for database, holders in (await pool.find_databases(sources.values())).items():
         for holder in holders:
-            async with fleet.connected(holder.address, database) as connection:
+            async with pool.connected(holder.address, database) as connection:
                 for check, slots in leaving[holder.id].items():
                     await check(connection, slots)
 
@@ -90,8 +90,8 @@ async def _refuse_other_types(source: AsyncConnection, slots: Container[int]) ->
     found = await _find(source, slots, "TYPE", lambda kind: b"" if kind in READABLE else kind)
     if found:
         raise Refused(
-            f"{source.address} has keys of types that Sentrio cannot read: {show_typed(found)}. "
-            "Delete or convert them first."
+            f"{source.address} has keys of types that Sentrio cannot read: "
+            f"{format_typed_keys(found)}. Delete or convert them first."
         )
 
 
@@ -101,15 +101,15 @@ async def _refuse_expiring_fields(source: AsyncConnection, slots: Container[int]
     if not EXPIRING_FIELDS.search(parse_info(reply).get(f"db{source.database}", "")):
         return
 
-    def judge(dump: bytes) -> bytes:
+    def classify(dump: bytes) -> bytes:
         return b"hash" if dump[0] in EXPIRING_HASHES else b""
 
-    found = await _find(source, slots, "DUMP", judge, "TYPE", "hash")
+    found = await _find(source, slots, "DUMP", classify, "TYPE", "hash")
     if found:
         raise Refused(
             f"{source.address} has keys with fields that expire, which servers before Redis 7.4 "
-            f"and Valkey 9 cannot read: {show_typed(found)}. Use HPERSIST on their fields first, "
-            "or upgrade the target."
+            f"and Valkey 9 cannot read: {format_typed_keys(found)}. Use HPERSIST on their "
+            "fields first, or upgrade the target."
         )
 
 
@@ -117,7 +117,7 @@ async def _find(
     source: AsyncConnection,
     slots: Container[int],
     command: str,
-    judge: Callable[[bytes], bytes],
+    classify: Callable[[bytes], bytes],
     *options: str,
 ) -> dict[bytes, bytes]:
     """Return the first unreadable keys of these slots, with their types.
@@ -127,7 +127,7 @@ async def _find(
     """
     found: dict[bytes, bytes] = {}
     cursor = b"0"
-    while len(found) < SHOWN_KEYS:
+    while len(found) < MAX_KEYS_SHOWN:
         try:
             cursor, keys = await source.call("SCAN", cursor, "COUNT", SCAN_COUNT, *options)
         except ErrorReply as error:
@@ -138,7 +138,7 @@ async def _find(
         found |= {
             key: kind
             for key, reply in zip(keys, replies, strict=True)
-            if isinstance(reply, bytes) and (kind := judge(reply))
+            if isinstance(reply, bytes) and (kind := classify(reply))
         }
         if cursor == b"0":
             break

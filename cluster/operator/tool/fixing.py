@@ -18,10 +18,14 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     diagnose,
     disputed,
 )
-from sentrio.cluster.operator.deployment.disturbances import Disturbed
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.fleet import POLL_INTERVAL, Fleet, add_up
+from sentrio.cluster.operator.deployment.node_pool import (
+    POLL_INTERVAL_SECONDS,
+    NodePool,
+    total_keys,
+)
 from sentrio.cluster.operator.deployment.ranges import format_ranges
+from sentrio.cluster.operator.deployment.retries import StaleTopology
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.atomic_moves import await_jobs
 from sentrio.cluster.operator.tool.data_types import check_moves
@@ -32,29 +36,29 @@ from sentrio.cluster.operator.tool.repair import Repair, plan_repairs, slots_to_
 from sentrio.node.client.codec import Request, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
-SETTLE_LIMIT: Final = 5.0
+SETTLE_TIMEOUT_SECONDS: Final = 5.0
 """Seconds that gossip may take to settle a disagreement without a repair."""
-STATE_LIMIT: Final = 30.0
+STATE_TIMEOUT_SECONDS: Final = 30.0
 """Seconds until all masters must report `cluster_state:ok` after slots were assigned."""
 
 
 async def fix(
-    fleet: Fleet, options: MoveOptions, despite_absent: bool, display: Display
+    pool: NodePool, options: MoveOptions, ignore_unreachable: bool, display: Display
 ) -> tuple[dict[str, Any], bool]:
     """Repair the cluster. Return the JSON document, and whether the cluster is healthy at the end.
 
-    Raises Refused if masters with slots are unreachable, unless ``despite_absent`` is set.
+    Raises Refused if masters with slots are unreachable, unless ``ignore_unreachable`` is set.
     """
-    topology = await settle(fleet)
-    if not display.dry_run and await await_jobs(fleet, topology.masters(), display):
-        topology = await settle(fleet)
-    strays = await fleet.find_strays(topology)
+    topology = await settle(pool)
+    if not display.dry_run and await await_jobs(pool, topology.masters(), display):
+        topology = await settle(pool)
+    strays = await pool.find_strays(topology)
     found = diagnose(topology, strays)
     show_findings(found, display)
-    repairs = await examine(fleet, topology, sorted({*slots_to_examine(topology), *strays}))
+    repairs = await examine(pool, topology, sorted({*slots_to_examine(topology), *strays}))
     if topology.absent_masters() and any(repair.claim for repair in repairs):
         names = ", ".join(topology.name(line.id) for line in topology.absent_masters())
-        if not despite_absent:
+        if not ignore_unreachable:
             raise Refused(
                 f"Masters with slots cannot be reached: {names}. Start them again, or promote "
                 "their replicas with `sentrio cluster failover --takeover`. To assign their slots "
@@ -80,11 +84,11 @@ async def fix(
     if display.dry_run:
         return document, not blocking(found)
     display.confirm("Apply these repairs?")
-    await apply_repairs(fleet, topology, repairs, options, display)
-    await _settle_disputes(fleet)
-    await _settle_epochs(fleet)
-    topology = await settle(fleet)
-    left = diagnose(topology, await fleet.find_strays(topology))
+    await apply_repairs(pool, topology, repairs, options, display)
+    await _settle_disputes(pool)
+    await _settle_epochs(pool)
+    topology = await settle(pool)
+    left = diagnose(topology, await pool.find_strays(topology))
     document["left"] = [finding.as_json() for finding in left]
     document["changed"] = True
     if blocking(left):
@@ -95,23 +99,23 @@ async def fix(
     return document, not blocking(left)
 
 
-async def settle(fleet: Fleet, limit: float = SETTLE_LIMIT) -> Topology:
+async def settle(pool: NodePool, limit: float = SETTLE_TIMEOUT_SECONDS) -> Topology:
     """Return the topology after waiting up to ``limit`` seconds for gossip to settle
     disagreements.
     """
     deadline = trio.current_time() + limit
     while True:
-        topology = await fleet.survey()
+        topology = await pool.survey()
         found = diagnose(topology)
-        passing = disputed(topology) or any(finding.kind == EPOCHS for finding in found)
-        if not passing or trio.current_time() > deadline:
+        is_transient = disputed(topology) or any(finding.kind == EPOCHS for finding in found)
+        if not is_transient or trio.current_time() > deadline:
             return topology
-        await trio.sleep(POLL_INTERVAL)
+        await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def examine(fleet: Fleet, topology: Topology, slots: Sequence[int]) -> list[Repair]:
+async def examine(pool: NodePool, topology: Topology, slots: Sequence[int]) -> list[Repair]:
     """Count the keys of these slots on all masters, and return the repairs that the slots need."""
-    return plan_repairs(topology, slots, await fleet.count_keys(topology.masters(), slots))
+    return plan_repairs(topology, slots, await pool.count_keys(topology.masters(), slots))
 
 
 def show_findings(found: Sequence[Finding], display: Display) -> None:
@@ -123,7 +127,7 @@ def show_findings(found: Sequence[Finding], display: Display) -> None:
 def _group(repairs: Sequence[Repair]) -> dict[tuple[object, ...], list[int]]:
     groups: dict[tuple[object, ...], list[int]] = defaultdict(list)
     for r in repairs:
-        groups[r.reason, r.owner, r.claim, r.renounce, r.finish, r.collect, r.close].append(r.slot)
+        groups[r.reason, r.owner, r.claim, r.unassign, r.finish, r.collect, r.close].append(r.slot)
     return groups
 
 
@@ -131,7 +135,7 @@ def _describe(repair: Repair, name: Callable[[str], str]) -> str:
     steps = []
     if repair.claim:
         steps.append(f"assign to {name(repair.owner)}")
-    steps += [f"unassign from {name(node_id)}" for node_id in repair.renounce]
+    steps += [f"unassign from {name(node_id)}" for node_id in repair.unassign]
     if repair.finish:
         steps.append(f"finish the move from {name(repair.owner)} to {name(repair.finish)}")
     steps += [
@@ -165,7 +169,7 @@ def describe_repairs(repairs: Sequence[Repair]) -> list[dict[str, Any]]:
                 "reason": r.reason,
                 "owner": r.last_owner,
                 "claim": r.claim,
-                "renounce": list(r.renounce),
+                "renounce": list(r.unassign),  # retired: ok
                 "finish": r.finish or None,
                 "collect": list(r.collect),
                 "close": list(r.close),
@@ -175,7 +179,7 @@ def describe_repairs(repairs: Sequence[Repair]) -> list[dict[str, Any]]:
 
 
 async def apply_repairs(
-    fleet: Fleet,
+    pool: NodePool,
     topology: Topology,
     repairs: Sequence[Repair],
     options: MoveOptions,
@@ -184,25 +188,25 @@ async def apply_repairs(
     """Carry out the repairs. Raises Failed, Refused, Unreachable."""
     if any(repair.claim for repair in repairs):
         display.step("Assigning slots to their owners")
-        await _assign(fleet, topology, [repair for repair in repairs if repair.claim])
-        topology = await fleet.wait_for(
+        await _assign(pool, topology, [repair for repair in repairs if repair.claim])
+        topology = await pool.wait_for(
             lambda now: all(m.state == "ok" for m in now.masters() if m.me.slots),
             "Not all masters reported cluster_state:ok",
-            STATE_LIMIT,
+            STATE_TIMEOUT_SECONDS,
         )
     finish = [Move(r.slot, r.owner, r.finish) for r in repairs if r.finish]
     if finish:
         # Not earlier: while the cluster is down, keys can be neither examined nor deleted.
-        await check_moves(fleet, topology, finish)
-        await execute_moves(fleet, topology, finish, options, display, "Finishing moves")
-        topology = await fleet.survey()
+        await check_moves(pool, topology, finish)
+        await execute_moves(pool, topology, finish, options, display, "Finishing moves")
+        topology = await pool.survey()
     routes: dict[tuple[str, str], list[int]] = defaultdict(list)
     for repair in repairs:
         for holder in repair.collect:
             routes[holder, repair.last_owner].append(repair.slot)
-    await _close(fleet, topology, _open_on_owners(repairs, topology))
+    await _close(pool, topology, _open_on_owners(repairs, topology))
     if routes:
-        counts = await fleet.count_keys(
+        counts = await pool.count_keys(
             [
                 topology.members[node_id]
                 for node_id in {holder for holder, _ in routes}
@@ -210,20 +214,20 @@ async def apply_repairs(
             ],
             {slot for slots in routes.values() for slot in slots},
         )
-        keys = add_up(counts)
+        keys = total_keys(counts)
         with display.progress("Moving stray keys", sum(map(len, routes.values())), keys) as meter:
-            mover = Mover(fleet, topology, options, display, meter)
+            mover = Mover(pool, topology, options, display, meter)
             for (holder, owner), slots in routes.items():
                 try:
                     await mover.collect(holder, owner, slots)
-                except Disturbed as trouble:
-                    raise Failed(str(trouble)) from None
+                except StaleTopology as problem:
+                    raise Failed(str(problem)) from None
                 meter.add(slots=len(slots))
     closing: dict[str, set[int]] = defaultdict(set)
     for repair in repairs:
         for node_id in repair.close:
             closing[node_id].add(repair.slot)
-    await _close(fleet, topology, closing)
+    await _close(pool, topology, closing)
 
 
 def _open_on_owners(repairs: Sequence[Repair], topology: Topology) -> dict[str, set[int]]:
@@ -238,82 +242,84 @@ def _open_on_owners(repairs: Sequence[Repair], topology: Topology) -> dict[str, 
     return found
 
 
-async def _assign(fleet: Fleet, topology: Topology, repairs: Sequence[Repair]) -> None:
+async def _assign(pool: NodePool, topology: Topology, repairs: Sequence[Repair]) -> None:
     """Assign the slots to their owners.
 
     Masters that lose a slot are told first. If they learned of the new owner by gossip, they would
     delete the slot's keys.
     """
-    renouncing: dict[str, list[list[Word]]] = defaultdict(list)
+    unassigning: dict[str, list[list[Word]]] = defaultdict(list)
     taking: dict[str, list[list[Word]]] = defaultdict(list)
     telling: dict[str, list[list[Word]]] = defaultdict(list)
     for repair in repairs:
         slot, owner = repair.slot, repair.owner
-        for node_id in repair.renounce:
-            renouncing[node_id] += [
+        for node_id in repair.unassign:
+            unassigning[node_id] += [
                 ["CLUSTER", "DELSLOTS", slot],
                 ["CLUSTER", "SETSLOT", slot, "NODE", owner],
             ]
             if node_id in repair.collect:
-                renouncing[node_id].append(["CLUSTER", "SETSLOT", slot, "IMPORTING", owner])
+                unassigning[node_id].append(["CLUSTER", "SETSLOT", slot, "IMPORTING", owner])
         taking[owner] += [
             ["CLUSTER", "SETSLOT", slot, "STABLE"],
             ["CLUSTER", "SETSLOT", slot, "NODE", owner],
         ]
         for master in topology.masters():
-            if master.id != owner and master.id not in repair.renounce:
+            if master.id != owner and master.id not in repair.unassign:
                 telling[master.id].append(["CLUSTER", "SETSLOT", slot, "NODE", owner])
-    for node_id, requests in renouncing.items():
-        await _tell(fleet, topology, node_id, requests)
+    for node_id, requests in unassigning.items():
+        await _send_all(pool, topology, node_id, requests)
     for node_id, requests in taking.items():
-        await _tell(fleet, topology, node_id, [*requests, ["CLUSTER", "BUMPEPOCH"]])
+        await _send_all(pool, topology, node_id, [*requests, ["CLUSTER", "BUMPEPOCH"]])
     for node_id, requests in telling.items():
-        await fleet.pipeline(topology.members[node_id].address, requests)
+        await pool.pipeline(topology.members[node_id].address, requests)
 
 
-async def _tell(
-    fleet: Fleet, topology: Topology, node_id: str, requests: Sequence[Request]
+async def _send_all(
+    pool: NodePool, topology: Topology, node_id: str, requests: Sequence[Request]
 ) -> None:
     address = topology.members[node_id].address
-    for words, reply in zip(requests, await fleet.pipeline(address, requests), strict=True):
+    for words, reply in zip(requests, await pool.pipeline(address, requests), strict=True):
         if isinstance(reply, ErrorReply):
             raise Failed(f"{address}: {' '.join(map(str, words))}: {reply.text}")
 
 
-async def _close(fleet: Fleet, topology: Topology, closing: dict[str, set[int]]) -> None:
+async def _close(pool: NodePool, topology: Topology, closing: dict[str, set[int]]) -> None:
     for node_id, slots in closing.items():
         if node_id in topology.members:
             requests: list[list[Word]] = [
                 ["CLUSTER", "SETSLOT", slot, "STABLE"] for slot in sorted(slots)
             ]
-            await _tell(fleet, topology, node_id, requests)
+            await _send_all(pool, topology, node_id, requests)
 
 
-async def _settle_disputes(fleet: Fleet) -> None:
+async def _settle_disputes(pool: NodePool) -> None:
     """Tell all masters the owners of the slots on which the nodes disagree."""
-    topology = await settle(fleet)
+    topology = await settle(pool)
     disputes = disputed(topology)
     if not disputes:
         return
-    owners = {slot: owner for slot, owner in topology.last_word().items() if slot in disputes}
+    owners = {
+        slot: owner for slot, owner in topology.effective_owners().items() if slot in disputes
+    }
     requests: list[list[Word]] = [
         ["CLUSTER", "SETSLOT", slot, "NODE", node_id] for slot, node_id in owners.items()
     ]
-    await fleet.ask_all(topology.masters(), requests)
+    await pool.broadcast(topology.masters(), requests)
     for node_id in set(owners.values()):
-        await fleet.call(topology.members[node_id].address, "CLUSTER", "BUMPEPOCH")
+        await pool.call(topology.members[node_id].address, "CLUSTER", "BUMPEPOCH")
 
 
-async def _settle_epochs(fleet: Fleet) -> None:
+async def _settle_epochs(pool: NodePool) -> None:
     """Give new config epochs to masters whose epochs conflict.
 
     Gossip then spreads the new epoch to all nodes.
     """
-    topology = await settle(fleet)
+    topology = await settle(pool)
     for finding in diagnose(topology):
         if finding.kind == EPOCHS:
             for node_id in finding.nodes[:1]:
                 try:
-                    await fleet.call(topology.members[node_id].address, "CLUSTER", "BUMPEPOCH")
+                    await pool.call(topology.members[node_id].address, "CLUSTER", "BUMPEPOCH")
                 except (ErrorReply, Unreachable) as error:
                     raise Failed(f"{topology.name(node_id)}: BUMPEPOCH: {error}") from None

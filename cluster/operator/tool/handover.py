@@ -16,36 +16,38 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.disturbances import Disturbed, Pause
-from sentrio.cluster.operator.deployment.fleet import POLL_INTERVAL, Fleet
+from sentrio.cluster.operator.deployment.node_pool import POLL_INTERVAL_SECONDS, NodePool
+from sentrio.cluster.operator.deployment.retries import Backoff, StaleTopology
 from sentrio.cluster.operator.deployment.topology import Member
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NotClusterNodes, parse_view
 
-GOSSIP_LIMIT: Final = 5.0
+GOSSIP_TIMEOUT_SECONDS: Final = 5.0
 """Seconds in which a node should have received a claim, which the new owner sends at once."""
-FIRST_INTERVAL: Final = 0.001
+MIN_POLL_INTERVAL_SECONDS: Final = 0.001
 
 
-async def await_epoch(source: AsyncConnection, target: AsyncConnection, patience: float) -> None:
+async def await_epoch(
+    source: AsyncConnection, target: AsyncConnection, stall_timeout: float
+) -> None:
     """Wait until SETSLOT NODE will leave the target with a greater config epoch than the source.
 
-    Raises Failed after ``patience`` seconds, Disturbed, and Unreachable.
+    Raises Failed after ``stall_timeout`` seconds, StaleTopology, and Unreachable.
     """
-    pause = Pause(patience)
+    backoff = Backoff(stall_timeout)
     while True:
         rival, _ = await _read_epochs(source)
         own, greatest = await _read_epochs(target)
         # Of two masters with the same epoch, either may be about to take a new one.
         if not rival or (greatest >= rival and own != rival):
             return
-        pause.reason = (
+        backoff.reason = (
             f"{target.address} has not learned the config epoch of {source.address}. Check that "
             "the nodes can reach each other's bus ports."
         )
-        await pause.wait()
+        await backoff.wait()
 
 
 async def _read_epochs(node: AsyncConnection) -> tuple[int, int]:
@@ -53,30 +55,31 @@ async def _read_epochs(node: AsyncConnection) -> tuple[int, int]:
     try:
         fields = parse_info(await node.call("CLUSTER", "INFO"))
     except ErrorReply as error:
-        raise Disturbed(f"{node.address}: CLUSTER INFO: {error.text}") from None
+        raise StaleTopology(f"{node.address}: CLUSTER INFO: {error.text}") from None
     return int(fields.get("cluster_my_epoch", 0)), int(fields.get("cluster_current_epoch", 0))
 
 
 async def await_claim(
-    fleet: Fleet, members: Iterable[Member], owner: str, slots: Collection[int]
+    pool: NodePool, members: Iterable[Member], owner: str, slots: Collection[int]
 ) -> set[str]:
     """Wait until these nodes have learned the new owner of the slots by gossip.
 
-    Return the IDs of those that have not within :data:`GOSSIP_LIMIT`, or that do not answer.
+    Return the IDs of those that have not within :data:`GOSSIP_TIMEOUT_SECONDS`, or that do not
+    answer.
     """
     late: set[str] = set()
 
     async def watch(member: Member) -> None:
-        interval = FIRST_INTERVAL
+        interval = MIN_POLL_INTERVAL_SECONDS
         try:
-            while not await _has_learned(fleet, member, owner, slots):
+            while not await _has_learned(pool, member, owner, slots):
                 await trio.sleep(interval)
-                interval = min(2 * interval, POLL_INTERVAL)
+                interval = min(2 * interval, POLL_INTERVAL_SECONDS)
         except (Unreachable, NotClusterNodes):
             return
         late.remove(member.id)
 
-    with trio.move_on_after(GOSSIP_LIMIT):
+    with trio.move_on_after(GOSSIP_TIMEOUT_SECONDS):
         async with trio.open_nursery() as nursery:
             for member in members:
                 late.add(member.id)
@@ -84,8 +87,8 @@ async def await_claim(
     return late
 
 
-async def _has_learned(fleet: Fleet, member: Member, owner: str, slots: Collection[int]) -> bool:
-    (reply,) = await fleet.pipeline(member.address, [["CLUSTER", "NODES"]])
+async def _has_learned(pool: NodePool, member: Member, owner: str, slots: Collection[int]) -> bool:
+    (reply,) = await pool.pipeline(member.address, [["CLUSTER", "NODES"]])
     view = parse_view(reply)
     owned = view.lines[owner].slots if owner in view.lines else 0
     importing = dict(view.own.importing)  # gossip does not change these

@@ -8,17 +8,22 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.cli.display import Display, Meter
-from sentrio.cluster.operator.deployment.disturbances import BUSY_KEY, MOVED_ON, PASSING, classify
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.retries import (
+    BUSY_KEY,
+    TOPOLOGY_CHANGED,
+    TRANSIENT,
+    classify,
+)
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.cluster.operator.tool.batches import Batch, Sizer, cut_round
+from sentrio.cluster.operator.tool.batches import KeyBatch, RoundSizer, take_round
 from sentrio.cluster.operator.tool.data_types import Check, choose_check
 from sentrio.cluster.operator.tool.libraries import copy_libraries, read_libraries
-from sentrio.cluster.operator.tool.membership import survey_sound
+from sentrio.cluster.operator.tool.membership import survey_healthy
 from sentrio.cluster.operator.tool.move_options import MoveOptions
-from sentrio.cluster.operator.tool.mover import show_key, time_trip
+from sentrio.cluster.operator.tool.mover import format_key, measure_rtt
 from sentrio.cluster.operator.tool.names import resolve_host
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
@@ -29,12 +34,12 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import Connector
 
 SCAN_COUNT: Final = 1000
-PAUSE: Final = 0.5
+RETRY_DELAY_SECONDS: Final = 0.5
 """Seconds before keys are tried again."""
 
 
 async def import_keys(
-    fleet: Fleet,
+    pool: NodePool,
     network: Connector,
     source: Address,
     credentials: Credentials,
@@ -53,23 +58,23 @@ async def import_keys(
 
     Raises Failed, Refused, Unreachable.
     """
-    topology = await survey_sound(fleet)
+    topology = await survey_healthy(pool)
     source = Address(await resolve_host(source.host), source.port)
-    connections = [AsyncConnection(network, source, credentials, fleet.timeout)]
+    connections = [AsyncConnection(network, source, credentials, pool.timeout)]
     try:
-        counts = await _examine(connections[0])
-        foreign = await _find_missing(fleet, topology, counts)
+        counts = await _count_source_keys(connections[0])
+        foreign = await _find_missing(pool, topology, counts)
         if foreign:
             display.warn(
                 f"{sum(counts.pop(number) for number in foreign)} keys stay on {source}, since the "
                 f"cluster does not have their databases ({', '.join(map(str, foreign))})"
             )
         by_database = [
-            AsyncConnection(network, source, credentials, fleet.timeout, database)
+            AsyncConnection(network, source, credentials, pool.timeout, database)
             for database in counts
         ]
         connections += by_database
-        await _check_types(fleet, topology, by_database)
+        await _check_types(pool, topology, by_database)
         total = sum(counts.values())
         verb = "copied" if copy else "moved"
         display.say(f"{total} keys of {source} will be {verb} to {len(topology.masters())} masters")
@@ -85,11 +90,11 @@ async def import_keys(
         if display.dry_run or document["done"]:
             return document
         display.confirm("Import these keys?")
-        conflicts = await copy_libraries(fleet, topology, libraries, replace) if libraries else []
+        conflicts = await copy_libraries(pool, topology, libraries, replace) if libraries else []
         with display.progress("Importing", 0, total) as meter:
             busy: list[bytes] = []
             for connection in by_database:
-                work = _Import(fleet, topology, connection, copy, replace, options, meter)
+                work = _Import(pool, topology, connection, copy, replace, options, meter)
                 await work.run()
                 busy += work.busy
     finally:
@@ -103,12 +108,12 @@ async def import_keys(
 
 
 async def _check_types(
-    fleet: Fleet, topology: Topology, sources: Sequence[AsyncConnection]
+    pool: NodePool, topology: Topology, sources: Sequence[AsyncConnection]
 ) -> None:
     """Raise Refused if a master would get a key that it cannot read."""
     wanted: dict[Check, set[int]] = {}
     for master in topology.masters():
-        async with fleet.connected(master.address) as connection:
+        async with pool.connected(master.address) as connection:
             check = await choose_check(connection)
         if check is not None and master.me.slots:
             wanted.setdefault(check, set()).update(master.me.slot_set)
@@ -120,14 +125,14 @@ async def _check_types(
 def _list_conflicts(kind: str, names: Sequence[bytes]) -> str:
     if not names:
         return ""
-    shown = ", ".join(map(show_key, names[:10]))
+    shown = ", ".join(map(format_key, names[:10]))
     more = f" and {len(names) - 10} more" if len(names) > 10 else ""
     return (
         f"{len(names)} {kind} already exist in the cluster and were not imported: {shown}{more}. "
     )
 
 
-async def _examine(connection: AsyncConnection) -> dict[int, int]:
+async def _count_source_keys(connection: AsyncConnection) -> dict[int, int]:
     """Return the source's number of keys by database. Raises Refused if it is a cluster node."""
     try:
         about = await connection.call("INFO", "cluster")
@@ -142,12 +147,12 @@ async def _examine(connection: AsyncConnection) -> dict[int, int]:
     return count_keys(parse_info(keyspace))
 
 
-async def _find_missing(fleet: Fleet, topology: Topology, databases: Iterable[int]) -> list[int]:
+async def _find_missing(pool: NodePool, topology: Topology, databases: Iterable[int]) -> list[int]:
     """Return those of the databases that a master of the cluster does not have."""
     missing = []
     for database in databases:
         requests: list[list[Word]] = [["SELECT", database], ["SELECT", 0]]
-        answers = await fleet.ask_all(topology.masters(), requests if database else [])
+        answers = await pool.broadcast(topology.masters(), requests if database else [])
         for replies in answers.values():
             if isinstance(replies, Unreachable):
                 raise replies
@@ -165,31 +170,31 @@ class _Import:
 
     def __init__(
         self,
-        fleet: Fleet,
+        pool: NodePool,
         topology: Topology,
         connection: AsyncConnection,
         copy: bool,
         replace: bool,
         options: MoveOptions,
-        meter: Meter,
+        meter: ProgressMeter,
     ) -> None:
         self.busy: list[bytes] = []
-        self._fleet = fleet
+        self._pool = pool
         self._connection = connection
         self._words: list[Word] = []
         if copy:
             self._words.append("COPY")
         if replace:
             self._words.append("REPLACE")
-        self._words += fleet.credentials.migrate_words()
+        self._words += pool.credentials.migrate_words()
         self._options = options
         self._meter = meter
-        self._sizer = Sizer(options.most_keys)
-        self._places: dict[int, Address] = {}
-        self._learn(topology)
+        self._sizer = RoundSizer(options.max_keys)
+        self._owners: dict[int, Address] = {}
+        self._update_owners(topology)
 
-    def _learn(self, topology: Topology) -> None:
-        self._places = {
+    def _update_owners(self, topology: Topology) -> None:
+        self._owners = {
             slot: master.address for master in topology.masters() for slot in master.me.slot_set
         }
 
@@ -206,7 +211,7 @@ class _Import:
                 return
 
     async def _send(self, keys: Sequence[bytes]) -> None:
-        deadline = trio.current_time() + self._options.patience
+        deadline = trio.current_time() + self._options.stall_timeout
         left = list(keys)
         while left:
             sizes = await self._connection.pipeline(["MEMORY", "USAGE", key] for key in left)
@@ -215,29 +220,29 @@ class _Import:
             }
             by_place: dict[Address, list[bytes]] = {}
             for key in left:
-                place = self._places.get(key_slot(key))
+                place = self._owners.get(key_slot(key))
                 if place is None:
                     raise Failed(
-                        f"The slot of the key {show_key(key)} has no reachable master. Run "
+                        f"The slot of the key {format_key(key)} has no reachable master. Run "
                         "`sentrio cluster check`."
                     )
                 by_place.setdefault(place, []).append(key)
             left = []
             reason = ""
             for place, found in by_place.items():
-                waiting = [Batch(0, tuple(found))]
+                waiting = [KeyBatch(0, tuple(found))]
                 while waiting:
-                    batch = cut_round(waiting, known, self._sizer.count, self._options.round_bytes)[
-                        0
-                    ]
+                    batch = take_round(
+                        waiting, known, self._sizer.count, self._options.round_bytes
+                    )[0]
                     again, why = await self._migrate(place, batch.keys)
                     left += again
                     reason = why or reason
             if left and reason:
                 if trio.current_time() > deadline:
                     raise Failed(reason)
-                await trio.sleep(PAUSE)
-                self._learn(await self._fleet.survey())
+                await trio.sleep(RETRY_DELAY_SECONDS)
+                self._update_owners(await self._pool.survey())
 
     async def _migrate(
         self, place: Address, keys: tuple[bytes, ...], *, alone: bool = False
@@ -257,8 +262,8 @@ class _Import:
         )[0]
         seconds = trio.current_time() - begin
         if seconds > self._sizer.limit:
-            self._sizer.learn_trip(await time_trip(self._fleet, self._connection, place))
-        self._sizer.learn(len(keys), seconds)
+            self._sizer.record_rtt(await measure_rtt(self._pool, self._connection, place))
+        self._sizer.record_round(len(keys), seconds)
         if not isinstance(reply, ErrorReply):
             self._meter.add(keys=len(keys) if reply == b"OK" else 0)
             return [], ""
@@ -269,7 +274,7 @@ class _Import:
                 self.busy.append(keys[0])
                 return [], ""
             return await self._one_by_one(place, keys)
-        if kind in (PASSING, MOVED_ON):
+        if kind in (TRANSIENT, TOPOLOGY_CHANGED):
             return list(keys), f"{self._connection.address}: MIGRATE: {reply.text}"
         raise Failed(f"{self._connection.address}: MIGRATE: {reply.text}")
 
@@ -279,7 +284,7 @@ class _Import:
         if "COPY" in self._words:
             # Keys copied before, by the failed MIGRATE or an earlier run, are no conflicts.
             dumps: list[list[Word]] = [["DUMP", key] for key in keys]
-            there = await self._fleet.pipeline(place, dumps, self._connection.database)
+            there = await self._pool.pipeline(place, dumps, self._connection.database)
             here = await self._connection.pipeline(dumps)
             differ = []
             for key, a, b in zip(keys, there, here, strict=True):

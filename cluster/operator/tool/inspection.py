@@ -11,12 +11,12 @@ from typing import Any, Final
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose, diagnose_replicas
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.sentinels import (
-    MonitoredCluster,
-    ask_about,
+    ReportedCluster,
     diagnose_sentinel,
+    fetch_sentinel_view,
     list_shards,
 )
 from sentrio.cluster.operator.deployment.topology import Topology
@@ -28,23 +28,23 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.slots import SLOTS
 
-SHORTEST_TIMEOUT: Final = 100
+MIN_NODE_TIMEOUT_MS: Final = 100
 """The least `cluster-node-timeout`, in milliseconds."""
 
 
 async def check(
-    fleet: Fleet, strays: bool, strict: bool, sentinel: Address | None, display: Display
+    pool: NodePool, strays: bool, strict: bool, sentinel: Address | None, display: Display
 ) -> tuple[Any, bool]:
     """Report all problems. Return the JSON document, and whether the cluster is healthy.
 
     ``strays`` also counts keys on nodes that do not own their slots, ``strict`` treats warnings as
     problems, and ``sentinel`` is a sentinel whose view is compared with the nodes'.
     """
-    topology = await fleet.survey()
+    topology = await pool.survey()
     show_nodes(topology, display)
-    found = diagnose(topology, await fleet.find_strays(topology) if strays else None)
+    found = diagnose(topology, await pool.find_strays(topology) if strays else None)
     found += diagnose_replicas(topology)
-    monitored = await show_monitored(fleet, sentinel, topology, display)
+    monitored = await show_monitored(pool, sentinel, topology, display)
     if monitored is not None:
         found += diagnose_sentinel(monitored, topology)
     show_findings(found, display)
@@ -54,25 +54,25 @@ async def check(
         display.good("No slot is open")
     if not topology.uncovered():
         display.good(f"All {SLOTS} slots are covered")
-    well = not (found if strict else blocking(found))
+    ok = not (found if strict else blocking(found))
     document = {
-        "ok": well,
+        "ok": ok,
         "findings": [finding.as_json() for finding in found],
         "nodes": describe_members(topology.in_order()),
         "sentinel": monitored.as_json() if monitored is not None else None,
     }
-    return document, well
+    return document, ok
 
 
 async def show_monitored(
-    fleet: Fleet, sentinel: Address | None, topology: Topology, display: Display
-) -> MonitoredCluster | None:
+    pool: NodePool, sentinel: Address | None, topology: Topology, display: Display
+) -> ReportedCluster | None:
     """Show a sentinel's view of the cluster, if a sentinel is given. Raises Unreachable,
     Refused.
     """
     if sentinel is None:
         return None
-    monitored = await ask_about(fleet, sentinel, topology)
+    monitored = await fetch_sentinel_view(pool, sentinel, topology)
     others = f"{monitored.others} other sentinels, quorum {monitored.quorum}"
     title = f"Cluster {monitored.name} according to the sentinel {sentinel} ({others})"
     display.table(*list_shards(monitored), title)
@@ -117,9 +117,9 @@ def show_nodes(topology: Topology, display: Display) -> None:
     display.table(["node", "role", "keys#", "slots#", "ranges", "master", "epoch#", "id"], rows)
 
 
-async def list_nodes(fleet: Fleet, display: Display) -> Any:
+async def list_nodes(pool: NodePool, display: Display) -> Any:
     """Show all nodes, and why unreachable ones do not answer."""
-    topology = await fleet.survey()
+    topology = await pool.survey()
     show_nodes(topology, display)
     absent = [_describe_absent(line, topology) for line in topology.absent.values()]
     for node in absent:
@@ -135,9 +135,9 @@ def _describe_absent(line: NodeLine, topology: Topology) -> dict[str, Any]:
     }
 
 
-async def inform(fleet: Fleet, sentinel: Address | None, display: Display) -> Any:
+async def show_info(pool: NodePool, sentinel: Address | None, display: Display) -> Any:
     """Show the keys, slots and replicas of each master, and a sentinel's view if one is given."""
-    topology = await fleet.survey()
+    topology = await pool.survey()
     masters = topology.masters()
     keys = sum(master.keys for master in masters)
     slots = sum(master.me.slots.bit_count() for master in masters)
@@ -158,7 +158,7 @@ async def inform(fleet: Fleet, sentinel: Address | None, display: Display) -> An
     display.table(["master", "keys#", "slots#", "replicas#"], rows)
     average = keys / slots if slots else 0.0
     display.say(f"{keys} keys in {len(masters)} masters, {average:.2f} keys per slot on average")
-    monitored = await show_monitored(fleet, sentinel, topology, display)
+    monitored = await show_monitored(pool, sentinel, topology, display)
     return {
         "keys": keys,
         "masters": described,
@@ -168,13 +168,13 @@ async def inform(fleet: Fleet, sentinel: Address | None, display: Display) -> An
 
 
 async def call_all(
-    fleet: Fleet, words: Sequence[str], only: str, display: Display
+    pool: NodePool, words: Sequence[str], only: str, display: Display
 ) -> tuple[Any, bool]:
     """Send a command to all nodes. Return the JSON document, and whether all nodes accepted it.
 
     ``only`` is empty, `masters` or `replicas`.
     """
-    topology = await fleet.survey()
+    topology = await pool.survey()
     chosen = [
         member
         for member in topology.in_order()
@@ -184,14 +184,14 @@ async def call_all(
         for member in chosen:
             display.say(f"{member.name}: {' '.join(words)}")
         return {"nodes": [member.id for member in chosen]}, True
-    answers = await fleet.ask_all(chosen, [list(words)])
+    answers = await pool.broadcast(chosen, [list(words)])
     replies = []
-    well = True
+    ok = True
     for member in chosen:
         answer = answers[member.id]
         reply = answer if isinstance(answer, Unreachable) else answer[0]
         failed = isinstance(reply, Unreachable | ErrorReply)
-        well = well and not failed
+        ok = ok and not failed
         display.say(f"{member.address}: {format_reply(reply)}")
         replies.append(
             {
@@ -200,7 +200,7 @@ async def call_all(
                 "error" if failed else "reply": plain_reply(reply),
             }
         )
-    return {"command": list(words), "replies": replies}, well
+    return {"command": list(words), "replies": replies}, ok
 
 
 def format_reply(reply: Reply | Unreachable, indent: str = "") -> str:
@@ -231,13 +231,13 @@ def plain_reply(reply: Reply | Unreachable) -> Any:
     return reply
 
 
-async def set_timeout(fleet: Fleet, milliseconds: int, display: Display) -> tuple[Any, bool]:
+async def set_timeout(pool: NodePool, milliseconds: int, display: Display) -> tuple[Any, bool]:
     """Set `cluster-node-timeout` on all nodes, and save it in their config files if they
     have one.
     """
-    if milliseconds < SHORTEST_TIMEOUT:
-        raise Refused(f"cluster-node-timeout must be at least {SHORTEST_TIMEOUT} milliseconds")
-    topology = await fleet.survey()
+    if milliseconds < MIN_NODE_TIMEOUT_MS:
+        raise Refused(f"cluster-node-timeout must be at least {MIN_NODE_TIMEOUT_MS} milliseconds")
+    topology = await pool.survey()
     display.say(f"Setting cluster-node-timeout to {milliseconds} on {len(topology.members)} nodes")
     if display.dry_run:
         return {"nodes": list(topology.members)}, True
@@ -245,7 +245,7 @@ async def set_timeout(fleet: Fleet, milliseconds: int, display: Display) -> tupl
         ["CONFIG", "SET", "cluster-node-timeout", str(milliseconds)],
         ["CONFIG", "REWRITE"],
     ]
-    answers = await fleet.ask_all(topology.in_order(), requests)
+    answers = await pool.broadcast(topology.in_order(), requests)
     failed: dict[str, str] = {}
     for member in topology.in_order():
         answer = answers[member.id]

@@ -26,7 +26,7 @@ def default_folder() -> Path:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class SavedPlan:
     """A plan and the request that it was made for. ``begun`` is the time as text for people."""
 
     request: dict[str, Any]
@@ -34,19 +34,19 @@ class Entry:
     moves: list[Move]
 
 
-class Journal:
+class ReshardJournal:
     """The saved plan of the cluster that has these nodes."""
 
     def __init__(self, folder: Path, nodes: Iterable[str]) -> None:
         name = hashlib.sha1("".join(sorted(nodes)).encode()).hexdigest()[:16]
         self.path = folder / f"reshard-{name}.json"
 
-    def load(self) -> Entry | None:
+    def load(self) -> SavedPlan | None:
         """Return the unfinished plan, or None if there is no readable one."""
         try:
             data = json.loads(read_file(str(self.path)))
             moves = [Move(int(slot), str(a), str(b)) for slot, a, b in data["moves"]]
-            return Entry(dict(data["request"]), str(data["begun"]), moves)
+            return SavedPlan(dict(data["request"]), str(data["begun"]), moves)
         except (OSError, ValueError, KeyError, TypeError):
             return None
 

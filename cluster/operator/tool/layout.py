@@ -15,13 +15,13 @@ from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
-FEWEST_MASTERS: Final = 3
-MASTER_TOGETHER: Final = 10000
+MIN_MASTERS: Final = 3
+SAME_HOST_COST: Final = 10000
 """The cost of a replica on its master's host. Two replicas on one host cost 1."""
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Assignment:
     """The planned role of a node: a master with ``slots``, or a replica of ``master``."""
 
     address: Address
@@ -30,8 +30,8 @@ class Place:
 
 
 def plan_layout(
-    nodes: Sequence[Address], replicas: int, fewest: int = FEWEST_MASTERS
-) -> list[Place]:
+    nodes: Sequence[Address], replicas: int, min_masters: int = MIN_MASTERS
+) -> list[Assignment]:
     """Return the role of each node, masters first. Raises Refused if there are too few nodes.
 
     ``fewest`` masters suffice if sentinels monitor the cluster.
@@ -39,10 +39,10 @@ def plan_layout(
     if len(set(nodes)) != len(nodes):
         raise Refused("A node is listed twice. Name each node once.")
     count = len(nodes) // (replicas + 1)
-    if count < fewest:
+    if count < min_masters:
         raise Refused(
-            f"A cluster needs at least {fewest} masters. With {replicas} replicas each, "
-            f"that takes {fewest * (replicas + 1)} nodes, but only {len(nodes)} are given."
+            f"A cluster needs at least {min_masters} masters. With {replicas} replicas each, "
+            f"that takes {min_masters * (replicas + 1)} nodes, but only {len(nodes)} are given."
         )
     mixed = _interleave(nodes)
     masters = mixed[:count]
@@ -58,22 +58,22 @@ def plan_layout(
         turn += 1
     _spread(masters, groups)
     places = [
-        Place(master, slots=share)
-        for master, share in zip(masters, share_slots(count), strict=True)
+        Assignment(master, slots=share)
+        for master, share in zip(masters, split_slots(count), strict=True)
     ]
     for master, group in zip(masters, groups, strict=True):
-        places += [Place(replica, master=master) for replica in group]
+        places += [Assignment(replica, master=master) for replica in group]
     return places
 
 
-def share_slots(count: int) -> list[range]:
+def split_slots(count: int) -> list[range]:
     """Divide all slots into ``count`` ranges of nearly equal size."""
     share = SLOTS / count
     ends = [int(share * (n + 1) + 0.5) for n in range(count)]
     return [range(a, b) for a, b in zip([0, *ends], [*ends[:-1], SLOTS], strict=False)]
 
 
-def count_together(places: Sequence[Place]) -> int:
+def count_colocated(places: Sequence[Assignment]) -> int:
     """Return how many replicas are on their master's host."""
     return sum(
         place.master is not None and place.master.host == place.address.host for place in places
@@ -94,7 +94,7 @@ def _interleave(nodes: Sequence[Address]) -> list[Address]:
 def _cost(group: Sequence[Address]) -> int:
     """Return how unevenly a master (the first) and its replicas are spread over hosts."""
     hosts = Counter(node.host for node in group[1:])
-    return hosts[group[0].host] * MASTER_TOGETHER + sum(n - 1 for n in hosts.values())
+    return hosts[group[0].host] * SAME_HOST_COST + sum(n - 1 for n in hosts.values())
 
 
 def _spread(masters: Sequence[Address], groups: list[list[Address]]) -> None:

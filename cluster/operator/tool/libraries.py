@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
@@ -29,7 +29,7 @@ async def read_libraries(connection: AsyncConnection) -> dict[bytes, bytes]:
 
 
 async def copy_libraries(
-    fleet: Fleet, topology: Topology, libraries: dict[bytes, bytes], replace: bool
+    pool: NodePool, topology: Topology, libraries: dict[bytes, bytes], replace: bool
 ) -> list[bytes]:
     """Load libraries, given as code by name, into each master that lacks them.
 
@@ -40,7 +40,7 @@ async def copy_libraries(
     """
     present: dict[Address, dict[bytes, bytes]] = {}
     for master in topology.masters():
-        async with fleet.connected(master.address) as connection:
+        async with pool.connected(master.address) as connection:
             present[master.address] = await read_libraries(connection)
     conflicts = []
     for name, code in libraries.items():
@@ -51,7 +51,7 @@ async def copy_libraries(
             if own.get(name) == code:
                 continue
             try:
-                await fleet.call(address, "FUNCTION", "LOAD", "REPLACE", code)
+                await pool.call(address, "FUNCTION", "LOAD", "REPLACE", code)
             except ErrorReply as error:
                 raise Failed(
                     f"{address} refuses the function library {name.decode()}: {error.text}. "

@@ -13,19 +13,19 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.node.client.codec import Reply, parse_pairs
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.slots import SLOTS
 
 KEYS: Final = "key-count"
-TOTALS: Final = ("cpu-usec", "network-bytes-in", "network-bytes-out")
+COUNTERS: Final = ("cpu-usec", "network-bytes-in", "network-bytes-out")
 MEASURES: Final = {
     "keys": (KEYS,),
     "cpu": ("cpu-usec",),
     "traffic": ("network-bytes-in", "network-bytes-out"),
-    "load": (KEYS, *TOTALS),
+    "load": (KEYS, *COUNTERS),
 }
 """What masters can be balanced by, and the figures that make it up."""
 NAMES: Final = {
@@ -35,11 +35,11 @@ NAMES: Final = {
     "network-bytes-out": "bytes sent",
 }
 
-Figures = Mapping[str, Mapping[int, int]]
+SlotStats = Mapping[str, Mapping[int, int]]
 """Numbers by figure and slot."""
 
 
-def parse_figures(reply: Reply) -> dict[str, dict[int, int]]:
+def parse_slot_stats(reply: Reply) -> dict[str, dict[int, int]]:
     """Return the figures of a reply to CLUSTER SLOT-STATS."""
     found: dict[str, dict[int, int]] = {}
     for slot, words in reply:
@@ -48,7 +48,7 @@ def parse_figures(reply: Reply) -> dict[str, dict[int, int]]:
     return found
 
 
-def weigh(before: Figures, after: Figures, wanted: Sequence[str]) -> dict[int, float]:
+def compute_loads(before: SlotStats, after: SlotStats, wanted: Sequence[str]) -> dict[int, float]:
     """Return the share of each slot in the cluster's load.
 
     It is the mean of the slot's shares in the wanted figures that are not all 0.
@@ -57,7 +57,7 @@ def weigh(before: Figures, after: Figures, wanted: Sequence[str]) -> dict[int, f
     used = 0
     for name in wanted:
         now = after[name]
-        then = before[name] if name in TOTALS else {}
+        then = before[name] if name in COUNTERS else {}
         # A slot that has moved meanwhile counts from 0 again.
         values = {slot: max(0, value - then.get(slot, 0)) for slot, value in now.items()}
         whole = sum(values.values())
@@ -68,10 +68,10 @@ def weigh(before: Figures, after: Figures, wanted: Sequence[str]) -> dict[int, f
     return {slot: load / used for slot, load in loads.items()}
 
 
-async def _read(fleet: Fleet, topology: Topology) -> dict[str, dict[int, int]]:
+async def _read(pool: NodePool, topology: Topology) -> dict[str, dict[int, int]]:
     """Return the figures that all masters with slots have."""
     masters = [master for master in topology.masters() if master.me.slots]
-    answers = await fleet.ask_all(masters, [["CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, SLOTS - 1]])
+    answers = await pool.broadcast(masters, [["CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, SLOTS - 1]])
     each = []
     for master in masters:
         replies = answers[master.id]
@@ -82,22 +82,22 @@ async def _read(fleet: Fleet, topology: Topology) -> dict[str, dict[int, int]]:
                 f"{master.name} does not measure its slots ({replies[0].text}). It needs Valkey 8, "
                 "Redis 8.2 or a newer Sentrio. Without --by, masters get the same number of slots."
             )
-        each.append(parse_figures(replies[0]))
-    common = set.intersection(*(set(figures) for figures in each))
+        each.append(parse_slot_stats(replies[0]))
+    common = set.intersection(*(set(stats) for stats in each))
     return {
-        name: {slot: value for figures in each for slot, value in figures[name].items()}
+        name: {slot: value for stats in each for slot, value in stats[name].items()}
         for name in common
     }
 
 
 async def measure_loads(
-    fleet: Fleet, topology: Topology, measure: str, seconds: float
+    pool: NodePool, topology: Topology, measure: str, seconds: float
 ) -> tuple[dict[int, float], list[str]]:
     """Return each slot's share in the load, and the names of the figures that it is made of.
 
     ``seconds`` is how long processor time and traffic are observed. Raises Refused, Unreachable.
     """
-    before = await _read(fleet, topology)
+    before = await _read(pool, topology)
     wanted = [name for name in MEASURES[measure] if name in before]
     if not wanted:
         raise Refused(
@@ -105,7 +105,7 @@ async def measure_loads(
             "with Valkey, and `cpu net` with Redis. Without it, only --by keys works."
         )
     after = before
-    if any(name in TOTALS for name in wanted):
+    if any(name in COUNTERS for name in wanted):
         await trio.sleep(seconds)
-        after = await _read(fleet, topology)
-    return weigh(before, after, wanted), [NAMES[name] for name in wanted]
+        after = await _read(pool, topology)
+    return compute_loads(before, after, wanted), [NAMES[name] for name in wanted]

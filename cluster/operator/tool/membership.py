@@ -18,15 +18,20 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     diagnose_replicas,
 )
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet, agree, sees
+from sentrio.cluster.operator.deployment.node_pool import NodePool, is_stable, knows_all
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.data_types import check_transfers
-from sentrio.cluster.operator.tool.layout import FEWEST_MASTERS, Place, count_together, plan_layout
+from sentrio.cluster.operator.tool.layout import (
+    MIN_MASTERS,
+    Assignment,
+    count_colocated,
+    plan_layout,
+)
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import execute_moves
 from sentrio.cluster.operator.tool.names import find_master, find_member, find_node, resolve_host
-from sentrio.cluster.operator.tool.planning import Move, plan_emptying
+from sentrio.cluster.operator.tool.planning import Move, plan_drain
 from sentrio.cluster.operator.tool.reshaping import show_moves
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
@@ -35,27 +40,27 @@ from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.protocol.slots import SLOTS
 
-JOIN_LIMIT: Final = 60.0
+JOIN_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that nodes may take to know each other."""
-MEET_INTERVAL: Final = 3.0
+MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds after which CLUSTER MEET is sent again."""
-POLL: Final = 0.1
+POLL_INTERVAL_SECONDS: Final = 0.1
 
 
 async def create(
-    fleet: Fleet,
+    pool: NodePool,
     addresses: Sequence[Address],
     replicas: int,
     display: Display,
-    fewest: int = FEWEST_MASTERS,
+    min_masters: int = MIN_MASTERS,
 ) -> dict[str, Any]:
     """Form a cluster of these nodes, or complete one that an interrupted run began.
 
     Raises Refused if it would have fewer than ``fewest`` masters.
     """
     nodes = [Address(await resolve_host(node.host), node.port) for node in addresses]
-    places = plan_layout(nodes, replicas, fewest)
-    members = await _look_at(fleet, nodes)
+    places = plan_layout(nodes, replicas, min_masters)
+    members = await _inspect_all(pool, nodes)
     ids = {address: member.id for address, member in members.items()}
     if len(set(ids.values())) != len(ids):
         raise Refused("Two of the addresses belong to the same node. Name each node once.")
@@ -66,35 +71,35 @@ async def create(
         return {"state": "formed", "nodes": describe_members(members.values()), "changed": False}
     begun = any(len(m.view.members()) > 1 or m.me.slots for m in members.values())
     for place in places:
-        _refuse_unfit(members[place.address], place, ids)
+        _check_assignment(members[place.address], place, ids)
     if begun:
         display.say("An earlier run was interrupted. The cluster will be completed.")
-    _show_places(places, members, display)
-    together = count_together(places)
+    _show_layout(places, members, display)
+    together = count_colocated(places)
     if together and len({node.host for node in nodes}) > 1:
         display.warn(f"{together} replicas are on the same host as their master")
     document = {
         "state": "completed" if begun else "created",
-        "plan": [_describe_place(place, ids) for place in places],
+        "plan": [_describe_assignment(place, ids) for place in places],
         "changed": not display.dry_run,
     }
     if display.dry_run:
         return document
     display.confirm("Form the cluster?")
     display.step("Assigning slots and epochs")
-    await _assign(fleet, places, members)
+    await _assign(pool, places, members)
     display.step("Introducing the nodes to each other")
-    await _introduce(fleet, members)
+    await _meet_all(pool, members)
     display.step("Making replicas")
     for place in places:
         if place.master is not None and members[place.address].me.master != ids[place.master]:
-            await _replicate(fleet, place.address, ids[place.master])
+            await _replicate(pool, place.address, ids[place.master])
     display.step("Waiting until all nodes agree")
     masters = {ids[place.address] for place in places if place.slots is not None}
-    await fleet.wait_for(
+    await pool.wait_for(
         lambda topology: _is_complete(topology, masters, len(nodes)),
         "The nodes did not agree on the topology",
-        JOIN_LIMIT,
+        JOIN_TIMEOUT_SECONDS,
     )
     display.good(f"All {SLOTS} slots are covered by {len(masters)} masters")
     return document
@@ -128,7 +133,7 @@ def describe_member(member: Member) -> dict[str, Any]:
     }
 
 
-def _describe_place(place: Place, ids: dict[Address, str]) -> dict[str, Any]:
+def _describe_assignment(place: Assignment, ids: dict[Address, str]) -> dict[str, Any]:
     return {
         "id": ids[place.address],
         "address": str(place.address),
@@ -138,19 +143,19 @@ def _describe_place(place: Place, ids: dict[Address, str]) -> dict[str, Any]:
     }
 
 
-async def _look_at(fleet: Fleet, nodes: Sequence[Address]) -> dict[Address, Member]:
+async def _inspect_all(pool: NodePool, nodes: Sequence[Address]) -> dict[Address, Member]:
     found: dict[Address, Member] = {}
     errors: list[Exception] = []
 
-    async def look(node: Address) -> None:
+    async def inspect(node: Address) -> None:
         try:
-            found[node] = await fleet.look(node)
+            found[node] = await pool.inspect(node)
         except (Unreachable, Refused) as error:
             errors.append(error)
 
     async with trio.open_nursery() as nursery:
         for node in nodes:
-            nursery.start_soon(look, node)
+            nursery.start_soon(inspect, node)
     if errors:
         raise errors[0]
     return {node: found[node] for node in nodes}
@@ -170,14 +175,14 @@ def _refuse_other_clusters(members: dict[Address, Member]) -> None:
 def _is_formed(members: dict[Address, Member]) -> bool:
     topology = Topology({member.id: member for member in members.values()})
     return (
-        all(sees(member.view, topology.members) for member in members.values())
+        all(knows_all(member.view, topology.members) for member in members.values())
         and not topology.uncovered()
-        and agree(topology)
+        and is_stable(topology)
         and all(member.me.slots or not member.is_master for member in members.values())
     )
 
 
-def _compare_with_plan(members: dict[Address, Member], places: Sequence[Place]) -> None:
+def _compare_with_plan(members: dict[Address, Member], places: Sequence[Assignment]) -> None:
     masters = sum(member.is_master for member in members.values())
     wanted = sum(place.slots is not None for place in places)
     if masters != wanted:
@@ -187,7 +192,7 @@ def _compare_with_plan(members: dict[Address, Member], places: Sequence[Place]) 
         )
 
 
-def _refuse_unfit(member: Member, place: Place, ids: dict[Address, str]) -> None:
+def _check_assignment(member: Member, place: Assignment, ids: dict[Address, str]) -> None:
     """Raise Refused if a node's role, slots or keys contradict the layout."""
     planned = set(place.slots or ())
     if member.keys and not member.me.slots and member.is_master:
@@ -206,7 +211,9 @@ def _refuse_unfit(member: Member, place: Place, ids: dict[Address, str]) -> None
         )
 
 
-def _show_places(places: Sequence[Place], members: dict[Address, Member], display: Display) -> None:
+def _show_layout(
+    places: Sequence[Assignment], members: dict[Address, Member], display: Display
+) -> None:
     rows: list[list[object]] = []
     for place in places:
         what = f"replica of {place.master}" if place.master else "master"
@@ -215,25 +222,27 @@ def _show_places(places: Sequence[Place], members: dict[Address, Member], displa
     display.table(["role", "node", "slots", "id"], rows, "Layout")
 
 
-async def _assign(fleet: Fleet, places: Sequence[Place], members: dict[Address, Member]) -> None:
+async def _assign(
+    pool: NodePool, places: Sequence[Assignment], members: dict[Address, Member]
+) -> None:
     for number, place in enumerate(places, start=1):
         member = members[place.address]
         missing = sorted(set(place.slots or ()) - member.me.slot_set)
         # Once the nodes know each other, they resolve equal config epochs themselves.
         if member.me.epoch == 0 and len(member.view.lines) == 1:
-            await _tell(fleet, place.address, "CLUSTER", "SET-CONFIG-EPOCH", number)
+            await _send(pool, place.address, "CLUSTER", "SET-CONFIG-EPOCH", number)
         if missing:
-            await _tell(fleet, place.address, "CLUSTER", "ADDSLOTS", *missing)
+            await _send(pool, place.address, "CLUSTER", "ADDSLOTS", *missing)
 
 
-async def _tell(fleet: Fleet, address: Address, *words: Word) -> None:
+async def _send(pool: NodePool, address: Address, *words: Word) -> None:
     try:
-        await fleet.call(address, *words)
+        await pool.call(address, *words)
     except ErrorReply as error:
         raise Failed(f"{address}: {' '.join(map(str, words[:3]))}: {error.text}") from None
 
 
-async def meet_words(member: Member) -> list[Word]:
+async def meet_arguments(member: Member) -> list[Word]:
     """Return the arguments of CLUSTER MEET for a node, with its bus port if that is not the
     default.
     """
@@ -243,46 +252,47 @@ async def meet_words(member: Member) -> list[Word]:
     return [host, member.address.port, *([] if usual else [bus_port])]
 
 
-async def _introduce(fleet: Fleet, members: dict[Address, Member]) -> None:
+async def _meet_all(pool: NodePool, members: dict[Address, Member]) -> None:
     """Send CLUSTER MEET until all nodes know each other. Raises Failed."""
     nodes = list(members)
     first = members[nodes[0]]
     ids = [member.id for member in members.values()]
-    deadline = trio.current_time() + JOIN_LIMIT
+    deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     meet_again = 0.0
     while True:
-        now = await _look_at(fleet, nodes)
-        missing = [node for node in nodes if not sees(now[node].view, ids)]
+        now = await _inspect_all(pool, nodes)
+        missing = [node for node in nodes if not knows_all(now[node].view, ids)]
         if not missing:
             return
         if trio.current_time() > deadline:
             raise Failed(
-                f"{missing[0]} did not connect to all other nodes within {JOIN_LIMIT:g} s. Check "
-                f"that the nodes can reach each other's bus ports (such as {first.me.bus_port})."
+                f"{missing[0]} did not connect to all other nodes within "
+                f"{JOIN_TIMEOUT_SECONDS:g} s. Check that the nodes can reach each other's bus "
+                f"ports (such as {first.me.bus_port})."
             )
         if trio.current_time() >= meet_again:
-            meet_again = trio.current_time() + MEET_INTERVAL
+            meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
             # Gossip alone would take seconds until each node knows all others.
             for position, node in enumerate(nodes):
                 known = now[node].view.members()
                 for other in nodes[:position]:
                     if members[other].id not in known:
-                        words = await meet_words(members[other])
-                        await _tell(fleet, node, "CLUSTER", "MEET", *words)
-        await trio.sleep(POLL)
+                        words = await meet_arguments(members[other])
+                        await _send(pool, node, "CLUSTER", "MEET", *words)
+        await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def _replicate(fleet: Fleet, node: Address, master: str) -> None:
+async def _replicate(pool: NodePool, node: Address, master: str) -> None:
     """Send CLUSTER REPLICATE, again until the node knows that master. Raises Failed."""
-    deadline = trio.current_time() + JOIN_LIMIT
+    deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     while True:
         try:
-            await fleet.call_when_loaded(node, "CLUSTER", "REPLICATE", master)
+            await pool.call_when_loaded(node, "CLUSTER", "REPLICATE", master)
         except ErrorReply as error:
-            passing = "Unknown node" in error.text or "only replicate a master" in error.text
-            if not passing or trio.current_time() > deadline:
+            is_transient = "Unknown node" in error.text or "only replicate a master" in error.text
+            if not is_transient or trio.current_time() > deadline:
                 raise Failed(f"{node}: CLUSTER REPLICATE: {error.text}") from None
-            await trio.sleep(POLL)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
         else:
             return
 
@@ -299,7 +309,7 @@ def _is_complete(topology: Topology, masters: set[str], count: int) -> bool:
     )
 
 
-async def survey_sound(fleet: Fleet, limit: float = 5.0) -> Topology:
+async def survey_healthy(pool: NodePool, limit: float = 5.0) -> Topology:
     """Return the topology of a healthy cluster.
 
     Temporary disagreement is waited for, up to ``limit`` seconds. Raises Refused if problems
@@ -307,37 +317,37 @@ async def survey_sound(fleet: Fleet, limit: float = 5.0) -> Topology:
     """
     deadline = trio.current_time() + limit
     while True:
-        topology = await fleet.survey()
-        troubles = blocking(diagnose(topology))
-        if not troubles:
+        topology = await pool.survey()
+        problems = blocking(diagnose(topology))
+        if not problems:
             return topology
         if trio.current_time() > deadline:
             raise Refused(
                 "The cluster has problems: "
-                + "; ".join(finding.text for finding in troubles[:3])
+                + "; ".join(finding.text for finding in problems[:3])
                 + ". Fix them first with `sentrio cluster fix`."
             )
-        await trio.sleep(POLL)
+        await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
 async def add_node(
-    fleet: Fleet, address: Address, replica: bool, master: str, display: Display
+    pool: NodePool, address: Address, replica: bool, master: str, display: Display
 ) -> dict[str, Any]:
     """Add an empty node as a master without slots, or as a replica.
 
     ``master`` names the master to replicate. With ``replica`` and no master, the one with the
     fewest replicas is chosen.
     """
-    topology = await survey_sound(fleet)
+    topology = await survey_healthy(pool)
     address = Address(await resolve_host(address.host), address.port)
-    new = await fleet.look(address)
+    new = await pool.inspect(address)
     address = new.address
     member = topology.members.get(new.id)
     wanted = ""
     if master:
         wanted = (await find_master(topology, master)).id
     elif replica and not (member and member.me.master):
-        wanted = topology.fewest_replicas({new.id}).id
+        wanted = topology.master_with_fewest_replicas({new.id}).id
     document: dict[str, Any] = {
         "id": new.id,
         "address": str(address),
@@ -364,18 +374,18 @@ async def add_node(
             "Send it FLUSHALL and CLUSTER RESET, or use another node."
         )
     if wanted:
-        await check_transfers(fleet, [(topology.members[wanted], address, range(SLOTS))])
+        await check_transfers(pool, [(topology.members[wanted], address, range(SLOTS))])
     display.say(f"{new.name} will be {role}")
     if display.dry_run:
         return document
     display.confirm("Add it?")
     if member is None:
         if not wanted:
-            await _copy_functions(fleet, topology, address, display)
-        await _join(fleet, topology, address, new)
+            await _copy_functions(pool, topology, address, display)
+        await _join(pool, topology, address, new)
     if wanted:
-        await _replicate(fleet, address, wanted)
-    await fleet.wait_for(
+        await _replicate(pool, address, wanted)
+    await pool.wait_for(
         lambda now: all(
             new.id in m.view.members() and m.view.lines[new.id].master == wanted
             for m in now.members.values()
@@ -386,63 +396,64 @@ async def add_node(
     return document
 
 
-async def _join(fleet: Fleet, topology: Topology, address: Address, new: Member) -> None:
+async def _join(pool: NodePool, topology: Topology, address: Address, new: Member) -> None:
     host = next(iter(topology.members.values()))
-    deadline = trio.current_time() + JOIN_LIMIT
+    deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     meet_again = 0.0
     while True:
-        now = await fleet.look(address)
-        topology = await fleet.survey()
+        now = await pool.inspect(address)
+        topology = await pool.survey()
         known = all(new.id in member.view.members() for member in topology.members.values())
-        if known and sees(now.view, topology.members):
+        if known and knows_all(now.view, topology.members):
             return
         if trio.current_time() > deadline:
             raise Failed(
-                f"{new.name} did not connect to all other nodes within {JOIN_LIMIT:g} s. Check "
-                "that the nodes can reach each other's bus ports."
+                f"{new.name} did not connect to all other nodes within "
+                f"{JOIN_TIMEOUT_SECONDS:g} s. Check that the nodes can reach each other's bus "
+                "ports."
             )
         if trio.current_time() >= meet_again:
-            meet_again = trio.current_time() + MEET_INTERVAL
-            await _tell(fleet, address, "CLUSTER", "MEET", *await meet_words(host))
-        await trio.sleep(POLL)
+            meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
+            await _send(pool, address, "CLUSTER", "MEET", *await meet_arguments(host))
+        await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
 async def _copy_functions(
-    fleet: Fleet, topology: Topology, address: Address, display: Display
+    pool: NodePool, topology: Topology, address: Address, display: Display
 ) -> None:
     """Copy the function libraries to a new master, since all masters need them."""
     try:
-        functions = await fleet.call(topology.masters()[0].address, "FUNCTION", "DUMP")
-        await fleet.call(address, "FUNCTION", "RESTORE", functions)
+        functions = await pool.call(topology.masters()[0].address, "FUNCTION", "DUMP")
+        await pool.call(address, "FUNCTION", "RESTORE", functions)
     except ErrorReply as error:
         if "unknown" not in error.text.lower():
             display.warn(f"The function libraries were not copied: {error.text}")
 
 
 async def del_node(
-    fleet: Fleet, name: str, empty: bool, options: MoveOptions, display: Display
+    pool: NodePool, name: str, drain: bool, options: MoveOptions, display: Display
 ) -> dict[str, Any]:
     """Remove a node from the cluster. Its replicas get other masters.
 
     If it has slots, they first move to the other masters if ``empty`` is set.
     """
     # Masters that have just lost their last slots, and their replicas, are in a full resync.
-    topology = await fleet.survey_when_loaded()
+    topology = await pool.survey_when_loaded()
     node_id = await find_node(topology, name)
     moves: list[Move] = []
     plan: list[dict[str, Any]] = []
     if topology.is_owner(node_id) or _find_line(topology, node_id).slots:
-        if not empty:
+        if not drain:
             count = _find_line(topology, node_id).slots.bit_count()
             raise Refused(
                 f"{topology.name(node_id)} has {count} slots. "
-                "To move them to the other masters first, use --empty, or choose their masters "
+                "To move them to the other masters first, use --drain, or choose their masters "
                 "with `sentrio cluster reshard`."
             )
-        topology = await survey_sound(fleet)
+        topology = await survey_healthy(pool)
         await find_master(topology, node_id)  # raises Refused if it does not answer
-        moves = plan_emptying({m.id: m.me.slot_set for m in topology.masters()}, node_id)
-        plan = await show_moves(fleet, topology, moves, display)
+        moves = plan_drain({m.id: m.me.slot_set for m in topology.masters()}, node_id)
+        plan = await show_moves(pool, topology, moves, display)
     others = [m for m in topology.members.values() if m.id != node_id]
     if not others:
         raise Refused(f"{topology.name(node_id)} is the only node that can be reached")
@@ -463,18 +474,18 @@ async def del_node(
         return document
     display.confirm("Remove it?")
     if moves:
-        await execute_moves(fleet, topology, moves, options, display)
+        await execute_moves(pool, topology, moves, options, display)
         # A master without slots may have become a replica, and so may its replicas.
-        topology = await fleet.survey_when_loaded()
+        topology = await pool.survey_when_loaded()
         others = [m for m in topology.members.values() if m.id != node_id]
         orphans = topology.replicas_of(node_id)
     member = topology.members.get(node_id)
-    fleet.entry = others[0].address
+    pool.entry = others[0].address
     for orphan in orphans:
-        now = await fleet.survey()
-        await _replicate(fleet, orphan.address, now.fewest_replicas({node_id}).id)
+        now = await pool.survey()
+        await _replicate(pool, orphan.address, now.master_with_fewest_replicas({node_id}).id)
     if orphans:
-        await fleet.wait_for(
+        await pool.wait_for(
             lambda now: all(
                 m.view.lines[o.id].master not in ("", node_id)
                 for m in now.members.values()
@@ -483,10 +494,10 @@ async def del_node(
             ),
             "The replicas did not get other masters",
         )
-    await _forget(fleet, node_id, others)
+    await _forget(pool, node_id, others)
     if member is not None:
         try:
-            await fleet.call_when_loaded(member.address, "CLUSTER", "RESET", "SOFT")
+            await pool.call_when_loaded(member.address, "CLUSTER", "RESET", "SOFT")
         except (ErrorReply, Unreachable) as error:
             display.warn(f"{member.name} was removed, but not reset: {error}")
     for other_id in set(topology.absent) - {node_id}:
@@ -500,12 +511,12 @@ def _find_line(topology: Topology, node_id: str) -> NodeLine:
     return topology.absent[node_id] if member is None else member.me
 
 
-async def _forget(fleet: Fleet, node_id: str, members: Sequence[Member]) -> None:
+async def _forget(pool: NodePool, node_id: str, members: Sequence[Member]) -> None:
     failed: list[str] = []
 
     async def forget(member: Member) -> None:
         try:
-            await fleet.call_when_loaded(member.address, "CLUSTER", "FORGET", node_id)
+            await pool.call_when_loaded(member.address, "CLUSTER", "FORGET", node_id)
         except (ErrorReply, Unreachable) as error:
             if "Unknown node" not in str(error):
                 failed.append(f"{member.name}: {error}")
@@ -518,13 +529,13 @@ async def _forget(fleet: Fleet, node_id: str, members: Sequence[Member]) -> None
 
 
 async def fail_over(
-    fleet: Fleet, name: str, how: str, limit: float, display: Display
+    pool: NodePool, name: str, how: str, limit: float, display: Display
 ) -> dict[str, Any]:
     """Promote a replica to master. ``how`` is empty, `FORCE` or `TAKEOVER`.
 
     ``limit`` is how many seconds the replica may take to connect, and all nodes to learn of it.
     """
-    topology = await fleet.survey()
+    topology = await pool.survey()
     replica = await find_member(topology, name)
     document = {"id": replica.id, "address": str(replica.address), "changed": not display.dry_run}
     if replica.is_master:
@@ -543,17 +554,17 @@ async def fail_over(
         return document
     display.confirm("Fail over?")
     if replica.is_link_down and not how and old in topology.members:
-        await fleet.wait_for(
+        await pool.wait_for(
             lambda now: replica.id in now.members and not now.members[replica.id].is_link_down,
             f"{replica.name} was not promoted, since it did not connect to its master",
             limit,
         )
     try:
-        await fleet.call(replica.address, "CLUSTER", "FAILOVER", *([how] if how else []))
+        await pool.call(replica.address, "CLUSTER", "FAILOVER", *([how] if how else []))
     except ErrorReply as error:
         raise Refused(f"{replica.name}: {error.text}") from None
     # Do not wait for agreement about the slots: gossip does not update open ones.
-    await fleet.wait_for(
+    await pool.wait_for(
         lambda now: all(
             replica.id in member.view.lines and member.view.lines[replica.id].is_master
             for member in now.members.values()

@@ -25,47 +25,47 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.cli.display import Display, Meter
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose
-from sentrio.cluster.operator.deployment.disturbances import (
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.retries import (
     BUSY_KEY,
-    LONGEST_PAUSE,
-    MOVED_ON,
-    PASSING,
+    MAX_BACKOFF_SECONDS,
+    TOPOLOGY_CHANGED,
+    TRANSIENT,
     UNREADABLE,
-    Disturbed,
-    Pause,
+    Backoff,
+    StaleTopology,
     classify,
 )
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.atomic_moves import AtomicMover
 from sentrio.cluster.operator.tool.batches import (
-    Batch,
-    Sizer,
-    cut_round,
+    KeyBatch,
+    RoundSizer,
     make_batches,
+    take_round,
 )
 from sentrio.cluster.operator.tool.handover import await_claim, await_epoch
 from sentrio.cluster.operator.tool.move_options import OWNER, STRAY, MoveOptions
-from sentrio.cluster.operator.tool.planning import Move, cut_groups, gather, remaining
+from sentrio.cluster.operator.tool.planning import Move, group_by_route, remaining, split_groups
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
-GROUP_SLOTS: Final = 256
+MAX_GROUP_SLOTS: Final = 256
 """The most slots that are open at the same time."""
-GROUP_KEYS: Final = 4000
+MAX_GROUP_KEYS: Final = 4000
 """The most keys in a group of several slots."""
-FETCH: Final = 1000
+FETCH_KEYS: Final = 1000
 """Keys per slot in one CLUSTER GETKEYSINSLOT."""
-SHOWN_KEYS: Final = 10
+MAX_KEYS_SHOWN: Final = 10
 
 
 @dataclass(slots=True)
-class Result:
+class MoveResult:
     """What a move has done."""
 
     slots: int = 0
@@ -74,7 +74,7 @@ class Result:
 
 
 @dataclass(slots=True)
-class _Route:
+class _KeyRoute:
     """The two nodes between which keys of one database move now.
 
     ``source`` is a connection to that database. ``trusted`` are the slots that have been open all
@@ -91,22 +91,22 @@ class _Route:
         return self.trusted is not None
 
 
-def show_key(key: bytes) -> str:
+def format_key(key: bytes) -> str:
     """Format a key for people."""
     return repr(key)[1:]
 
 
-def show_typed(types: Mapping[bytes, bytes]) -> str:
+def format_typed_keys(types: Mapping[bytes, bytes]) -> str:
     """Format the first of these keys with their types for people."""
-    shown = list(types.items())[:SHOWN_KEYS]
-    return ", ".join(f"{show_key(key)} ({kind.decode()})" for key, kind in shown)
+    shown = list(types.items())[:MAX_KEYS_SHOWN]
+    return ", ".join(f"{format_key(key)} ({kind.decode()})" for key, kind in shown)
 
 
-async def time_trip(fleet: Fleet, source: AsyncConnection, target: Address) -> float:
+async def measure_rtt(pool: NodePool, source: AsyncConnection, target: Address) -> float:
     """Return how many seconds it takes now to ask two nodes for nothing."""
     begin = trio.current_time()
     await source.call("PING")
-    await fleet.call(target, "PING")
+    await pool.call(target, "PING")
     return trio.current_time() - begin
 
 
@@ -118,16 +118,16 @@ class Mover:
 
     def __init__(
         self,
-        fleet: Fleet,
+        pool: NodePool,
         topology: Topology,
         options: MoveOptions,
         display: Display,
-        meter: Meter,
+        meter: ProgressMeter,
         atomic: AtomicMover | None = None,
     ) -> None:
-        self._fleet = fleet
+        self._pool = pool
         self._atomic = atomic
-        self._sizers: dict[Address, Sizer] = {}  # by source
+        self._sizers: dict[Address, RoundSizer] = {}  # by source
         self._late: set[str] = set()  # IDs of masters that are awaited again only as sources
         self._topology = topology
         self._options = options
@@ -140,33 +140,33 @@ class Mover:
         Raises Failed.
         """
         routes: dict[str, list[tuple[str, list[int]]]] = {}
-        for (source, target), slots in gather(moves).items():
+        for (source, target), slots in group_by_route(moves).items():
             routes.setdefault(source, []).append((target, slots))
-        troubles: list[str] = []
+        problems: list[str] = []
 
         async def empty(source: str) -> None:
             try:
                 for target, slots in routes[source]:
                     await self._move_slots(source, target, slots)
-            except (Disturbed, Unreachable) as trouble:
-                troubles.append(str(trouble))
+            except (StaleTopology, Unreachable) as problem:
+                problems.append(str(problem))
             except ErrorReply as error:
-                if classify(error.text) not in (PASSING, MOVED_ON):
+                if classify(error.text) not in (TRANSIENT, TOPOLOGY_CHANGED):
                     raise
-                troubles.append(f"{error.origin}: {error.text}")
+                problems.append(f"{error.origin}: {error.text}")
 
         async with trio.open_nursery() as nursery:
             for source in routes:
                 nursery.start_soon(empty, source)
-        return troubles
+        return problems
 
     async def collect(self, holder: str, owner: str, slots: Sequence[int]) -> None:
         """Move stray keys of these slots from ``holder`` to their owner.
 
-        Raises Failed, Disturbed, Unreachable.
+        Raises Failed, StaleTopology, Unreachable.
         """
         source, target = self._member(holder), self._member(owner)
-        async with self._fleet.connected(source.address) as connection:
+        async with self._pool.connected(source.address) as connection:
             await self._set_slots(connection, slots, "NODE", owner)
             await self._set_slots(connection, slots, "IMPORTING", owner)
             await self._move_keys(source, target, slots)
@@ -175,19 +175,19 @@ class Mover:
     def _member(self, node_id: str) -> Member:
         member = self._topology.members.get(node_id)
         if member is None:
-            raise Disturbed(f"{self._topology.name(node_id)} does not answer")
+            raise StaleTopology(f"{self._topology.name(node_id)} does not answer")
         return member
 
     async def _move_slots(self, source: str, target: str, slots: Sequence[int]) -> None:
         if self._atomic is not None:
             slots = await self._atomic.move(self._member(source), self._member(target), slots)
-        keys = await self._fleet.count_own_keys(self._member(source), slots)
-        for group in cut_groups(slots, keys, GROUP_SLOTS, GROUP_KEYS):
+        keys = await self._pool.count_own_keys(self._member(source), slots)
+        for group in split_groups(slots, keys, MAX_GROUP_SLOTS, MAX_GROUP_KEYS):
             await self._move_group(self._member(source), self._member(target), group)
 
     async def _move_group(self, source: Member, target: Member, slots: list[int]) -> None:
-        fleet = self._fleet
-        there = await fleet.count_keys([target], slots)
+        pool = self._pool
+        there = await pool.count_keys([target], slots)
         trusted = {
             slot
             for slot in slots
@@ -198,27 +198,29 @@ class Mover:
             )
         }
         async with (
-            fleet.connected(source.address) as from_,
-            fleet.connected(target.address) as to,
+            pool.connected(source.address) as from_,
+            pool.connected(target.address) as to,
         ):
             # Gossip does not update a slot that a node is importing. After a failover of the
             # source, the target still sees the old owner, or none.
-            deaf = [slot for slot in slots if target.view.owner(slot) not in (source.id, target.id)]
-            await self._set_slots(to, deaf, "NODE", source.id)
+            outdated = [
+                slot for slot in slots if target.view.owner(slot) not in (source.id, target.id)
+            ]
+            await self._set_slots(to, outdated, "NODE", source.id)
             await self._set_slots(to, slots, "IMPORTING", source.id)
             await self._set_slots(from_, slots, "MIGRATING", target.id)
             await self._move_keys(source, target, slots, trusted)
-            await await_epoch(from_, to, self._options.patience)
+            await await_epoch(from_, to, self._options.stall_timeout)
             await self._set_slots(to, slots, "NODE", target.id)
             others = self._list_masters({target.id, *self._late} - {source.id})
-            self._late |= await await_claim(fleet, others, target.id, slots)
+            self._late |= await await_claim(pool, others, target.id, slots)
             # A source without slots may have become a replica by now.
-            with contextlib.suppress(Disturbed):
+            with contextlib.suppress(StaleTopology):
                 await self._set_slots(from_, slots, "NODE", target.id)
         await self.announce(dict.fromkeys(slots, target.id), {source.id, target.id})
         self._meter.add(slots=len(slots))
 
-    async def announce(self, owners: Mapping[int, str], besides: set[str]) -> None:
+    async def announce(self, owners: Mapping[int, str], exclude: set[str]) -> None:
         """Tell all masters but ``besides`` the owners of the slots.
 
         A node that does not answer learns them by gossip.
@@ -226,15 +228,15 @@ class Mover:
         requests: list[list[Word]] = [
             ["CLUSTER", "SETSLOT", slot, "NODE", node_id] for slot, node_id in owners.items()
         ]
-        await self._fleet.ask_all(self._list_masters(besides), requests)
+        await self._pool.broadcast(self._list_masters(exclude), requests)
 
-    def _list_masters(self, besides: set[str]) -> list[Member]:
-        return [master for master in self._topology.masters() if master.id not in besides]
+    def _list_masters(self, exclude: set[str]) -> list[Member]:
+        return [master for master in self._topology.masters() if master.id not in exclude]
 
     async def _set_slots(self, node: AsyncConnection, slots: Sequence[int], *state: str) -> None:
-        """Send CLUSTER SETSLOT for each of these slots. Raises Failed, Disturbed."""
+        """Send CLUSTER SETSLOT for each of these slots. Raises Failed, StaleTopology."""
         waiting = list(slots)
-        pause = Pause(self._options.patience)
+        backoff = Backoff(self._options.stall_timeout)
         while waiting:
             replies = await node.pipeline(["CLUSTER", "SETSLOT", slot, *state] for slot in waiting)
             again: list[int] = []
@@ -243,16 +245,16 @@ class Mover:
                     continue
                 text = f"{node.address}: SETSLOT {slot} {state[0]}: {reply.text}"
                 kind = classify(reply.text)
-                if kind == PASSING:
+                if kind == TRANSIENT:
                     again.append(slot)
-                    pause.reason = text
-                elif kind == MOVED_ON:
-                    raise Disturbed(text)
+                    backoff.reason = text
+                elif kind == TOPOLOGY_CHANGED:
+                    raise StaleTopology(text)
                 else:
                     raise Failed(text)
             waiting = again
             if waiting:
-                await pause.wait()
+                await backoff.wait()
 
     # Keys.
 
@@ -263,32 +265,33 @@ class Mover:
         slots: Sequence[int],
         trusted: set[int] | None = None,
     ) -> None:
-        """Move all keys of these slots, in all databases. Raises Failed, Disturbed, Unreachable.
+        """Move all keys of these slots, in all databases. Raises Failed, StaleTopology,
+        Unreachable.
 
         ``trusted`` is None if the source does not own the slots.
         """
         # MOVE and COPY may bring a key into a database that was empty before.
-        while await self._fleet.count_keys([source], slots):
+        while await self._pool.count_keys([source], slots):
             # Database 0 is the last one: when it has no more keys, our nodes move those of the
             # others themselves, and fail where this tool logs in or resolves conflicts.
-            for database in reversed(await self._fleet.find_databases([source])):
-                async with self._fleet.connected(source.address, database) as connection:
-                    await self._empty_database(_Route(connection, target, trusted), slots)
+            for database in reversed(await self._pool.find_databases([source])):
+                async with self._pool.connected(source.address, database) as connection:
+                    await self._empty_database(_KeyRoute(connection, target, trusted), slots)
 
-    async def _empty_database(self, route: _Route, slots: Sequence[int]) -> None:
+    async def _empty_database(self, route: _KeyRoute, slots: Sequence[int]) -> None:
         """Move all keys that the route's database has in these slots."""
         source = route.source
-        sizer = self._sizers.setdefault(source.address, Sizer(self._options.most_keys))
-        pause = Pause(self._options.patience)
+        sizer = self._sizers.setdefault(source.address, RoundSizer(self._options.max_keys))
+        backoff = Backoff(self._options.stall_timeout)
         pending = list(slots)
         while True:
             replies = await source.pipeline(
-                ["CLUSTER", "GETKEYSINSLOT", slot, FETCH] for slot in pending
+                ["CLUSTER", "GETKEYSINSLOT", slot, FETCH_KEYS] for slot in pending
             )
             keys: dict[int, list[bytes]] = {}
             for slot, reply in zip(pending, replies, strict=True):
                 if isinstance(reply, ErrorReply):
-                    raise Disturbed(f"{source.address}: GETKEYSINSLOT: {reply.text}")
+                    raise StaleTopology(f"{source.address}: GETKEYSINSLOT: {reply.text}")
                 if reply:
                     keys[slot] = reply
             pending = list(keys)
@@ -298,28 +301,28 @@ class Mover:
             waiting = make_batches(keys)
             moved = 0
             while waiting:
-                batches = cut_round(
+                batches = take_round(
                     waiting, sizes, sizer.count, self._options.round_bytes, sizer.slots
                 )
                 begin = trio.current_time()
                 done = await self._migrate(
-                    route, batches, pause, replace=self._options.conflicts == STRAY
+                    route, batches, backoff, replace=self._options.conflicts == STRAY
                 )
                 seconds = (trio.current_time() - begin) / len(batches)
                 if seconds > sizer.limit:
-                    sizer.learn_trip(await time_trip(self._fleet, source, route.target.address))
-                sizer.learn(sum(len(b.keys) for b in batches), seconds)
+                    sizer.record_rtt(await measure_rtt(self._pool, source, route.target.address))
+                sizer.record_round(sum(len(b.keys) for b in batches), seconds)
                 moved += done
-                if pause.reason:
+                if backoff.reason:
                     break
             if moved:
-                pause.restart()
+                backoff.restart()
             else:
-                pause.reason = pause.reason or "no key can be moved"
-            if pause.reason:
-                await pause.wait()
+                backoff.reason = backoff.reason or "no key can be moved"
+            if backoff.reason:
+                await backoff.wait()
 
-    async def _measure(self, route: _Route, keys: Sequence[bytes]) -> dict[bytes, int]:
+    async def _measure(self, route: _KeyRoute, keys: Sequence[bytes]) -> dict[bytes, int]:
         """Return the approximate size of each key in bytes, without keys that no longer exist."""
         replies = await self._ask(
             route.source, not route.from_owner, [["MEMORY", "USAGE", key] for key in keys]
@@ -340,7 +343,7 @@ class Mover:
         return (await node.pipeline(doubled))[1::2]
 
     async def _migrate(
-        self, route: _Route, batches: Sequence[Batch], pause: Pause, replace: bool
+        self, route: _KeyRoute, batches: Sequence[KeyBatch], backoff: Backoff, replace: bool
     ) -> int:
         """Send one round and return how many keys have moved.
 
@@ -354,7 +357,7 @@ class Mover:
             words.append(options.timeout)
             if replace:
                 words.append("REPLACE")
-            words += self._fleet.credentials.migrate_words()
+            words += self._pool.credentials.migrate_words()
             requests.append([*words, "KEYS", *batch.keys])
         replies = await route.source.pipeline(
             requests, extra_timeout=len(requests) * (options.timeout / 1000 + 1)
@@ -368,11 +371,11 @@ class Mover:
             text = f"{route.source.address}: MIGRATE of slot {batch.slot}: {reply.text}"
             kind = classify(reply.text)
             if kind == BUSY_KEY:
-                moved += await self._settle(route, batch, pause)
-            elif kind == PASSING:
-                pause.reason = text
-            elif kind == MOVED_ON:
-                raise Disturbed(text)
+                moved += await self._settle(route, batch, backoff)
+            elif kind == TRANSIENT:
+                backoff.reason = text
+            elif kind == TOPOLOGY_CHANGED:
+                raise StaleTopology(text)
             elif kind == UNREADABLE:
                 raise Failed(f"{text}. {await self._describe_unreadable(route, batch)}")
             else:
@@ -380,7 +383,7 @@ class Mover:
         self._meter.add(keys=moved)
         return moved
 
-    async def _describe_unreadable(self, route: _Route, batch: Batch) -> str:
+    async def _describe_unreadable(self, route: _KeyRoute, batch: KeyBatch) -> str:
         """Name the keys that the target has refused, which are those that the source still has."""
         requests: list[list[Word]] = [["TYPE", key] for key in batch.keys]
         replies = await self._ask(route.source, not route.from_owner, requests)
@@ -390,11 +393,11 @@ class Mover:
             if isinstance(kind, bytes) and kind != b"none"
         }
         return (
-            f"{route.target.address} cannot read {show_typed(left)}. Delete or convert these keys, "
-            "or upgrade that node. Then finish the move with `sentrio cluster fix`."
+            f"{route.target.address} cannot read {format_typed_keys(left)}. Delete or convert "
+            "these keys, or upgrade that node. Then finish the move with `sentrio cluster fix`."
         )
 
-    def _address_for(self, route: _Route) -> tuple[str, int]:
+    def _address_for(self, route: _KeyRoute) -> tuple[str, int]:
         """Return the target's address as the source knows it, which may differ from ours."""
         for member in self._topology.members.values():
             if member.address == route.source.address:
@@ -403,7 +406,7 @@ class Mover:
                     return line.address
         return route.target.address
 
-    async def _settle(self, route: _Route, batch: Batch, pause: Pause) -> int:
+    async def _settle(self, route: _KeyRoute, batch: KeyBatch, backoff: Backoff) -> int:
         """Resolve keys that exist on both sides. Return how many keys have moved.
 
         Raises Failed if it is unclear which copies count.
@@ -425,25 +428,25 @@ class Mover:
             await self._ask(source, True, [["UNLINK", key] for key in different])
             different = []
         if same:
-            moved += await self._replace(route, Batch(batch.slot, tuple(same)), pause)
+            moved += await self._replace(route, KeyBatch(batch.slot, tuple(same)), backoff)
         if different:
-            names = ", ".join(map(show_key, different[:SHOWN_KEYS]))
-            more = f" and {len(different) - SHOWN_KEYS} more"
+            names = ", ".join(map(format_key, different[:MAX_KEYS_SHOWN]))
+            more = f" and {len(different) - MAX_KEYS_SHOWN} more"
             raise Failed(
                 f"Slot {batch.slot}: {len(different)} keys have different values on "
                 f"{source.address} and {route.target.address}: {names}"
-                f"{more if len(different) > SHOWN_KEYS else ''}. Delete one of the copies, or "
+                f"{more if len(different) > MAX_KEYS_SHOWN else ''}. Delete one of the copies, or "
                 f"use --replace to keep those on {source.address}."
             )
         return moved
 
-    async def _replace(self, route: _Route, batch: Batch, pause: Pause) -> int:
-        done = await self._migrate(route, [batch], pause, replace=True)
+    async def _replace(self, route: _KeyRoute, batch: KeyBatch, backoff: Backoff) -> int:
+        done = await self._migrate(route, [batch], backoff, replace=True)
         self._meter.add(keys=-done)  # the caller counts them
         return done
 
     async def _compare(
-        self, route: _Route, dumps: Mapping[bytes, bytes]
+        self, route: _KeyRoute, dumps: Mapping[bytes, bytes]
     ) -> tuple[list[bytes], list[bytes]]:
         """Split the keys into those that can be merged and those whose values differ.
 
@@ -452,7 +455,7 @@ class Mover:
         keys = list(dumps)
         same: list[bytes] = []
         different: list[bytes] = []
-        async with self._fleet.connected(route.target.address, route.source.database) as target:
+        async with self._pool.connected(route.target.address, route.source.database) as target:
             theirs = await self._ask(target, route.from_owner, [["DUMP", key] for key in keys])
             for key, dump in zip(keys, theirs, strict=True):
                 if not isinstance(dump, bytes) or dump == dumps[key]:
@@ -480,73 +483,73 @@ def successor(topology: Topology, node_id: str) -> str:
 
 
 async def execute_moves(
-    fleet: Fleet,
+    pool: NodePool,
     topology: Topology,
     moves: Sequence[Move],
     options: MoveOptions,
     display: Display,
     what: str = "Moving",
-) -> Result:
+) -> MoveResult:
     """Move slots until all have reached their targets and all nodes agree.
 
     After a failover, the move continues from the new master. Raises Failed, Unreachable.
     """
-    left = remaining(moves, topology.last_word())
-    total = await _count(fleet, topology, left)
+    left = remaining(moves, topology.effective_owners())
+    total = await _count(pool, topology, left)
     begin = trio.current_time()
     with display.progress(what, len(left), total) as meter:
-        atomic = None if options.key_by_key else AtomicMover(fleet, display, meter)
-        deadline = trio.current_time() + options.patience
+        atomic = None if options.key_by_key else AtomicMover(pool, display, meter)
+        deadline = trio.current_time() + options.stall_timeout
         while left:
             before = (meter.keys_done, meter.slots_done)
-            troubles = await Mover(fleet, topology, options, display, meter, atomic).move(left)
-            if not troubles:
+            problems = await Mover(pool, topology, options, display, meter, atomic).move(left)
+            if not problems:
                 break
             if (meter.keys_done, meter.slots_done) != before:
-                deadline = trio.current_time() + options.patience
-            for trouble in dict.fromkeys(troubles):
-                display.warn(trouble)
+                deadline = trio.current_time() + options.stall_timeout
+            for problem in dict.fromkeys(problems):
+                display.warn(problem)
             if trio.current_time() > deadline:
                 raise Failed(
                     "The move makes no progress. Run the same command again when the cluster is "
                     "healthy."
                 )
-            await trio.sleep(LONGEST_PAUSE)
+            await trio.sleep(MAX_BACKOFF_SECONDS)
             slots = {move.slot for move in left}
 
             def usable(now: Topology, slots: set[int] = slots) -> bool:
                 return slots <= now.covered()
 
-            topology = await fleet.wait_for(
-                usable, "Some of the remaining slots did not get a master", options.patience
+            topology = await pool.wait_for(
+                usable, "Some of the remaining slots did not get a master", options.stall_timeout
             )
             plan = [Move(m.slot, m.source, successor(topology, m.target) or m.target) for m in left]
-            left = remaining(plan, topology.last_word())
-    result = Result(meter.slots_done, meter.keys_done, trio.current_time() - begin)
+            left = remaining(plan, topology.effective_owners())
+    result = MoveResult(meter.slots_done, meter.keys_done, trio.current_time() - begin)
     if moves:
-        await await_agreement(fleet, {move.slot for move in moves})
+        await await_agreement(pool, {move.slot for move in moves})
     return result
 
 
-async def await_agreement(fleet: Fleet, slots: set[int], limit: float = 30.0) -> Topology:
+async def await_agreement(pool: NodePool, slots: set[int], limit: float = 30.0) -> Topology:
     """Wait until all nodes agree on the owners and none of these slots is open. Raises Failed."""
 
     def settled(topology: Topology) -> bool:
         return topology.agreed() and not slots & set(topology.open_slots())
 
     try:
-        return await fleet.wait_for(settled, "The nodes did not agree on the slots", limit)
+        return await pool.wait_for(settled, "The nodes did not agree on the slots", limit)
     except Failed as error:
-        found = [finding.text for finding in blocking(diagnose(await fleet.survey()))]
+        found = [finding.text for finding in blocking(diagnose(await pool.survey()))]
         raise Failed(". ".join([str(error), *found[:3], "Run `sentrio cluster fix`."])) from None
 
 
-async def _count(fleet: Fleet, topology: Topology, moves: Sequence[Move]) -> int:
+async def _count(pool: NodePool, topology: Topology, moves: Sequence[Move]) -> int:
     total = 0
     by_source: dict[str, list[int]] = {}
     for move in moves:
         by_source.setdefault(move.source, []).append(move.slot)
     for source, slots in by_source.items():
         if source in topology.members:
-            total += sum((await fleet.count_own_keys(topology.members[source], slots)).values())
+            total += sum((await pool.count_own_keys(topology.members[source], slots)).values())
     return total

@@ -16,7 +16,7 @@ from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.system.network import find_addresses
 
-SHORTEST: Final = 4
+MIN_ID_PREFIX_LENGTH: Final = 4
 """The least characters of an ID that name a node."""
 
 
@@ -80,7 +80,7 @@ def match_nodes(topology: Topology, text: str) -> list[str]:
     return [
         node_id
         for node_id, known in addresses.items()
-        if (len(text) >= SHORTEST and node_id.startswith(text.lower()))
+        if (len(text) >= MIN_ID_PREFIX_LENGTH and node_id.startswith(text.lower()))
         or any(address in wanted or address.host == text != "" for address in known)
     ]
 

@@ -6,20 +6,20 @@ from typing import Any, Final
 
 import click
 
-from sentrio.cluster.operator.cli.options import ADDRESS, F, Notation, add_options
+from sentrio.cluster.operator.cli.options import ADDRESS, F, ParsedType, add_options
 from sentrio.cluster.operator.deployment.ranges import parse_ranges
-from sentrio.cluster.operator.tool.batches import MOST_KEYS, ROUND_BYTES
-from sentrio.cluster.operator.tool.move_options import PATIENCE, MoveOptions
+from sentrio.cluster.operator.tool.batches import MAX_KEYS, ROUND_BYTES
+from sentrio.cluster.operator.tool.move_options import STALL_TIMEOUT_SECONDS, MoveOptions
 
 
-def read_slots(text: str) -> int | tuple[int, ...]:
+def parse_slots(text: str) -> int | tuple[int, ...]:
     """Parse a number of slots, or a list of slots such as `0-99,200`. Raises ValueError."""
     if text == "0":
         raise ValueError("The number of slots must be at least 1.")
     return int(text) if text.isdecimal() else tuple(parse_ranges(text))
 
 
-def read_weight(text: str) -> tuple[str, float]:
+def parse_weight(text: str) -> tuple[str, float]:
     """Parse `node=weight`. Raises ValueError."""
     node, _, weight = text.rpartition("=")
     try:
@@ -31,11 +31,11 @@ def read_weight(text: str) -> tuple[str, float]:
     return node, number
 
 
-SLOTS: Final = Notation("slots", read_slots)
-WEIGHT: Final = Notation("weight", read_weight)
+SLOTS: Final = ParsedType("slots", parse_slots)
+WEIGHT: Final = ParsedType("weight", parse_weight)
 
 
-def with_sentinel(function: F) -> F:
+def sentinel_option(function: F) -> F:
     """Add the option of commands that can also ask a sentinel."""
     return click.option(
         "--sentinel",
@@ -46,7 +46,7 @@ def with_sentinel(function: F) -> F:
     )(function)
 
 
-def changing(function: F) -> F:
+def confirmation_options(function: F) -> F:
     """Add the options of commands that change the cluster."""
     options = [
         click.option("--yes", is_flag=True, help="Carry out the plan without asking."),
@@ -55,7 +55,7 @@ def changing(function: F) -> F:
     return add_options(function, options)
 
 
-def moving(function: F) -> F:
+def migration_options(function: F) -> F:
     """Add the options of commands that move keys."""
     options = [
         click.option(
@@ -69,13 +69,13 @@ def moving(function: F) -> F:
         click.option(
             "--pipeline",
             type=click.IntRange(min=1),
-            default=MOST_KEYS,
+            default=MAX_KEYS,
             show_default=True,
             metavar="KEYS",
             help="The most keys to move at once. Fewer are moved if that takes long.",
         ),
         click.option(
-            "--round-bytes",
+            "--pipeline-bytes",
             type=click.IntRange(min=1),
             default=ROUND_BYTES,
             show_default=True,
@@ -83,9 +83,9 @@ def moving(function: F) -> F:
             help="About the most bytes to move at once. A larger key is moved alone.",
         ),
         click.option(
-            "--patience",
+            "--stall-timeout",
             type=click.FloatRange(min=0, min_open=True),
-            default=PATIENCE,
+            default=STALL_TIMEOUT_SECONDS,
             show_default=True,
             metavar="SECONDS",
             help="Give up after this time without progress.",
@@ -103,9 +103,9 @@ def take_move_options(options: dict[str, Any], conflicts: str) -> MoveOptions:
     """Remove the options about moving keys from ``options``, and return them."""
     return MoveOptions(
         timeout=options.pop("migrate_timeout"),
-        most_keys=options.pop("pipeline"),
-        round_bytes=options.pop("round_bytes"),
-        patience=options.pop("patience"),
+        max_keys=options.pop("pipeline"),
+        round_bytes=options.pop("pipeline_bytes"),
+        stall_timeout=options.pop("stall_timeout"),
         conflicts=conflicts,
         key_by_key=options.pop("key_by_key"),
     )

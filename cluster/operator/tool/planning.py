@@ -11,7 +11,7 @@ from typing import Final
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.protocol.slots import SLOTS
 
-NEGLIGIBLE: Final = 1e-9
+EPSILON: Final = 1e-9
 """Parts of the load that may be rounding errors."""
 
 Slots = Mapping[str, Collection[int]]
@@ -27,7 +27,7 @@ class Move:
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class SlotShare:
     """A master in a rebalance: how many slots it has and how many it should have."""
 
     id: str
@@ -84,7 +84,7 @@ def plan_slots(slots: Slots, wanted: Collection[int], target: str) -> list[Move]
     return [Move(slot, owners[slot], target) for slot in sorted(wanted) if owners[slot] != target]
 
 
-def involve(slots: Slots, weights: Mapping[str, float], use_empty: bool) -> dict[str, float]:
+def select_masters(slots: Slots, weights: Mapping[str, float], use_empty: bool) -> dict[str, float]:
     """Return the weight of each master that takes part. Empty masters do only with ``use_empty``.
 
     The default weight is 1; 0 empties a master. Raises Refused.
@@ -102,18 +102,20 @@ def involve(slots: Slots, weights: Mapping[str, float], use_empty: bool) -> dict
     return involved
 
 
-def share_out(slots: Slots, weights: Mapping[str, float], use_empty: bool) -> list[Share]:
-    """Return the share of each master that takes part, as :func:`involve` says. Raises Refused."""
-    involved = involve(slots, weights, use_empty)
+def compute_shares(slots: Slots, weights: Mapping[str, float], use_empty: bool) -> list[SlotShare]:
+    """Return the share of each master that takes part, as :func:`select_masters` says. Raises
+    Refused.
+    """
+    involved = select_masters(slots, weights, use_empty)
     have = {node_id: len(slots[node_id]) for node_id in involved}
     expected = apportion(sum(have.values()), involved, have)
     return [
-        Share(node_id, weight, len(slots[node_id]), expected[node_id])
+        SlotShare(node_id, weight, len(slots[node_id]), expected[node_id])
         for node_id, weight in involved.items()
     ]
 
 
-def exceeds(shares: Sequence[Share], threshold: float) -> bool:
+def exceeds_threshold(shares: Sequence[SlotShare], threshold: float) -> bool:
     """Return whether a master's share differs by more than ``threshold`` percent of its slots."""
     for share in shares:
         if not share.slots:
@@ -124,7 +126,7 @@ def exceeds(shares: Sequence[Share], threshold: float) -> bool:
     return False
 
 
-def plan_rebalance(slots: Slots, shares: Sequence[Share]) -> list[Move]:
+def plan_rebalance(slots: Slots, shares: Sequence[SlotShare]) -> list[Move]:
     """Move slots from masters with too many to those with too few, greatest difference first."""
     surplus = {share.id: share.slots - share.expected for share in shares}
     order = sorted(surplus, key=lambda node_id: (-surplus[node_id], node_id))
@@ -140,7 +142,7 @@ def plan_rebalance(slots: Slots, shares: Sequence[Share]) -> list[Move]:
     return moves
 
 
-def plan_emptying(slots: Slots, source: str) -> list[Move]:
+def plan_drain(slots: Slots, source: str) -> list[Move]:
     """Move all slots of a master to the others, more to those that have fewer.
 
     Raises Refused if there is no other master.
@@ -207,10 +209,10 @@ def plan_by_load(
         source = max(heavy, key=lambda node_id: (surplus[node_id] - slack[node_id], node_id))
         target = min(surplus, key=lambda node_id: (surplus[node_id], node_id))
         needed = surplus[source] - slack[source]
-        if needed <= NEGLIGIBLE:
+        if needed <= EPSILON:
             break
-        most = min(surplus[source] + slack[source], slack[target] - surplus[target])
-        fit = bisect_right(held[source], (most, SLOTS))
+        max_load = min(surplus[source] + slack[source], slack[target] - surplus[target])
+        fit = bisect_right(held[source], (max_load, SLOTS))
         if not fit or not held[source][fit - 1][0]:
             heavy.remove(source)  # its slots are too heavy to be moved without harm
             continue
@@ -239,7 +241,7 @@ def remaining(moves: Sequence[Move], owners: Mapping[int, str]) -> list[Move]:
     ]
 
 
-def gather(moves: Sequence[Move]) -> dict[tuple[str, str], list[int]]:
+def group_by_route(moves: Sequence[Move]) -> dict[tuple[str, str], list[int]]:
     """Return the slots by source and target, in the plan's order."""
     routes: dict[tuple[str, str], list[int]] = {}
     for move in moves:
@@ -247,18 +249,18 @@ def gather(moves: Sequence[Move]) -> dict[tuple[str, str], list[int]]:
     return routes
 
 
-def cut_groups(
-    slots: Sequence[int], keys: Mapping[int, int], most_slots: int, most_keys: int
+def split_groups(
+    slots: Sequence[int], keys: Mapping[int, int], max_slots: int, max_keys: int
 ) -> list[list[int]]:
     """Split the slots into groups that are open at the same time.
 
-    A group has at most ``most_keys`` keys, unless a single slot has more.
+    A group has at most ``max_keys`` keys, unless a single slot has more.
     """
     groups: list[list[int]] = []
     held = 0
     for slot in slots:
         count = keys.get(slot, 0)
-        if not groups or len(groups[-1]) >= most_slots or held + count > most_keys:
+        if not groups or len(groups[-1]) >= max_slots or held + count > max_keys:
             groups.append([])
             held = 0
         groups[-1].append(slot)

@@ -40,7 +40,7 @@ class Repair:
     """The repair of a slot; the fields are in the order of the steps.
 
     The slot is assigned to ``owner`` if ``claim`` is set, and unassigned from the nodes in
-    ``renounce``. A migration to ``finish`` is completed. Keys on the nodes in ``collect`` are moved
+    ``unassign``. A migration to ``finish`` is completed. Keys on the nodes in ``collect`` are moved
     to the last owner. The nodes in ``close`` get SETSLOT STABLE. ``reason`` is for people.
     """
 
@@ -48,7 +48,7 @@ class Repair:
     reason: str
     owner: str
     claim: bool = False
-    renounce: tuple[str, ...] = ()
+    unassign: tuple[str, ...] = ()
     finish: str = ""
     collect: tuple[str, ...] = ()
     close: tuple[str, ...] = ()
@@ -88,7 +88,7 @@ def decide(
             return None
         claim = True
         reasons.append("unassigned, but has keys" if holders else "unassigned")
-    renounce = tuple(sorted(set(owners) - {owner}))
+    unassign = tuple(sorted(set(owners) - {owner}))
 
     finish = ""
     target = state.migrating.get(owner, "")
@@ -107,9 +107,9 @@ def decide(
     close = tuple(sorted(opened - ({owner, finish} if finish else set())))
     if close and not reasons:
         reasons.append("open without a migration")
-    if not (claim or renounce or finish or collect or close):
+    if not (claim or unassign or finish or collect or close):
         return None
-    return Repair(state.slot, "; ".join(reasons), owner, claim, renounce, finish, collect, close)
+    return Repair(state.slot, "; ".join(reasons), owner, claim, unassign, finish, collect, close)
 
 
 def slots_to_examine(topology: Topology) -> list[int]:

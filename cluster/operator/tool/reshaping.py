@@ -14,7 +14,7 @@ import click
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.diagnosis import OPEN, blocking, diagnose
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.data_types import check_moves
@@ -25,30 +25,30 @@ from sentrio.cluster.operator.tool.fixing import (
     settle,
     show_repairs,
 )
-from sentrio.cluster.operator.tool.journal import Journal
+from sentrio.cluster.operator.tool.journal import ReshardJournal
 from sentrio.cluster.operator.tool.loads import measure_loads
 from sentrio.cluster.operator.tool.move_options import MoveOptions
-from sentrio.cluster.operator.tool.mover import Result, execute_moves
+from sentrio.cluster.operator.tool.mover import MoveResult, execute_moves
 from sentrio.cluster.operator.tool.names import find_master
 from sentrio.cluster.operator.tool.planning import (
     Move,
-    exceeds,
-    gather,
-    involve,
+    compute_shares,
+    exceeds_threshold,
+    group_by_route,
     plan_by_load,
     plan_rebalance,
     plan_reshard,
     plan_slots,
     remaining,
-    share_out,
+    select_masters,
 )
 from sentrio.cluster.operator.tool.repair import Repair, slots_to_examine
 
 T = TypeVar("T")
 
 BY_SLOTS: Final = "slots"
-USUAL_THRESHOLD: Final = 2.0
-USUAL_LOAD_THRESHOLD: Final = 10.0
+DEFAULT_THRESHOLD_PERCENT: Final = 2.0
+DEFAULT_LOAD_THRESHOLD_PERCENT: Final = 10.0
 """Percent. The load changes all the time, so moving slots for less would not last."""
 MEASURE_SECONDS: Final = 5.0
 
@@ -64,23 +64,23 @@ class ReshardRequest:
     count: int | None = None
     slots: tuple[int, ...] = ()
     journal: Path | None = None
-    anew: bool = False
+    new_plan: bool = False
 
 
-async def survey_movable(fleet: Fleet, display: Display) -> tuple[Topology, list[Repair]]:
+async def survey_movable(pool: NodePool, display: Display) -> tuple[Topology, list[Repair]]:
     """Return the topology, and the repairs that finish interrupted moves.
 
     Raises Refused if the cluster has any other problem.
     """
-    topology = await settle(fleet)
+    topology = await settle(pool)
     found = diagnose(topology)
     for finding in found:
         if finding.warning:
             display.warn(finding.text)
-    repairs = await examine(fleet, topology, slots_to_examine(topology))
-    troubles = [finding for finding in blocking(found) if finding.kind != OPEN]
-    if troubles or any(r.claim or r.renounce or r.collect for r in repairs):
-        texts = [finding.text for finding in troubles or blocking(found)]
+    repairs = await examine(pool, topology, slots_to_examine(topology))
+    problems = [finding for finding in blocking(found) if finding.kind != OPEN]
+    if problems or any(r.claim or r.unassign or r.collect for r in repairs):
+        texts = [finding.text for finding in problems or blocking(found)]
         raise Refused(
             "The cluster has problems: "
             + "; ".join(texts[:3])
@@ -100,18 +100,18 @@ def current_slots(topology: Topology, repairs: Sequence[Repair]) -> dict[str, se
 
 
 async def reshard(
-    fleet: Fleet, request: ReshardRequest, options: MoveOptions, display: Display
+    pool: NodePool, request: ReshardRequest, options: MoveOptions, display: Display
 ) -> dict[str, Any]:
     """Move slots to one master, or continue an interrupted reshard with the same options."""
-    topology, repairs = await survey_movable(fleet, display)
+    topology, repairs = await survey_movable(pool, display)
     slots = current_slots(topology, repairs)
-    target, sources = await _complete(request, topology, slots, display)
+    target, sources = await _prompt_for_missing(request, topology, slots, display)
     journal = None
     if request.journal is not None and not request.slots:
-        journal = Journal(request.journal, [*topology.members, *topology.absent])
+        journal = ReshardJournal(request.journal, [*topology.members, *topology.absent])
     words = {"from": sorted(sources), "to": target, "count": request.count}
     begun = dt.datetime.now(dt.UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
-    entry = None if journal is None or request.anew else journal.load()
+    entry = None if journal is None or request.new_plan else journal.load()
     resumed = entry is not None and entry.request == words
     if entry is not None and resumed:
         owners = {slot: node_id for node_id, held in slots.items() for slot in held}
@@ -119,7 +119,7 @@ async def reshard(
         begun = entry.begun
         display.say(
             f"Continuing the reshard of {begun}: {len(entry.moves) - len(moves)} of "
-            f"{len(entry.moves)} slots have moved. To make a new plan instead, use --anew."
+            f"{len(entry.moves)} slots have moved. To make a new plan instead, use --new-plan."
         )
     elif request.slots:
         foreign = set(request.slots) - {s for node_id in [*sources, target] for s in slots[node_id]}
@@ -139,7 +139,7 @@ async def reshard(
                     "is interrupted, a second run makes a new plan."
                 )
 
-    document = await _carry_out(fleet, topology, repairs, moves, options, display, begin)
+    document = await _execute_plan(pool, topology, repairs, moves, options, display, begin)
     if journal is not None and document["done"]:
         journal.clear()
     return {"resumed": resumed, **document}
@@ -161,21 +161,21 @@ class RebalanceRequest:
 
 
 async def rebalance(
-    fleet: Fleet, request: RebalanceRequest, options: MoveOptions, display: Display
+    pool: NodePool, request: RebalanceRequest, options: MoveOptions, display: Display
 ) -> dict[str, Any]:
     """Move slots until each master has the share that its weight gives it.
 
     After an interruption, a second run moves the remaining slots.
     """
-    topology, repairs = await survey_movable(fleet, display)
+    topology, repairs = await survey_movable(pool, display)
     slots = current_slots(topology, repairs)
     given = {(await find_master(topology, name)).id: w for name, w in request.weights.items()}
     if request.by == BY_SLOTS:
         moves, balance = _plan_by_slots(topology, slots, given, request, display)
     else:
-        involved = involve(slots, given, request.use_empty)
-        moves, balance = await _plan_by_load(fleet, topology, slots, involved, request, display)
-    document = await _carry_out(fleet, topology, repairs, moves, options, display, _nothing)
+        involved = select_masters(slots, given, request.use_empty)
+        moves, balance = await _plan_by_load(pool, topology, slots, involved, request, display)
+    document = await _execute_plan(pool, topology, repairs, moves, options, display, _nothing)
     return {"by": request.by, "balance": balance, **document}
 
 
@@ -187,8 +187,8 @@ def _plan_by_slots(
     display: Display,
 ) -> tuple[list[Move], list[dict[str, Any]]]:
     """Return the moves, and the balance for `--json`."""
-    threshold = USUAL_THRESHOLD if request.threshold is None else request.threshold
-    shares = share_out(slots, weights, request.use_empty)
+    threshold = DEFAULT_THRESHOLD_PERCENT if request.threshold is None else request.threshold
+    shares = compute_shares(slots, weights, request.use_empty)
     display.table(
         ["master", "weight#", "slots#", "target#"],
         [[topology.name(s.id), f"{s.weight:g}", s.slots, s.expected] for s in shares],
@@ -197,14 +197,14 @@ def _plan_by_slots(
     balance = [
         {"id": s.id, "weight": s.weight, "slots": s.slots, "expected": s.expected} for s in shares
     ]
-    if exceeds(shares, threshold):
+    if exceeds_threshold(shares, threshold):
         return plan_rebalance(slots, shares), balance
     display.good(f"All masters are within the threshold of {threshold:g} %")
     return [], balance
 
 
 async def _plan_by_load(
-    fleet: Fleet,
+    pool: NodePool,
     topology: Topology,
     slots: Mapping[str, set[int]],
     involved: Mapping[str, float],
@@ -212,10 +212,10 @@ async def _plan_by_load(
     display: Display,
 ) -> tuple[list[Move], list[dict[str, Any]]]:
     """Measure the load. Return the moves, and the balance for `--json`."""
-    threshold = USUAL_LOAD_THRESHOLD if request.threshold is None else request.threshold
+    threshold = DEFAULT_LOAD_THRESHOLD_PERCENT if request.threshold is None else request.threshold
     display.step("Measuring the load of each slot")
-    loads, figures = await measure_loads(fleet, topology, request.by, request.seconds)
-    counts = await fleet.count_keys(topology.masters(), loads)
+    loads, stats = await measure_loads(pool, topology, request.by, request.seconds)
+    counts = await pool.count_keys(topology.masters(), loads)
     keys = {slot: sum(found.values()) for slot, found in counts.items()}
     moves, shares = plan_by_load(slots, involved, loads, keys, threshold)
     leaving, coming = Counter(m.source for m in moves), Counter(m.target for m in moves)
@@ -230,7 +230,7 @@ async def _plan_by_load(
             ]
             for s in shares
         ],
-        f"Load: {', '.join(figures)}",
+        f"Load: {', '.join(stats)}",
     )
     if not moves:
         display.good(
@@ -244,8 +244,8 @@ def _nothing() -> None:
     return None
 
 
-async def _carry_out(
-    fleet: Fleet,
+async def _execute_plan(
+    pool: NodePool,
     topology: Topology,
     repairs: list[Repair],
     moves: list[Move],
@@ -257,7 +257,7 @@ async def _carry_out(
     if repairs:
         display.say("An earlier move was interrupted. It will be finished first.")
         show_repairs(repairs, topology, display)
-    plan = await show_moves(fleet, topology, moves, display)
+    plan = await show_moves(pool, topology, moves, display)
     document: dict[str, Any] = {
         "unfinished": describe_repairs(repairs),
         "plan": plan,
@@ -272,28 +272,28 @@ async def _carry_out(
     display.confirm("Move these slots?" if moves else "Finish the interrupted move?")
     begin()
     if repairs:
-        await apply_repairs(fleet, topology, repairs, options, display)
-        topology = await fleet.survey()
-    result = Result()
+        await apply_repairs(pool, topology, repairs, options, display)
+        topology = await pool.survey()
+    result = MoveResult()
     if moves:
-        result = await execute_moves(fleet, topology, moves, options, display)
+        result = await execute_moves(pool, topology, moves, options, display)
     display.good("All nodes agree on the slots")
     moved = {"slots": result.slots, "keys": result.keys, "seconds": round(result.seconds, 3)}
     return {**document, "done": True, "moved": moved}
 
 
 async def show_moves(
-    fleet: Fleet, topology: Topology, moves: Sequence[Move], display: Display
+    pool: NodePool, topology: Topology, moves: Sequence[Move], display: Display
 ) -> list[dict[str, Any]]:
     """Print which slots will move with how many keys. Return the same for `--json`.
 
     Raises Refused if a target cannot read some of them.
     """
-    await check_moves(fleet, topology, moves)
+    await check_moves(pool, topology, moves)
     rows: list[list[object]] = []
     plan: list[dict[str, Any]] = []
-    for (source, target), slots in gather(moves).items():
-        keys = sum((await fleet.count_own_keys(topology.members[source], slots)).values())
+    for (source, target), slots in group_by_route(moves).items():
+        keys = sum((await pool.count_own_keys(topology.members[source], slots)).values())
         rows.append(
             [
                 topology.name(source),
@@ -325,7 +325,7 @@ def _show_masters(topology: Topology, display: Display) -> None:
     display.table(["id", "node", "slots#", "keys#"], rows)
 
 
-async def _complete(
+async def _prompt_for_missing(
     request: ReshardRequest, topology: Topology, slots: Mapping[str, set[int]], display: Display
 ) -> tuple[str, list[str]]:
     """Ask for what the request lacks. Return the IDs of the target and of the sources.
@@ -337,9 +337,9 @@ async def _complete(
         return (await find_master(topology, text)).id
 
     async def read_count(text: str) -> int:
-        most = sum(len(held) for node_id, held in slots.items() if node_id != target)
-        if not text.isdecimal() or not 0 < int(text) <= most:
-            raise ValueError(f"'{text}' is not a number from 1 to {most}.")
+        available = sum(len(held) for node_id, held in slots.items() if node_id != target)
+        if not text.isdecimal() or not 0 < int(text) <= available:
+            raise ValueError(f"'{text}' is not a number from 1 to {available}.")
         return int(text)
 
     async def read_sources(text: str) -> list[str]:

@@ -11,29 +11,29 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.top.observer import Observer
-from sentrio.cluster.operator.top.survey import NodeStatus, Role, Survey
+from sentrio.cluster.operator.top.observer import DeploymentObserver
+from sentrio.cluster.operator.top.survey import NodeStatus, ServerRole, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
 SLOW_LOG_LENGTH: Final = 128
-FAILOVER_LIMIT: Final = 30.0
+FAILOVER_TIMEOUT_SECONDS: Final = 30.0
 """Seconds until a planned failover must be complete."""
-POLL_INTERVAL: Final = 0.1
+POLL_INTERVAL_SECONDS: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
-    """An action that the operator has to confirm. ``carry_out`` raises ToolError."""
+class PendingAction:
+    """An action that the operator has to confirm. ``execute`` raises ToolError."""
 
     question: str
-    carry_out: Callable[[], Awaitable[None]]
+    execute: Callable[[], Awaitable[None]]
     warning: str = ""
 
 
-def plan_failover(observer: Observer, node: NodeStatus) -> Plan:
+def plan_failover(observer: DeploymentObserver, node: NodeStatus) -> PendingAction:
     """Return how a replica is promoted: this one, or the best one of this master.
 
     Raises Refused if there is none.
@@ -42,7 +42,7 @@ def plan_failover(observer: Observer, node: NodeStatus) -> Plan:
     replica, master = choose_replica(survey, node)
     question = f"Promote {replica.address} in place of {master.address}?"
     warning = ""
-    if not master.answers:
+    if not master.is_reachable:
         warning = (
             f"{master.address} does not answer. Writes that the replica has not received are lost."
         )
@@ -58,25 +58,27 @@ def plan_failover(observer: Observer, node: NodeStatus) -> Plan:
         raise Refused("The sentinels have not been found yet. Try again in a moment.")
     else:
         others = [n.address for n in survey.replicas_of(master.address) if n != replica]
-        return Plan(
-            question, partial(_replace_alone, observer, master, replica.address, others), warning
+        return PendingAction(
+            question,
+            partial(_fail_over_standalone, observer, master, replica.address, others),
+            warning,
         )
-    return Plan(question, partial(_request, observer, master.address, requests), warning)
+    return PendingAction(question, partial(_request, observer, master.address, requests), warning)
 
 
 def choose_replica(survey: Survey, node: NodeStatus) -> tuple[NodeStatus, NodeStatus]:
     """Return the replica to promote and its master. Raises Refused."""
-    if node.role is Role.SENTINEL:
+    if node.role is ServerRole.SENTINEL:
         raise Refused("Choose a master or a replica.")
-    if node.role is Role.REPLICA and node.master is not None:
+    if node.role is ServerRole.REPLICA and node.master is not None:
         master = survey.find(node.master)
-        if master is None or not node.answers:
+        if master is None or not node.is_reachable:
             raise Refused(f"{node.address} does not answer. Choose another replica.")
         return node, master
-    able = [n for n in survey.replicas_of(node.address) if n.answers]
-    if not able:
+    candidates = [n for n in survey.replicas_of(node.address) if n.is_reachable]
+    if not candidates:
         raise Refused(f"{node.address} has no replica that answers.")
-    return min(able, key=lambda n: (n.level, n.lag or 0, n.address)), node
+    return min(candidates, key=lambda n: (n.level, n.lag or 0, n.address)), node
 
 
 def choose_method(survey: Survey, master: NodeStatus) -> tuple[str, ...]:
@@ -84,43 +86,43 @@ def choose_method(survey: Survey, master: NodeStatus) -> tuple[str, ...]:
 
     Without the majority of the masters, no replica is elected, so it has to take over by itself.
     """
-    if master.answers:
+    if master.is_reachable:
         return ()
-    voters = [n for n in survey.nodes if n.role is Role.MASTER and n.slots]
-    return ("FORCE",) if 2 * sum(n.answers for n in voters) > len(voters) else ("TAKEOVER",)
+    voters = [n for n in survey.nodes if n.role is ServerRole.MASTER and n.slots]
+    return ("FORCE",) if 2 * sum(n.is_reachable for n in voters) > len(voters) else ("TAKEOVER",)
 
 
 async def _request(
-    observer: Observer, master: Address, requests: Sequence[tuple[Address, Sequence[str]]]
+    observer: DeploymentObserver, master: Address, requests: Sequence[tuple[Address, Sequence[str]]]
 ) -> None:
     observer.expect_failover(master)
     for address, words in requests:
         await _send(observer, address, *words)
 
 
-async def _send(observer: Observer, address: Address, *words: str | int) -> None:
+async def _send(observer: DeploymentObserver, address: Address, *words: str | int) -> None:
     try:
         await observer.call(address, *words)
     except ErrorReply as error:
         raise Failed(f"{address}: {error.text}") from None
 
 
-async def _replace_alone(
-    observer: Observer, master: NodeStatus, new: Address, others: Sequence[Address]
+async def _fail_over_standalone(
+    observer: DeploymentObserver, master: NodeStatus, new: Address, others: Sequence[Address]
 ) -> None:
     """Replace a master that neither a cluster nor sentinels take care of."""
     observer.expect_failover(master.address)
-    if master.answers:
+    if master.is_reachable:
         await _send(observer, master.address, "FAILOVER", "TO", new.host, new.port)
     else:
         await _send(observer, new, "REPLICAOF", "NO", "ONE")
-    with trio.move_on_after(FAILOVER_LIMIT) as scope:
+    with trio.move_on_after(FAILOVER_TIMEOUT_SECONDS) as scope:
         while True:
             if parse_info(await observer.call(new, "INFO", "replication")).get("role") == "master":
                 break
-            await trio.sleep(POLL_INTERVAL)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
     if scope.cancelled_caught:
-        raise Failed(f"{new} did not become a master within {FAILOVER_LIMIT:g} s.")
+        raise Failed(f"{new} did not become a master within {FAILOVER_TIMEOUT_SECONDS:g} s.")
     for address in others:
         try:
             await _send(observer, address, "REPLICAOF", new.host, new.port)
@@ -138,7 +140,7 @@ class Listing:
     remark: str = ""
 
 
-async def read_slow_log(observer: Observer, address: Address) -> Listing:
+async def read_slow_log(observer: DeploymentObserver, address: Address) -> Listing:
     """Return the slow log, the latest entry first. Raises ErrorReply, Unreachable."""
     reply = await observer.call(address, "SLOWLOG", "GET", SLOW_LOG_LENGTH)
     rows = [_describe_entry(entry) for entry in reply]
@@ -153,7 +155,7 @@ def _describe_entry(entry: Sequence[Reply]) -> list[str]:
     return [f"{at:%H:%M:%S}", f"{entry[2] / 1000:.1f} ms", client, command]
 
 
-async def read_clients(observer: Observer, address: Address) -> Listing:
+async def read_clients(observer: DeploymentObserver, address: Address) -> Listing:
     """Return the clients, the most recently active first. Raises ErrorReply, Unreachable."""
     reply = await observer.call(address, "CLIENT", "LIST")
     clients = [

@@ -21,19 +21,19 @@ from sentrio.cluster.operator.deployment.errors import (
 )
 from sentrio.cluster.operator.top.actions import (
     Listing,
-    Plan,
+    PendingAction,
     plan_failover,
     read_clients,
     read_slow_log,
 )
 from sentrio.cluster.operator.top.appearance import STYLESHEET
-from sentrio.cluster.operator.top.chooser import Chooser, differs
-from sentrio.cluster.operator.top.driver import Driver
-from sentrio.cluster.operator.top.guest import Guest
-from sentrio.cluster.operator.top.observer import Observer
-from sentrio.cluster.operator.top.owner import Owner
+from sentrio.cluster.operator.top.driver import TolerantDriver
+from sentrio.cluster.operator.top.guest import TrioGuest
+from sentrio.cluster.operator.top.observer import DeploymentObserver
+from sentrio.cluster.operator.top.owner import ProcessOwner
 from sentrio.cluster.operator.top.panels import Confirmation, ListingPage
-from sentrio.cluster.operator.top.survey import Event, Level, NodeStatus, Survey
+from sentrio.cluster.operator.top.selection_list import SelectionList, differs
+from sentrio.cluster.operator.top.survey import LogEvent, NodeStatus, Severity, Survey
 from sentrio.cluster.operator.top.table import (
     choose_columns,
     draw_failover,
@@ -47,7 +47,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 W = TypeVar("W", bound=Widget)
 
 FAILOVERS_SHOWN: Final = 3
-OWN_ACTIONS: Final = ("fail_over", "slow_log", "clients", "kill", "restart", "leave")
+MAIN_SCREEN_ACTIONS: Final = ("fail_over", "slow_log", "clients", "kill", "restart", "leave")
 """Actions of the table of nodes, which other pages do not offer."""
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 MARGIN: Final = 1
@@ -57,8 +57,8 @@ class Top(App[int]):
     """Shows surveys until its work ends.
 
     ``work`` is a trio function that runs beside the display. It receives the app and calls
-    :meth:`show`, :meth:`tell` and, to enable the keys, :meth:`attach`. ``failure`` is its error.
-    ``on_leave`` is called when the operator leaves; by default, it cancels the work.
+    :meth:`show`, :meth:`show_event` and, to enable the keys, :meth:`attach`. ``failure`` is its
+    error. ``on_leave`` is called when the operator leaves; by default, it cancels the work.
     """
 
     TITLE = "sentrio top"
@@ -75,10 +75,10 @@ class Top(App[int]):
     def __init__(
         self,
         work: Callable[[Top], Awaitable[int]],
-        owner: Owner | None = None,
+        owner: ProcessOwner | None = None,
         on_leave: Callable[[], None] | None = None,
     ) -> None:
-        super().__init__(driver_class=Driver, ansi_color=True)
+        super().__init__(driver_class=TolerantDriver, ansi_color=True)
         self.theme = "ansi-dark"
         # An owner ends its servers together with the view.
         self.bind("q", "leave", description="stop" if owner else "quit")
@@ -88,16 +88,16 @@ class Top(App[int]):
         self.failure: BaseException | None = None
         self._work = work
         self._owner = owner
-        self._guest: Guest | None = None
-        self._observer: Observer | None = None
-        self._events: list[Event] = []
+        self._guest: TrioGuest | None = None
+        self._observer: DeploymentObserver | None = None
+        self._events: list[LogEvent] = []
         self._width = 80
         self._drawn: dict[str, Text] = {}
 
     def compose(self) -> ComposeResult:
         yield Static(id="title")
         yield Static(id="header")
-        yield Chooser(id="nodes")
+        yield SelectionList(id="nodes")
         yield Static(id="failovers")
         yield Static(id="events")
         yield Footer(show_command_palette=False, compact=True)
@@ -106,7 +106,7 @@ class Top(App[int]):
         loop = asyncio.get_running_loop()
         for number in SIGNALS:
             loop.add_signal_handler(number, self.action_leave)
-        self._guest = Guest(lambda: self._work(self))
+        self._guest = TrioGuest(lambda: self._work(self))
         self.run_worker(self._follow(self._guest), exit_on_error=False)
 
     async def on_unmount(self) -> None:
@@ -116,7 +116,7 @@ class Top(App[int]):
             with contextlib.suppress(BaseException):
                 await self._guest.wait()
 
-    async def _follow(self, guest: Guest) -> None:
+    async def _follow(self, guest: TrioGuest) -> None:
         """End with the work."""
         try:
             self.exit(await guest.wait())
@@ -126,17 +126,17 @@ class Top(App[int]):
 
     # What the work calls
 
-    async def observe(self, observer: Observer) -> None:
+    async def observe(self, observer: DeploymentObserver) -> None:
         """Run an observer until cancelled: show what it sees, and enable the keys that need it."""
         self._observer = observer
-        await observer.run(self.show, self.tell)
+        await observer.run(self.show, self.show_event)
 
     def show(self, survey: Survey) -> None:
         """Show a survey."""
         self.survey = survey
         self._draw()
 
-    def tell(self, event: Event) -> None:
+    def show_event(self, event: LogEvent) -> None:
         """Show an event."""
         self._events.insert(0, event)
         del self._events[self.size.height :]
@@ -159,7 +159,7 @@ class Top(App[int]):
         columns = choose_columns(self.survey, width)
         self._put("header", draw_header(columns))
         rows = {str(node.address): draw_row(columns, node) for node in self.survey.all()}
-        self._first("#nodes", Chooser).show(rows)
+        self._first("#nodes", SelectionList).show(rows)
         is_known = bool(self.survey.nodes)
         self._put("title", draw_title(self.survey, width) if is_known else Text("Starting", "bold"))
         lines = [draw_failover(failover) for failover in self.survey.failovers[:FAILOVERS_SHOWN]]
@@ -169,7 +169,7 @@ class Top(App[int]):
         lines = []
         for event in self._events:
             line = Text(f"{event.at:%H:%M:%S}  ", "dim", end="")
-            line.append(event.text, "not dim red" if event.level is Level.BAD else "not dim")
+            line.append(event.text, "not dim red" if event.level is Severity.BAD else "not dim")
             lines.append(line)
         self._put("events", Text("\n").join([Text("events", "dim"), *lines] if lines else []))
 
@@ -186,12 +186,12 @@ class Top(App[int]):
 
     def find_chosen(self) -> NodeStatus | None:
         """Return the chosen node or sentinel."""
-        chosen = self._first("#nodes", Chooser).chosen
+        chosen = self._first("#nodes", SelectionList).chosen
         return next((node for node in self.survey.all() if str(node.address) == chosen), None)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         """Offer only the keys that have an effect."""
-        if action in OWN_ACTIONS and len(self.screen_stack) > 1:
+        if action in MAIN_SCREEN_ACTIONS and len(self.screen_stack) > 1:
             return False
         if action in ("kill", "restart"):
             return self._owner is not None
@@ -222,12 +222,12 @@ class Top(App[int]):
             except EXPECTED_ERRORS as error:
                 self.notify(str(error), severity="warning", markup=False)
 
-    def _confirm(self, plan: Plan) -> None:
-        def carry_out(answer: bool | None) -> None:
+    def _confirm(self, plan: PendingAction) -> None:
+        def execute(answer: bool | None) -> None:
             if answer:
-                self.run_worker(self._call(plan.carry_out))
+                self.run_worker(self._call(plan.execute))
 
-        self.push_screen(Confirmation(plan.question, plan.warning), carry_out)
+        self.push_screen(Confirmation(plan.question, plan.warning), execute)
 
     async def _call(self, work: Callable[[], Awaitable[object]]) -> None:
         """Do something in trio, and show its error."""
@@ -245,7 +245,7 @@ class Top(App[int]):
         """Show the clients of the chosen node."""
         self._open(read_clients)
 
-    def _open(self, read: Callable[[Observer, Address], Awaitable[Listing]]) -> None:
+    def _open(self, read: Callable[[DeploymentObserver, Address], Awaitable[Listing]]) -> None:
         chosen, observer, guest = self.find_chosen(), self._observer, self._guest
         if chosen is not None and observer is not None and guest is not None:
             address = chosen.address
@@ -256,7 +256,7 @@ class Top(App[int]):
         chosen, owner = self.find_chosen(), self._owner
         if chosen is not None and owner is not None:
             address = chosen.address
-            self._confirm(Plan(f"Kill {address}?", lambda: owner.kill(address)))
+            self._confirm(PendingAction(f"Kill {address}?", lambda: owner.kill(address)))
 
     def action_restart(self) -> None:
         """Start the chosen process again."""

@@ -9,9 +9,9 @@ from sentrio.cluster.operator.top.survey import (
     CONNECTING,
     LINK_DOWN,
     OK,
-    Level,
     NodeStatus,
-    Role,
+    ServerRole,
+    Severity,
     Survey,
 )
 
@@ -19,37 +19,37 @@ RECENT: Final = dt.timedelta(seconds=5)
 """How long the consequences of a failover are not reported again as events of their own."""
 
 
-def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, Level]]:
+def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, Severity]]:
     """Return the events. Figures are ignored."""
-    events: list[tuple[str, Level]] = []
+    events: list[tuple[str, Severity]] = []
     promoted = {failover.new for failover in after.failovers if now - failover.at < RECENT}
-    changes: dict[tuple[str, Level], list[NodeStatus]] = {}
+    changes: dict[tuple[str, Severity], list[NodeStatus]] = {}
     old = {node.address: node for node in before.all()}
     for node in after.all():
         was = old.pop(node.address, None)
         if was is None:
-            if node.role not in (Role.SENTINEL, Role.UNKNOWN):
-                events.append((f"{node.address} joined as {_describe(node)}", Level.GOOD))
+            if node.role not in (ServerRole.SENTINEL, ServerRole.UNKNOWN):
+                events.append((f"{node.address} joined as {_describe(node)}", Severity.GOOD))
             continue
         is_new = was.state == CONNECTING and node.state == OK
         # The program that has started a process reports its end, and that it starts again.
-        is_reported = node.ended or (was.ended and not node.answers)
+        is_reported = node.ended or (was.ended and not node.is_reachable)
         is_known = is_new or is_reported or _is_orphaned(node, was, after)
         if node.state != was.state and not is_known:
             changes.setdefault((node.state, node.level), []).append(node)
-        if str(node.address) in promoted or not node.answers or not was.answers:
+        if str(node.address) in promoted or not node.is_reachable or not was.is_reachable:
             continue
         if node.role is not was.role:
-            events.append((f"{node.address} is now {_describe(node)}", Level.GOOD))
+            events.append((f"{node.address} is now {_describe(node)}", Severity.GOOD))
         elif node.master != was.master:
-            events.append((f"{node.address} now follows {node.master}", Level.GOOD))
-        elif node.slots != was.slots and node.role is Role.MASTER:
+            events.append((f"{node.address} now follows {node.master}", Severity.GOOD))
+        elif node.slots != was.slots and node.role is ServerRole.MASTER:
             slots, then = node.slots.bit_count(), was.slots.bit_count()
-            events.append((f"{node.address} now has {slots} slots, {then} before", Level.GOOD))
+            events.append((f"{node.address} now has {slots} slots, {then} before", Severity.GOOD))
     for (state, level), nodes in changes.items():
         others = f" and {len(nodes) - 1} more" if len(nodes) > 1 else ""
         events.append((f"{nodes[0].address}{others}: {state}", level))
-    events += [(f"{address} left", Level.GOOD) for address in sorted(old)]
+    events += [(f"{address} left", Severity.GOOD) for address in sorted(old)]
     return events
 
 
@@ -58,10 +58,10 @@ def _is_orphaned(node: NodeStatus, was: NodeStatus, after: Survey) -> bool:
     if LINK_DOWN not in (node.state, was.state):
         return False
     master = None if was.master is None else after.find(was.master)
-    return master is not None and not master.answers
+    return master is not None and not master.is_reachable
 
 
 def _describe(node: NodeStatus) -> str:
-    if node.role is Role.MASTER:
+    if node.role is ServerRole.MASTER:
         return f"a master with {node.slots.bit_count()} slots" if node.slots else "a master"
     return f"a replica of {node.master}"

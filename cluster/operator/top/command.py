@@ -12,20 +12,20 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import trio
 
-from sentrio.cluster.operator.cli.options import ADDRESS, common
-from sentrio.cluster.operator.cli.run import Run
+from sentrio.cluster.operator.cli.options import ADDRESS, common_options
+from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.cli.terminal import is_interactive
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     EXPECTED_ERRORS,
-    run_to_end,
+    run_reporting_errors,
 )
-from sentrio.cluster.operator.deployment.local.folder import DEFAULT, read_size
+from sentrio.cluster.operator.deployment.local.folder import DEFAULT_FOLDER, read_size
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT
-from sentrio.cluster.operator.top.observer import Observer
+from sentrio.cluster.operator.top.observer import DeploymentObserver
 from sentrio.cluster.operator.top.survey import CONNECTING, NodeStatus, Survey
 from sentrio.cluster.operator.top.table import format_lines
-from sentrio.help import Command
+from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.protocol.slots import find_ranges
 
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 
 PLAIN_WIDTH: Final = 120
 """Columns without a terminal, unless the variable COLUMNS is set."""
-SENTINEL_LIMIT: Final = 3.0
+SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 3.0
 """Seconds until all sentinels must have announced themselves. They do it every two seconds."""
 
 
 @click.command(
-    cls=Command,
+    cls=CliCommand,
     examples={
         "sentrio top 7000": "Show the cluster that has a node on port 7000 of this machine.",
         "sentrio top 10.0.0.1:26379": "Show the masters that a sentinel monitors.",
@@ -53,19 +53,19 @@ SENTINEL_LIMIT: Final = 3.0
     },
 )
 @click.argument("entry", type=ADDRESS, required=False)
-@common
+@common_options
 def top(entry: Address | None, **options: Any) -> None:
     """Show the live state of a cluster, or of a master with its replicas.
 
     ENTRY is any node or sentinel, as host:port. A port alone means this machine. The default is
     the first node of `sentrio up`. Without a terminal, the state is printed once.
     """
-    run = Run(options, entry or find_local_entry())
+    run = CommandRunner(options, entry or find_local_entry())
 
-    async def enter() -> Observer:
+    async def enter() -> DeploymentObserver:
         await run.log_in()
-        fleet = run.fleet
-        observer = Observer(run.network, [fleet.entry], fleet.credentials, fleet.timeout)
+        pool = run.pool
+        observer = DeploymentObserver(run.network, [pool.entry], pool.credentials, pool.timeout)
         await observer.enter()
         return observer
 
@@ -81,35 +81,35 @@ def top(entry: Address | None, **options: Any) -> None:
 
         return run_app(Top(partial(observe, observer)))
 
-    click.get_current_context().exit(run_to_end(work, partial(click.echo, err=True)))
+    click.get_current_context().exit(run_reporting_errors(work, partial(click.echo, err=True)))
 
 
 def find_local_entry() -> Address:
     """Return the first node of the cluster that `sentrio up` keeps in the working directory."""
     try:
-        port = read_size(DEFAULT).get("port", FIRST_PORT)
+        port = read_size(DEFAULT_FOLDER).get("port", FIRST_PORT)
     except EXPECTED_ERRORS as error:
         raise click.UsageError(f"{error} Name a node: sentrio top HOST:PORT") from None
     return Address(LOOPBACK, port)
 
 
-async def observe(observer: Observer, app: Top) -> int:
+async def observe(observer: DeploymentObserver, app: Top) -> int:
     """Show what the observer sees until the view is closed."""
     await app.observe(observer)
     return EXIT_DONE
 
 
-async def observe_once(observer: Observer) -> Survey:
+async def observe_once(observer: DeploymentObserver) -> Survey:
     """Return the first survey that has all nodes, and all sentinels if they answer in time."""
     with trio.CancelScope() as scope:
 
         def examine(survey: Survey) -> None:
             states = [sentinel.state for sentinel in survey.sentinels]
             is_complete = len(states) >= observer.sentinels and CONNECTING not in states
-            if is_complete and (observer.has_recalled or not states):
+            if is_complete and (observer.has_loaded_history or not states):
                 scope.cancel()
             elif scope.deadline == math.inf:
-                scope.deadline = trio.current_time() + SENTINEL_LIMIT
+                scope.deadline = trio.current_time() + SENTINEL_DISCOVERY_TIMEOUT_SECONDS
 
         await observer.run(examine)
     return observer.survey

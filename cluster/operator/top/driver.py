@@ -12,7 +12,7 @@ from typing import IO, Any
 from textual.drivers.linux_driver import LinuxDriver
 
 
-class Output:
+class TolerantOutput:
     """A file that ignores errors."""
 
     def __init__(self, file: IO[str]) -> None:
@@ -32,9 +32,9 @@ class Output:
         return getattr(self._file, name)
 
 
-class Driver(LinuxDriver):
+class TolerantDriver(LinuxDriver):
     """Textual's driver for terminals on Unix systems, with such an output."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._file: Any = Output(self._file)
+        self._file: Any = TolerantOutput(self._file)

@@ -8,12 +8,12 @@ from typing import Final
 
 from sentrio.node.client.address import Address
 
-REQUEST_LIMIT: Final = 30.0
+REQUEST_TIMEOUT_SECONDS: Final = 30.0
 """Seconds after which a requested failover is not expected any more."""
 
 
 @dataclass(frozen=True, slots=True)
-class Sighting:
+class NodeObservation:
     """What is known of a node now.
 
     ``master`` is the one that a replica follows. ``silent_since`` is when the node stopped
@@ -28,7 +28,7 @@ class Sighting:
 
 
 @dataclass(frozen=True, slots=True)
-class Succession:
+class DetectedFailover:
     """A replica has taken the place of its master.
 
     ``seconds`` is None if the master was reachable and the beginning is not known.
@@ -40,7 +40,7 @@ class Succession:
     is_planned: bool
 
 
-class Recognizer:
+class FailoverDetector:
     """Recognizes a failover by a replica that becomes a master.
 
     ``successors`` has the new master of each failed one that has not answered since.
@@ -56,10 +56,14 @@ class Recognizer:
         """Note that the operator has requested to replace a master."""
         self.requested[old] = now
 
-    def observe(self, seen: Mapping[Address, Sighting], now: float) -> list[Succession]:
+    def observe(
+        self, seen: Mapping[Address, NodeObservation], now: float
+    ) -> list[DetectedFailover]:
         """Return the failovers that have been completed since the last call."""
-        self.requested = {a: at for a, at in self.requested.items() if now - at < REQUEST_LIMIT}
-        found: list[Succession] = []
+        self.requested = {
+            a: at for a, at in self.requested.items() if now - at < REQUEST_TIMEOUT_SECONDS
+        }
+        found: list[DetectedFailover] = []
         for new in seen.values():
             if new.silent_since is not None:
                 continue
@@ -73,25 +77,27 @@ class Recognizer:
             del self._followed[new.address]
             found.append(self._measure(seen.get(old), old, new.address, new.writable_since))
         for address in list(self.successors):
-            sighting = seen.get(address)
-            if sighting is None or sighting.silent_since is None:
+            observation = seen.get(address)
+            if observation is None or observation.silent_since is None:
                 del self.successors[address]
         return found
 
     def _measure(
-        self, failed: Sighting | None, old: Address, new: Address, end: float
-    ) -> Succession:
+        self, failed: NodeObservation | None, old: Address, new: Address, end: float
+    ) -> DetectedFailover:
         requested = self.requested.pop(old, None)
         since = failed.silent_since if failed is not None else None
         if since is not None:
             self.successors[old] = new
         start = since if since is not None else requested
         seconds = None if start is None else max(0.0, end - start)
-        return Succession(old, new, seconds, is_planned=since is None)
+        return DetectedFailover(old, new, seconds, is_planned=since is None)
 
 
-def find_orphans(seen: Iterable[Sighting], expected: Container[Address] = ()) -> set[Address]:
+def find_orphans(
+    seen: Iterable[NodeObservation], expected: Container[Address] = ()
+) -> set[Address]:
     """Return the replicas whose master does not answer, or is in ``expected``."""
-    sightings = {sighting.address: sighting for sighting in seen}
-    failed = {s.address for s in sightings.values() if s.silent_since is not None}
-    return {s.address for s in sightings.values() if s.master in failed or s.master in expected}
+    observations = {observation.address: observation for observation in seen}
+    failed = {s.address for s in observations.values() if s.silent_since is not None}
+    return {s.address for s in observations.values() if s.master in failed or s.master in expected}

@@ -15,7 +15,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 
-class Guest:
+class TrioGuest:
     """A trio run that asyncio code starts, calls and ends.
 
     Its work is one trio function. The run ends with it.

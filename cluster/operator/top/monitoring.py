@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from sentrio.cluster.operator.deployment.sentinels import DOWN_FLAGS
-from sentrio.cluster.operator.top.survey import Event, Level
+from sentrio.cluster.operator.top.survey import LogEvent, Severity
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, parse_pairs
 
 HELLO_CHANNEL: Final = "__sentinel__:hello"
 HELLO_FIELDS: Final = 8
-SHOWN: Final = (
+SHOWN_EVENTS: Final = (
     "+sdown",
     "-sdown",
     "+odown",
@@ -32,7 +32,7 @@ ALARMS: Final = ("+odown", "-failover-abort", "+tilt")
 
 
 @dataclass(frozen=True, slots=True)
-class Monitored:
+class MasterStatus:
     """A master that a sentinel monitors. ``cluster`` is empty if it is not part of one."""
 
     name: str
@@ -51,12 +51,12 @@ class Monitored:
         return "failover_in_progress" in self.flags
 
 
-def read_masters(reply: Reply) -> list[Monitored]:
+def read_masters(reply: Reply) -> list[MasterStatus]:
     """Parse the reply to SENTINEL MASTERS. An error has no masters."""
     if not isinstance(reply, list):
         return []
     return [
-        Monitored(
+        MasterStatus(
             name=fields["name"],
             address=_address(fields),
             flags=frozenset(fields["flags"].split(",")),
@@ -79,15 +79,17 @@ def parse_hello(payload: bytes) -> tuple[Address, str] | None:
     return Address(fields[0], int(fields[1])), fields[4]
 
 
-def read_event(message: Reply) -> Event | None:
+def read_event(message: Reply) -> LogEvent | None:
     """Return the event that a sentinel has published, or None if it is not shown."""
     if not isinstance(message, list) or message[0] != b"pmessage":
         return None
     channel, payload = (word.decode(errors="replace") for word in message[2:4])
-    if not channel.startswith(SHOWN):
+    if not channel.startswith(SHOWN_EVENTS):
         return None
-    level = Level.BAD if channel.startswith(ALARMS) else Level.GOOD
-    return Event(dt.datetime.now().astimezone(), f"sentinel: {channel} {shorten(payload)}", level)
+    level = Severity.BAD if channel.startswith(ALARMS) else Severity.GOOD
+    return LogEvent(
+        dt.datetime.now().astimezone(), f"sentinel: {channel} {shorten(payload)}", level
+    )
 
 
 def shorten(payload: str) -> str:

@@ -7,37 +7,39 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.fleet import Fleet
-from sentrio.cluster.operator.top.failovers import Sighting, find_orphans
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.top.failovers import NodeObservation, find_orphans
 from sentrio.cluster.operator.top.probes import NodeProbe, read_master
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import list_replicas
 from sentrio.node.client.topology import NodeLine
 
-INTERVAL: Final = 1.0
+PROBE_INTERVAL_SECONDS: Final = 1.0
 """Seconds between two questions to a node."""
-OUTAGE_LIMIT: Final = 60.0
+MAX_FAST_POLL_SECONDS: Final = 60.0
 """Seconds for which the replicas of a failed master are asked more often."""
-ABSENCE_LIMIT: Final = 300.0
+FORGET_AFTER_SECONDS: Final = 300.0
 """Seconds after which a node without cluster mode is forgotten if neither it nor another node
 reports it.
 """
 
 
-class Nodes:
+class NodeTracker:
     """All nodes, each with one probe.
 
     ``lines`` is the cluster as one up-to-date node sees it, or empty without cluster mode. Nodes in
     ``kept`` are shown even if no other node reports them.
     """
 
-    def __init__(self, fleet: Fleet, kept: Iterable[Address], on_news: Callable[[], None]) -> None:
+    def __init__(
+        self, pool: NodePool, kept: Iterable[Address], on_change: Callable[[], None]
+    ) -> None:
         self.probes: dict[Address, NodeProbe] = {}
         self.lines: Sequence[NodeLine] = ()
-        self._fleet = fleet
+        self._pool = pool
         self._kept = frozenset(kept)
-        self._on_news = on_news
-        self._informant: NodeProbe | None = None
+        self._on_change = on_change
+        self._view_source: NodeProbe | None = None
         self._reporter = Address("", 0)  # the node whose view ``lines`` is
         # Other addresses of the same nodes, as replicas or the cluster report them.
         self._aliases: dict[Address, Address] = {}
@@ -64,20 +66,22 @@ class Nodes:
         """Observe a node."""
         address = self.resolve(address)
         if address not in self.probes and address.host and address.port:
-            connection = self._fleet.open(address, self._fleet.timeout)
-            probe = self.probes[address] = NodeProbe(connection, INTERVAL, self._on_news)
+            connection = self._pool.open(address, self._pool.timeout)
+            probe = self.probes[address] = NodeProbe(
+                connection, PROBE_INTERVAL_SECONDS, self._on_change
+            )
             nursery.start_soon(probe.run)
 
     def discover(self, nursery: trio.Nursery, now: float) -> None:
         """Add the nodes that others report, and remove those that have left."""
         self._merge()
-        self._choose_informant()
+        self._choose_view_source()
         reported = {self.resolve(address) for address in self._list()}
         for address in reported:
             self.add(address, nursery)
         for address, probe in list(self.probes.items()):
             if address not in reported and address not in self._kept:
-                if self.lines or (probe.measure_silence(now) or 0.0) > ABSENCE_LIMIT:
+                if self.lines or (probe.measure_silence(now) or 0.0) > FORGET_AFTER_SECONDS:
                     self._remove(address)
 
     def _list(self) -> Iterator[Address]:
@@ -122,63 +126,67 @@ class Nodes:
     def _remove(self, address: Address) -> None:
         probe = self.probes.pop(address)
         probe.scope.cancel()
-        if probe is self._informant:
-            self._informant = None
+        if probe is self._view_source:
+            self._view_source = None
 
-    def _choose_informant(self) -> None:
+    def _choose_view_source(self) -> None:
         """Choose the node whose view of the cluster is used.
 
         A node that is cut off from the others has an old epoch, or reports the cluster as down.
         """
-        able = [self.probes[a] for a in self.answering() if self.probes[a].is_cluster]
-        if not able:
+        candidates = [self.probes[a] for a in self.answering() if self.probes[a].is_cluster]
+        if not candidates:
             return
 
         def rank(probe: NodeProbe) -> tuple[bool, int, bool]:
             epoch = int(probe.cluster.get("cluster_current_epoch", 0))
-            return probe.cluster.get("cluster_state") == "ok", epoch, probe is self._informant
+            return probe.cluster.get("cluster_state") == "ok", epoch, probe is self._view_source
 
-        best = max(able, key=rank)
-        if best is not self._informant:
-            if self._informant is not None:
-                self._informant.is_informant = False
+        best = max(candidates, key=rank)
+        if best is not self._view_source:
+            if self._view_source is not None:
+                self._view_source.is_view_source = False
             if self.lines:
                 # Its view is an old one, and the next answer brings another.
                 best.lines = ()
-            best.is_informant = True
-            self._informant = best
+            best.is_view_source = True
+            self._view_source = best
         if best.lines:
             self.lines = best.lines
             self._reporter = best.address
 
-    def sight(self, now: float) -> dict[Address, Sighting]:
+    def collect_observations(self, now: float) -> dict[Address, NodeObservation]:
         """Return what is known of each node that has ever answered."""
-        sightings = {}
+        observations = {}
         for address, probe in self.probes.items():
             if probe.has_answered:
                 silence = probe.measure_silence(now)
                 master = read_master(probe.info)
-                sightings[address] = Sighting(
+                observations[address] = NodeObservation(
                     address,
                     is_master=probe.role == "master",
                     master=None if master is None else self.resolve(master),
                     silent_since=None if silence is None else now - silence,
                     writable_since=probe.writable_since,
                 )
-        return sightings
+        return observations
 
-    def hurry(self, now: float, expected: Container[Address]) -> None:
+    def poll_fast(self, now: float, expected: Container[Address]) -> None:
         """Ask some replicas more often, to measure how long a failover takes.
 
         They are those of failed masters, and of masters whose failover was requested.
         """
-        seen = self.sight(now).values()
+        seen = self.collect_observations(now).values()
         orphans = find_orphans(
-            (s for s in seen if s.silent_since is None or now - s.silent_since < OUTAGE_LIMIT),
+            (
+                s
+                for s in seen
+                if s.silent_since is None or now - s.silent_since < MAX_FAST_POLL_SECONDS
+            ),
             expected,
         )
         for address, probe in self.probes.items():
             if address in orphans:
-                probe.hurry()
+                probe.poll_fast()
             else:
-                probe.is_eager = False
+                probe.is_fast_polling = False

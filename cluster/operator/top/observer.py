@@ -13,16 +13,22 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.top.changes import compare
-from sentrio.cluster.operator.top.failovers import Recognizer, Succession
+from sentrio.cluster.operator.top.failovers import DetectedFailover, FailoverDetector
 from sentrio.cluster.operator.top.monitoring import HELLO_CHANNEL, read_masters
-from sentrio.cluster.operator.top.nodes import INTERVAL, Nodes
-from sentrio.cluster.operator.top.owner import Owner
-from sentrio.cluster.operator.top.probes import number, read_master
+from sentrio.cluster.operator.top.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
+from sentrio.cluster.operator.top.owner import ProcessOwner
+from sentrio.cluster.operator.top.probes import get_integer, read_master
 from sentrio.cluster.operator.top.reading import arrange, read_node, read_sentinel
-from sentrio.cluster.operator.top.sentinels import Sentinels
-from sentrio.cluster.operator.top.survey import Event, Failover, NodeStatus, Role, Survey
+from sentrio.cluster.operator.top.sentinels import SentinelTracker
+from sentrio.cluster.operator.top.survey import (
+    FailoverEvent,
+    LogEvent,
+    NodeStatus,
+    ServerRole,
+    Survey,
+)
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -31,18 +37,18 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.system.network import Connector
 
-SETTLING: Final = 0.05
+DEBOUNCE_SECONDS: Final = 0.05
 """Seconds from the questions, or from the first change, until the answers are combined."""
-FAILOVERS_KEPT: Final = 50
-EVENTS_KEPT: Final = 200
+MAX_FAILOVERS: Final = 50
+MAX_EVENTS: Final = 200
 
 
-class Observer:
+class DeploymentObserver:
     """Observes a cluster, or masters with their replicas, and their sentinels.
 
     ``entries`` are the addresses of some of the nodes, or of a sentinel. The other servers are
     discovered, also sentinels that are not given. ``sentinels`` is how many of these there must be
-    at least, and ``has_recalled`` tells whether they were asked for earlier failovers.
+    at least, and ``has_loaded_history`` tells whether they were asked for earlier failovers.
     """
 
     def __init__(
@@ -51,32 +57,32 @@ class Observer:
         entries: Sequence[Address],
         credentials: Credentials,
         timeout: float,
-        owner: Owner | None = None,
+        owner: ProcessOwner | None = None,
         sentinels: Sequence[Address] = (),
     ) -> None:
         self.survey = Survey(())
         self.sentinels = len(sentinels)
-        self.has_recalled = False
+        self.has_loaded_history = False
         self._entries = list(entries)
         self._owner = owner
         self._known_sentinels = sentinels
-        self._fleet = Fleet(network, entries[0], credentials, timeout)
-        self._open_fleet = Fleet(network, entries[0], Credentials(), timeout)
+        self._pool = NodePool(network, entries[0], credentials, timeout)
+        self._anonymous_pool = NodePool(network, entries[0], Credentials(), timeout)
         kept = entries if owner is not None else ()
-        self._nodes = Nodes(self._fleet, kept, self._stir)
-        self._sentinels = Sentinels(self._fleet, self._open_fleet, self._stir, self._tell)
-        self._recognizer = Recognizer()
-        self._failovers: deque[Failover] = deque(maxlen=FAILOVERS_KEPT)
-        self._events: deque[Event] = deque(maxlen=EVENTS_KEPT)
-        self._listeners: list[Callable[[Event], None]] = []
-        self._news = trio.Event()
+        self._nodes = NodeTracker(self._pool, kept, self._wake)
+        self._sentinels = SentinelTracker(self._pool, self._anonymous_pool, self._wake, self._emit)
+        self._detector = FailoverDetector()
+        self._failovers: deque[FailoverEvent] = deque(maxlen=MAX_FAILOVERS)
+        self._events: deque[LogEvent] = deque(maxlen=MAX_EVENTS)
+        self._listeners: list[Callable[[LogEvent], None]] = []
+        self._changed = trio.Event()
         self.has_surveyed = trio.Event()  # set with the first survey
 
     async def call(self, address: Address, *words: Word) -> Reply:
         """Send a request to a node or a sentinel. Raises ErrorReply, Unreachable."""
         if address in self._sentinels.probes:
             return await self._sentinels.call(address, *words)
-        return await self._fleet.call(address, *words)
+        return await self._pool.call(address, *words)
 
     def find_monitor(self, master: Address) -> tuple[Address, str] | None:
         """Return a sentinel that answers and monitors this master, and the master's name."""
@@ -88,8 +94,8 @@ class Observer:
 
     def expect_failover(self, master: Address) -> None:
         """Measure the next failover of a master from now on, because the operator requests it."""
-        self._recognizer.expect(master, trio.current_time())
-        self._stir()
+        self._detector.expect(master, trio.current_time())
+        self._wake()
 
     async def enter(self) -> None:
         """Ask the first entry what it is, and how many sentinels monitor it.
@@ -98,20 +104,20 @@ class Observer:
         """
         entry = self._entries[0]
         try:
-            info = parse_info(await self._fleet.call(entry, "INFO", "server"))
+            info = parse_info(await self._pool.call(entry, "INFO", "server"))
             # The field is `redis_mode`, or `server_mode` in Valkey.
             if "sentinel" not in (info.get("redis_mode"), info.get("server_mode")):
                 # The user may not be allowed to ask this.
                 with contextlib.suppress(ErrorReply):
-                    reply = await self._fleet.call(entry, "PUBSUB", "NUMSUB", HELLO_CHANNEL)
+                    reply = await self._pool.call(entry, "PUBSUB", "NUMSUB", HELLO_CHANNEL)
                     self.sentinels = int(reply[1])
                 return
-            masters = read_masters(await self._fleet.call(entry, "SENTINEL", "MASTERS"))
+            masters = read_masters(await self._pool.call(entry, "SENTINEL", "MASTERS"))
         except ErrorReply as error:
             hint = " Use --askpass, or set SENTRIO_AUTH." if error.code == "NOAUTH" else ""
             raise Unreachable(f"{entry}: {error.text}{hint}") from None
         finally:
-            self._fleet.close()
+            self._pool.close()
         if not masters:
             raise Refused(f"The sentinel {entry} does not monitor any master.")
         self.sentinels = 1
@@ -120,7 +126,7 @@ class Observer:
     async def run(
         self,
         on_survey: Callable[[Survey], None] | None = None,
-        on_event: Callable[[Event], None] | None = None,
+        on_event: Callable[[LogEvent], None] | None = None,
     ) -> None:
         """Observe until the caller cancels.
 
@@ -136,33 +142,37 @@ class Observer:
                     self._sentinels.add(address, "", nursery)
                 nursery.start_soon(self._sentinels.find, self._nodes.answering, nursery)
                 nursery.start_soon(self._sentinels.listen)
-                nursery.start_soon(self._recall)
+                nursery.start_soon(self._load_history)
                 while True:
-                    due = math.floor(trio.current_time() / INTERVAL + 1) * INTERVAL + SETTLING
+                    due = (
+                        math.floor(trio.current_time() / PROBE_INTERVAL_SECONDS + 1)
+                        * PROBE_INTERVAL_SECONDS
+                        + DEBOUNCE_SECONDS
+                    )
                     with trio.move_on_at(due):
-                        await self._news.wait()
+                        await self._changed.wait()
                         # Several servers often change at the same time.
-                        await trio.sleep(SETTLING)
-                    self._news = trio.Event()
+                        await trio.sleep(DEBOUNCE_SECONDS)
+                    self._changed = trio.Event()
                     self._update(nursery, on_survey)
         finally:
-            self._fleet.close()
-            self._open_fleet.close()
+            self._pool.close()
+            self._anonymous_pool.close()
 
-    async def _recall(self) -> None:
+    async def _load_history(self) -> None:
         """Add the failovers that the sentinels remember from before."""
-        found = await self._sentinels.recall(self._nodes.names)
+        found = await self._sentinels.fetch_history(self._nodes.names)
         known = {(failover.old, failover.new) for failover in self._failovers}
         found = [failover for failover in found if (failover.old, failover.new) not in known]
         self._failovers.extend(sorted(found, key=lambda failover: failover.at, reverse=True))
-        self.has_recalled = True
-        self._stir()
+        self.has_loaded_history = True
+        self._wake()
 
-    def _stir(self) -> None:
+    def _wake(self) -> None:
         """Combine the answers now, because something has changed."""
-        self._news.set()
+        self._changed.set()
 
-    def _tell(self, event: Event) -> None:
+    def _emit(self, event: LogEvent) -> None:
         self._events.appendleft(event)
         for listener in self._listeners:
             listener(event)
@@ -171,33 +181,33 @@ class Observer:
         """Discover servers, recognize failovers, and publish a survey if all nodes were asked."""
         now = trio.current_time()
         self._nodes.discover(nursery, now)
-        self._nodes.hurry(now, self._recognizer.requested)
+        self._nodes.poll_fast(now, self._detector.requested)
         self._sentinels.discover(nursery)
-        for succession in self._recognizer.observe(self._nodes.sight(now), now):
-            self._report(succession)
-        if not all(probe.is_tried(now) for probe in self._nodes.probes.values()):
+        for promotion in self._detector.observe(self._nodes.collect_observations(now), now):
+            self._report(promotion)
+        if not all(probe.has_result(now) for probe in self._nodes.probes.values()):
             return
         before, after = self.survey, self._combine(now)
         if before.nodes:
             for text, level in compare(before, after, _now()):
-                self._tell(Event(_now(), text, level))
+                self._emit(LogEvent(_now(), text, level))
         self.survey = replace(after, events=tuple(self._events))
         self.has_surveyed.set()
         if on_survey is not None:
             on_survey(self.survey)
 
-    def _report(self, succession: Succession) -> None:
+    def _report(self, promotion: DetectedFailover) -> None:
         now = _now()
-        old, new, seconds = str(succession.old), str(succession.new), succession.seconds
-        self._failovers.appendleft(Failover(now, old, new, seconds, succession.is_planned))
+        old, new, seconds = str(promotion.old), str(promotion.new), promotion.seconds
+        self._failovers.appendleft(FailoverEvent(now, old, new, seconds, promotion.is_planned))
         took = "" if seconds is None else f" after {seconds:.2f} s"
-        self._tell(Event(now, f"{new} replaced {old}{took}"))
+        self._emit(LogEvent(now, f"{new} replaced {old}{took}"))
 
     def _combine(self, now: float) -> Survey:
         """Return the present state of all servers."""
         lines = {self._nodes.locate(line): line for line in self._nodes.lines}
         nodes = [self._read(address, lines.get(address), now) for address in self._nodes.probes]
-        masters = [node.address for node in nodes if node.role is Role.MASTER]
+        masters = [node.address for node in nodes if node.role is ServerRole.MASTER]
         sentinels = [
             read_sentinel(address, probe, masters, now, self._describe_end(address))
             for address, probe in self._sentinels.probes.items()
@@ -211,14 +221,14 @@ class Observer:
 
     def _read(self, address: Address, line: NodeLine | None, now: float) -> NodeStatus:
         probe = self._nodes.probes[address]
-        master = self._recognizer.successors.get(address)
+        master = self._detector.successors.get(address)
         offset = None
         followed = read_master(probe.info)
         if master is None and followed is not None:
             master = self._nodes.resolve(followed)
             source = self._nodes.probes.get(master)
             if source is not None and source.measure_silence(now) is None:
-                offset = number(source.info, "master_repl_offset")
+                offset = get_integer(source.info, "master_repl_offset")
         return read_node(address, probe, line, master, offset, now, self._describe_end(address))
 
     def _describe_end(self, address: Address) -> str:

@@ -7,7 +7,7 @@ from typing import Protocol
 from sentrio.node.client.address import Address
 
 
-class Owner(Protocol):
+class ProcessOwner(Protocol):
     """Starts and ends servers. Addresses that it does not own have no effect."""
 
     def owns(self, address: Address) -> bool:

@@ -20,9 +20,9 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info, parse_integer
 from sentrio.node.client.topology import NodeLine, NotClusterNodes, parse_view
 
-EAGER_INTERVAL: Final = 0.1
+FAST_POLL_INTERVAL_SECONDS: Final = 0.1
 """Seconds between two questions to the replicas of a failed master."""
-SILENCE: Final = 1.0
+UNRESPONSIVE_AFTER_SECONDS: Final = 1.0
 """Seconds after which a question without an answer counts as a failure."""
 SECTIONS: Final = ("memory", "stats", "replication", "keyspace", "clients", "persistence")
 """The sections of INFO that are shown."""
@@ -40,23 +40,23 @@ class ServerProbe:
         self,
         connection: AsyncConnection,
         interval: float,
-        on_news: Callable[[], None],
-        spare: AsyncConnection | None = None,
+        on_change: Callable[[], None],
+        fallback: AsyncConnection | None = None,
     ) -> None:
         self.address = connection.address
         self.silent_since: float | None = None
         self.fault = ""
         self.has_answered = False
-        self.is_eager = False
+        self.is_fast_polling = False
         self.scope = trio.CancelScope()
         self._connection = connection
-        self._spare = spare
+        self._fallback = fallback
         self._interval = interval
-        self._on_news = on_news
+        self._on_change = on_change
         self._asked_at: float | None = None
-        self._rest = trio.CancelScope()
+        self._sleep_scope = trio.CancelScope()
 
-    def questions(self) -> Sequence[Request]:
+    def build_requests(self) -> Sequence[Request]:
         """Return the requests to send."""
         raise NotImplementedError
 
@@ -64,7 +64,7 @@ class ServerProbe:
         """Keep the replies, and return whether they have important news."""
         raise NotImplementedError
 
-    def is_tried(self, now: float) -> bool:
+    def has_result(self, now: float) -> bool:
         """Return whether the server has answered, failed, or not answered in time."""
         return self.has_answered or self.measure_silence(now) is not None
 
@@ -73,15 +73,15 @@ class ServerProbe:
         since = self.silent_since
         if self.fault and since is not None:
             return now - since
-        if self._asked_at is not None and now - self._asked_at >= SILENCE:
+        if self._asked_at is not None and now - self._asked_at >= UNRESPONSIVE_AFTER_SECONDS:
             return now - (since or self._asked_at)
         return None
 
-    def hurry(self) -> None:
-        """Ask again now, and often until ``is_eager`` is reset."""
-        if not self.is_eager:
-            self.is_eager = True
-            self._rest.cancel()
+    def poll_fast(self) -> None:
+        """Ask again now, and often until ``is_fast_polling`` is reset."""
+        if not self.is_fast_polling:
+            self.is_fast_polling = True
+            self._sleep_scope.cancel()
 
     async def run(self) -> None:
         """Ask until the scope is cancelled."""
@@ -96,11 +96,11 @@ class ServerProbe:
     async def _ask(self) -> None:
         asked_at = self._asked_at = trio.current_time()
         try:
-            replies = await self._connection.pipeline(self.questions())
-            if _is_refused(replies[0]) and self._spare is not None:
+            replies = await self._connection.pipeline(self.build_requests())
+            if _is_refused(replies[0]) and self._fallback is not None:
                 self._connection.close()
-                self._connection, self._spare = self._spare, None
-                replies = await self._connection.pipeline(self.questions())
+                self._connection, self._fallback = self._fallback, None
+                replies = await self._connection.pipeline(self.build_requests())
             if _is_refused(replies[0]):
                 raise Unreachable(f"{self.address}: {replies[0].text}")
         except Unreachable as error:
@@ -116,16 +116,16 @@ class ServerProbe:
             is_new |= self.accept(replies)
         self._asked_at = None
         if is_new:
-            self._on_news()
+            self._on_change()
 
     async def _wait(self) -> None:
         """Wait until the next question is due, or until the server closes the connection."""
         now = trio.current_time()
-        interval = EAGER_INTERVAL if self.is_eager else self._interval
+        interval = FAST_POLL_INTERVAL_SECONDS if self.is_fast_polling else self._interval
         # All probes wake at the same moments, which costs less than one after the other.
         due = (math.floor(now / interval) + 1) * interval
-        self._rest = trio.CancelScope(deadline=due)
-        with self._rest:
+        self._sleep_scope = trio.CancelScope(deadline=due)
+        with self._sleep_scope:
             await self._connection.wait_closed()
             # It may only have been an idle connection. If the next question fails, this was the
             # moment of the failure.
@@ -140,23 +140,23 @@ class NodeProbe(ServerProbe):
     """Asks a node for its figures.
 
     ``lines`` is its last view of the cluster. Only one of the nodes is asked for it
-    (``is_informant``), and the others only for the first time. ``own`` is the node's line in its
+    (``is_view_source``), and the others only for the first time. ``own`` is the node's line in its
     own view. ``writable_since`` is when the node began to accept writes, as far as it was observed,
     and None while it does not accept them.
     """
 
     def __init__(
-        self, connection: AsyncConnection, interval: float, on_news: Callable[[], None]
+        self, connection: AsyncConnection, interval: float, on_change: Callable[[], None]
     ) -> None:
-        super().__init__(connection, interval, on_news)
+        super().__init__(connection, interval, on_change)
         self.info: Mapping[str, str] = {}
         self.server: Mapping[str, str] = {}
         self.cluster: Mapping[str, str] = {}
         self.lines: Sequence[NodeLine] = ()
         self.own: NodeLine | None = None
-        self.is_informant = False
+        self.is_view_source = False
         self.writable_since: float | None = None
-        self._knows_sections = True
+        self._accepts_sections = True
 
     @property
     def is_cluster(self) -> bool:
@@ -168,21 +168,21 @@ class NodeProbe(ServerProbe):
         """The node's `role`: `master`, `slave`, or empty if it never answered."""
         return self.info.get("role", "")
 
-    def questions(self) -> Sequence[Request]:
+    def build_requests(self) -> Sequence[Request]:
         # The first answer after a failure may be that of another process.
         is_new = not self.server or self.silent_since is not None
         sections = (*SECTIONS, "server", "cluster") if is_new else SECTIONS
-        asked: list[Request] = [("INFO", *sections) if self._knows_sections else ("INFO",)]
+        asked: list[Request] = [("INFO", *sections) if self._accepts_sections else ("INFO",)]
         if self.is_cluster or not self.server:
             asked.append(("CLUSTER", "INFO"))
-            if self.is_informant or not self.server:
+            if self.is_view_source or not self.server:
                 asked.append(("CLUSTER", "NODES"))
         return asked
 
     def accept(self, replies: Sequence[Reply]) -> bool:
-        if self._knows_sections and isinstance(replies[0], ErrorReply):
+        if self._accepts_sections and isinstance(replies[0], ErrorReply):
             # Before version 7, INFO takes one section.
-            self._knows_sections = False
+            self._accepts_sections = False
             self.server = {}
             return False
         before = self.role, self.cluster.get("cluster_state")
@@ -209,6 +209,6 @@ def read_master(info: Mapping[str, str]) -> Address | None:
     return Address(info.get("master_host", ""), int(port))
 
 
-def number(fields: Mapping[str, str], name: str) -> int:
+def get_integer(fields: Mapping[str, str], name: str) -> int:
     """Return a field of INFO as a number; 0 if it is missing."""
     return parse_integer(fields.get(name, "")) or 0

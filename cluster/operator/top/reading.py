@@ -7,15 +7,22 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.top.probes import NodeProbe, ServerProbe, number
+from sentrio.cluster.operator.top.probes import NodeProbe, ServerProbe, get_integer
 from sentrio.cluster.operator.top.sentinels import SentinelProbe
-from sentrio.cluster.operator.top.survey import CONNECTING, LINK_DOWN, OK, Level, NodeStatus, Role
+from sentrio.cluster.operator.top.survey import (
+    CONNECTING,
+    LINK_DOWN,
+    OK,
+    NodeStatus,
+    ServerRole,
+    Severity,
+)
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys
 from sentrio.node.client.topology import NodeLine
 
 REFUSED: Final = os.strerror(errno.ECONNREFUSED)
-State = tuple[str, str, Level]
+State = tuple[str, str, Severity]
 
 
 def read_node(
@@ -35,25 +42,27 @@ def read_node(
     """
     info = probe.info
     silence = probe.measure_silence(now)
-    role = {"master": Role.MASTER, "slave": Role.REPLICA}.get(probe.role, Role.UNKNOWN)
-    if line is not None and (silence is not None or role is Role.UNKNOWN):
-        role = Role.MASTER if line.is_master else Role.REPLICA
-    if role is Role.MASTER and master is not None:
-        role = Role.UNKNOWN
+    role = {"master": ServerRole.MASTER, "slave": ServerRole.REPLICA}.get(
+        probe.role, ServerRole.UNKNOWN
+    )
+    if line is not None and (silence is not None or role is ServerRole.UNKNOWN):
+        role = ServerRole.MASTER if line.is_master else ServerRole.REPLICA
+    if role is ServerRole.MASTER and master is not None:
+        role = ServerRole.UNKNOWN
     state, detail, level = describe(probe, silence, end)
     lag = None
-    if role is Role.REPLICA and offset is not None and silence is None:
-        lag = max(0, offset - number(info, "slave_repl_offset"))
+    if role is ServerRole.REPLICA and offset is not None and silence is None:
+        lag = max(0, offset - get_integer(info, "slave_repl_offset"))
     return NodeStatus(
         address,
         role,
         master,
         slots=line.slots if line is not None else 0,
         keys=sum(count_keys(info).values()),
-        memory=number(info, "used_memory"),
-        memory_limit=number(info, "maxmemory"),
-        ops=number(info, "instantaneous_ops_per_sec"),
-        clients=number(info, "connected_clients"),
+        memory=get_integer(info, "used_memory"),
+        memory_limit=get_integer(info, "maxmemory"),
+        ops=get_integer(info, "instantaneous_ops_per_sec"),
+        clients=get_integer(info, "connected_clients"),
         lag=lag,
         silent=None if silence is None else int(silence),
         version=describe_version(probe.server),
@@ -70,20 +79,20 @@ def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:
     if silence is not None:
         return describe_silence(probe, silence, end)
     if not probe.has_answered:
-        return CONNECTING, "", Level.PASSING
+        return CONNECTING, "", Severity.TRANSIENT
     if info.get("loading") == "1":
         percent = info.get("loading_loaded_perc", "0").partition(".")[0]
-        return "loading", f"{percent}%", Level.PASSING
+        return "loading", f"{percent}%", Severity.TRANSIENT
     if probe.role == "slave" and info.get("master_link_status") != "up":
         if info.get("master_sync_in_progress") == "1":
-            return "full resync", "", Level.PASSING
-        seconds = number(info, "master_link_down_since_seconds")
-        return LINK_DOWN, f"{max(0, seconds)} s", Level.BAD
+            return "full resync", "", Severity.TRANSIENT
+        seconds = get_integer(info, "master_link_down_since_seconds")
+        return LINK_DOWN, f"{max(0, seconds)} s", Severity.BAD
     if probe.cluster.get("cluster_state", OK) != OK:
-        return "cluster down", "", Level.BAD
+        return "cluster down", "", Severity.BAD
     if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):
-        return "saving fails", "", Level.BAD
-    return OK, "", Level.GOOD
+        return "saving fails", "", Severity.BAD
+    return OK, "", Severity.GOOD
 
 
 def describe_silence(probe: ServerProbe, silence: float, end: str = "") -> State:
@@ -95,13 +104,13 @@ def describe_silence(probe: ServerProbe, silence: float, end: str = "") -> State
     if end:
         # Such as "killed by SIGKILL", or "exited with code 1".
         state, _, detail = end.split(" ", 2)
-        return state, "" if detail == "SIGKILL" else detail, Level.BAD
+        return state, "" if detail == "SIGKILL" else detail, Severity.BAD
     if "NOAUTH" in fault or "WRONGPASS" in fault or "authentication" in fault:
-        return "wrong password", "", Level.BAD
+        return "wrong password", "", Severity.BAD
     if "NOPERM" in fault:
-        return "no permission", "", Level.BAD
+        return "no permission", "", Severity.BAD
     duration = f"{int(silence)} s" if probe.has_answered else ""
-    return "down" if REFUSED in fault else "no answer", duration, Level.BAD
+    return "down" if REFUSED in fault else "no answer", duration, Severity.BAD
 
 
 def describe_version(server: Mapping[str, str]) -> str:
@@ -119,18 +128,18 @@ def read_sentinel(
     silence = probe.measure_silence(now)
     shown = set(masters)
     watched = [master for master in probe.masters if master.address in shown]
-    state, detail, level = OK, "", Level.GOOD
+    state, detail, level = OK, "", Severity.GOOD
     if silence is not None:
         state, detail, level = describe_silence(probe, silence, end)
     elif not probe.has_answered:
-        state, level = CONNECTING, Level.PASSING
+        state, level = CONNECTING, Severity.TRANSIENT
     elif any(master.is_failing_over for master in watched):
-        state, level = "failing over", Level.PASSING
+        state, level = "failing over", Severity.TRANSIENT
     elif down := sum(master.is_down for master in watched):
-        state, detail, level = "master down", "" if down == 1 else f"({down})", Level.BAD
+        state, detail, level = "master down", "" if down == 1 else f"({down})", Severity.BAD
     return NodeStatus(
         address,
-        Role.SENTINEL,
+        ServerRole.SENTINEL,
         monitored=len(probe.masters),
         silent=None if silence is None else int(silence),
         state=state,

@@ -13,76 +13,76 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.top.monitoring import (
     HELLO_CHANNEL,
-    Monitored,
+    MasterStatus,
     parse_hello,
     read_event,
     read_masters,
     read_peers,
 )
 from sentrio.cluster.operator.top.probes import ServerProbe
-from sentrio.cluster.operator.top.survey import Event, Failover
+from sentrio.cluster.operator.top.survey import FailoverEvent, LogEvent
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word, parse_pairs
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
-INTERVAL: Final = 5.0
+PROBE_INTERVAL_SECONDS: Final = 5.0
 """Seconds between two questions to a sentinel, which also reports events by itself."""
-RETRY_INTERVAL: Final = 0.5
+RETRY_INTERVAL_SECONDS: Final = 0.5
 
 
-class Sentinels:
+class SentinelTracker:
     """All sentinels that monitor the nodes.
 
-    ``fleet`` has the credentials of the nodes, and ``open_fleet`` none: sentinels often need no
+    ``pool`` has the credentials of the nodes, and ``anonymous_pool`` none: sentinels often need no
     password even if the nodes do.
     """
 
     def __init__(
         self,
-        fleet: Fleet,
-        open_fleet: Fleet,
-        on_news: Callable[[], None],
-        on_event: Callable[[Event], None],
+        pool: NodePool,
+        anonymous_pool: NodePool,
+        on_change: Callable[[], None],
+        on_event: Callable[[LogEvent], None],
     ) -> None:
         self.probes: dict[Address, SentinelProbe] = {}
-        self._fleet = fleet
-        self._open_fleet = open_fleet
-        self._on_news = on_news
+        self._pool = pool
+        self._anonymous_pool = anonymous_pool
+        self._on_change = on_change
         self._on_event = on_event
         self._answered = trio.Event()
 
     async def call(self, address: Address, *words: Word) -> Reply:
         """Send a request to a sentinel. Raises ErrorReply, Unreachable."""
-        return await (await self._choose_fleet(address)).call(address, *words)
+        return await (await self._choose_pool(address)).call(address, *words)
 
-    async def _choose_fleet(self, address: Address) -> Fleet:
-        """Return the fleet whose credentials a sentinel accepts. Raises Unreachable."""
+    async def _choose_pool(self, address: Address) -> NodePool:
+        """Return the pool whose credentials a sentinel accepts. Raises Unreachable."""
         try:
-            await self._open_fleet.call(address, "PING")
+            await self._anonymous_pool.call(address, "PING")
         except ErrorReply:
-            return self._fleet
-        return self._open_fleet
+            return self._pool
+        return self._anonymous_pool
 
     def add(self, address: Address, name: str, nursery: trio.Nursery) -> None:
         """Observe a sentinel. ``name`` is that of a master that it monitors."""
         if address in self.probes:
             return
-        first, spare = (
-            fleet.open(address, fleet.timeout) for fleet in (self._open_fleet, self._fleet)
+        first, fallback = (
+            pool.open(address, pool.timeout) for pool in (self._anonymous_pool, self._pool)
         )
-        probe = SentinelProbe(first, INTERVAL, self._note, spare, name)
+        probe = SentinelProbe(first, PROBE_INTERVAL_SECONDS, self._on_probe_change, fallback, name)
         self.probes[address] = probe
         nursery.start_soon(probe.run)
 
-    def _note(self) -> None:
+    def _on_probe_change(self) -> None:
         """Note that a sentinel has answered or failed."""
         if any(probe.has_answered for probe in self.probes.values()):
             self._answered.set()
-        self._on_news()
+        self._on_change()
 
     def discover(self, nursery: trio.Nursery) -> None:
         """Add the sentinels that others name."""
@@ -98,15 +98,19 @@ class Sentinels:
         while True:
             for address in [] if self._is_any_known() else nodes():
                 with contextlib.suppress(Unreachable):
-                    connection = self._fleet.open(address, self._fleet.timeout)
+                    connection = self._pool.open(address, self._pool.timeout)
                     self.add(*await find_sentinel(connection), nursery)
                     break
-            await trio.sleep(INTERVAL if self._is_any_known() else RETRY_INTERVAL)
+            await trio.sleep(
+                PROBE_INTERVAL_SECONDS if self._is_any_known() else RETRY_INTERVAL_SECONDS
+            )
 
     def _is_any_known(self) -> bool:
         return any(not probe.fault for probe in self.probes.values())
 
-    async def recall(self, names: Callable[[], Mapping[str, Address]]) -> list[Failover]:
+    async def fetch_history(
+        self, names: Callable[[], Mapping[str, Address]]
+    ) -> list[FailoverEvent]:
         """Wait for a sentinel, and return the last failover of each shard that it remembers."""
         await self._answered.wait()
         while True:
@@ -114,10 +118,10 @@ class Sentinels:
                 clusters = {master.cluster for master in probe.masters} - {""}
                 if probe.masters:
                     with contextlib.suppress(Unreachable):
-                        fleet = await self._choose_fleet(address)
-                        async with fleet.connected(address) as connection:
-                            return await ask_past(connection, clusters, names())
-            await trio.sleep(RETRY_INTERVAL)
+                        pool = await self._choose_pool(address)
+                        async with pool.connected(address) as connection:
+                            return await fetch_past_failovers(connection, clusters, names())
+            await trio.sleep(RETRY_INTERVAL_SECONDS)
 
     async def listen(self) -> None:
         """Pass on the events of one sentinel that answers. Never returns."""
@@ -125,10 +129,10 @@ class Sentinels:
         while True:
             for address in [a for a, probe in self.probes.items() if probe.has_answered]:
                 with contextlib.suppress(Unreachable):
-                    fleet = await self._choose_fleet(address)
-                    connection = fleet.open(address, fleet.timeout)
+                    pool = await self._choose_pool(address)
+                    connection = pool.open(address, pool.timeout)
                     await connection.listen(("PSUBSCRIBE", "+*", "-*"), self._read)
-            await trio.sleep(RETRY_INTERVAL)
+            await trio.sleep(RETRY_INTERVAL_SECONDS)
 
     def _read(self, message: Reply) -> None:
         event = read_event(message)
@@ -143,16 +147,16 @@ class SentinelProbe(ServerProbe):
         self,
         connection: AsyncConnection,
         interval: float,
-        on_news: Callable[[], None],
-        spare: AsyncConnection,
+        on_change: Callable[[], None],
+        fallback: AsyncConnection,
         name: str,
     ) -> None:
-        super().__init__(connection, interval, on_news, spare)
-        self.masters: Sequence[Monitored] = ()
+        super().__init__(connection, interval, on_change, fallback)
+        self.masters: Sequence[MasterStatus] = ()
         self.peers: Sequence[Address] = ()
         self.name = name
 
-    def questions(self) -> Sequence[Request]:
+    def build_requests(self) -> Sequence[Request]:
         return [("SENTINEL", "MASTERS"), ("SENTINEL", "SENTINELS", self.name)]
 
     def accept(self, replies: Sequence[Reply]) -> bool:
@@ -188,14 +192,14 @@ async def find_sentinel(connection: AsyncConnection) -> tuple[Address, str]:
     return found[0]
 
 
-async def ask_past(
+async def fetch_past_failovers(
     connection: AsyncConnection, clusters: Iterable[str], names: Mapping[str, Address]
-) -> list[Failover]:
+) -> list[FailoverEvent]:
     """Return the last failover of each shard, as far as the sentinel remembers them.
 
     Sentinels of Redis do not. ``names`` has the addresses of the nodes by ID. Raises Unreachable.
     """
-    found: list[Failover] = []
+    found: list[FailoverEvent] = []
     now = dt.datetime.now().astimezone()
     for reply in await connection.pipeline([("SENTINEL", "CLUSTER", name) for name in clusters]):
         if isinstance(reply, ErrorReply):
@@ -207,5 +211,5 @@ async def ask_past(
                 ids = fields["old-master-id"], fields["new-master-id"]
                 old, new = (str(names.get(node_id, node_id[:8])) for node_id in ids)
                 ago = dt.timedelta(milliseconds=int(fields["milliseconds-ago"]))
-                found.append(Failover(now - ago, old, new, None))
+                found.append(FailoverEvent(now - ago, old, new, None))
     return found

@@ -18,7 +18,7 @@ LINK_DOWN: Final = "link down"
 """The state of a replica that is not connected to its master."""
 
 
-class Role(Enum):
+class ServerRole(Enum):
     """What a server is. A node that has never answered may have no known role."""
 
     MASTER = "master"
@@ -27,11 +27,11 @@ class Role(Enum):
     UNKNOWN = ""
 
 
-class Level(IntEnum):
+class Severity(IntEnum):
     """How bad a state is."""
 
     GOOD = 0
-    PASSING = 1
+    TRANSIENT = 1
     """The server will leave this state by itself, as after a restart."""
     BAD = 2
 
@@ -49,7 +49,7 @@ class NodeStatus:
     """
 
     address: Address
-    role: Role = Role.UNKNOWN
+    role: ServerRole = ServerRole.UNKNOWN
     master: Address | None = None
     slots: int = 0
     keys: int = 0
@@ -62,27 +62,27 @@ class NodeStatus:
     monitored: int = 0
     version: str = ""
     state: str = OK
-    level: Level = Level.GOOD
+    level: Severity = Severity.GOOD
     detail: str = ""
     ended: bool = False
 
     @property
-    def answers(self) -> bool:
+    def is_reachable(self) -> bool:
         """Whether the figures are those of now."""
         return self.silent is None
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class LogEvent:
     """Something that has happened, and when."""
 
     at: dt.datetime
     text: str
-    level: Level = Level.GOOD
+    level: Severity = Severity.GOOD
 
 
 @dataclass(frozen=True, slots=True)
-class Failover:
+class FailoverEvent:
     """A replica that has replaced its master.
 
     ``seconds`` is the time from the first sign of the failure until the new master accepted writes,
@@ -105,18 +105,20 @@ class Survey:
 
     nodes: tuple[NodeStatus, ...]
     sentinels: tuple[NodeStatus, ...] = ()
-    failovers: tuple[Failover, ...] = ()
-    events: tuple[Event, ...] = ()
+    failovers: tuple[FailoverEvent, ...] = ()
+    events: tuple[LogEvent, ...] = ()
     is_cluster: bool = False
 
     @property
     def masters(self) -> list[NodeStatus]:
         """The masters that answer or have slots."""
-        return [n for n in self.nodes if n.role is Role.MASTER and (n.answers or n.slots)]
+        return [
+            n for n in self.nodes if n.role is ServerRole.MASTER and (n.is_reachable or n.slots)
+        ]
 
     def replicas_of(self, address: Address) -> list[NodeStatus]:
         """Return the replicas of a master."""
-        return [n for n in self.nodes if n.role is Role.REPLICA and n.master == address]
+        return [n for n in self.nodes if n.role is ServerRole.REPLICA and n.master == address]
 
     def all(self) -> Iterator[NodeStatus]:
         """Yield all nodes, then all sentinels."""
@@ -134,18 +136,18 @@ class Survey:
             return 0
         covered = 0
         for node in self.nodes:
-            if node.role is Role.MASTER and node.answers:
+            if node.role is ServerRole.MASTER and node.is_reachable:
                 covered |= node.slots
         return SLOTS - covered.bit_count()
 
     @property
-    def verdict(self) -> tuple[str, Level]:
+    def verdict(self) -> tuple[str, Severity]:
         """The state of the whole, as a few words."""
         if uncovered := self.uncovered:
-            return f"{uncovered} slots without a master", Level.BAD
-        if not any(node.answers for node in self.masters):
-            return "no master answers", Level.BAD
-        faulty = [node for node in self.all() if node.level is not Level.GOOD]
+            return f"{uncovered} slots without a master", Severity.BAD
+        if not any(node.is_reachable for node in self.masters):
+            return "no master answers", Severity.BAD
+        faulty = [node for node in self.all() if node.level is not Severity.GOOD]
         if not faulty:
-            return "all ok", Level.GOOD
+            return "all ok", Severity.GOOD
         return f"{len(faulty)} not ok", max(node.level for node in faulty)

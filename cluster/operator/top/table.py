@@ -9,17 +9,23 @@ from typing import Final
 
 from rich.text import Text
 
-from sentrio.cluster.operator.top.survey import Failover, Level, NodeStatus, Role, Survey
+from sentrio.cluster.operator.top.survey import (
+    FailoverEvent,
+    NodeStatus,
+    ServerRole,
+    Severity,
+    Survey,
+)
 from sentrio.node.protocol.slots import SLOTS
 
-STYLES: Final = {Level.GOOD: "green", Level.PASSING: "yellow", Level.BAD: "bold red"}
+STYLES: Final = {Severity.GOOD: "green", Severity.TRANSIENT: "yellow", Severity.BAD: "bold red"}
 """Colours of the terminal's own palette, which are legible on light and on dark backgrounds."""
 GAP: Final = 2
 BAR_WIDTH: Final = 40
-SHORTEST_BAR: Final = 6
-WIDE: Final = 110
+MIN_BAR_WIDTH: Final = 6
+MIN_WIDE_COLUMNS: Final = 110
 """Columns from which on the less important figures are shown."""
-LEAST_IMPORTANT: Final = ("role", "lag", "memory", "ops/s", "keys")
+OPTIONAL_COLUMNS: Final = ("role", "lag", "memory", "ops/s", "keys")
 """The columns that are left out if a terminal is too narrow, in this order."""
 UNITS: Final = ("", "K", "M", "G", "T", "P")
 
@@ -53,11 +59,11 @@ def choose_columns(survey: Survey, width: int) -> list[Column]:
 
     The bar of slots gets the remaining room, and is the first to be left out.
     """
-    is_wide = width >= WIDE
+    is_wide = width >= MIN_WIDE_COLUMNS
     is_limited = is_wide and any(node.memory_limit for node in survey.nodes)
-    longest = max([len(_name(node)) for node in survey.all()], default=0)
+    max_length = max([len(_name(node)) for node in survey.all()], default=0)
     columns = {
-        "node": Column("node", max(longest, 15), lambda node, _: Text(_name(node))),
+        "node": Column("node", max(max_length, 15), lambda node, _: Text(_name(node))),
         "role": Column("role", 8, _draw_role),
         "keys": Column("keys", 9 if is_wide else 7, _draw_keys, is_number=True),
         "memory": Column("memory", 13 if is_limited else 6, _draw_memory, is_number=True),
@@ -70,12 +76,12 @@ def choose_columns(survey: Survey, width: int) -> list[Column]:
         del columns["clients"]
         if survey.is_cluster:
             del columns["role"]
-    for name in LEAST_IMPORTANT:
+    for name in OPTIONAL_COLUMNS:
         if sum(column.width + GAP for column in columns.values()) - GAP > width:
             columns.pop(name, None)
     chosen = list(columns.values())
     rest = width - sum(column.width + GAP for column in chosen)
-    if survey.is_cluster and rest >= SHORTEST_BAR:
+    if survey.is_cluster and rest >= MIN_BAR_WIDTH:
         draw = _draw_slots if "role" in columns else _draw_slots_or_role
         chosen.insert(2 if "role" in columns else 1, Column("slots", min(rest, BAR_WIDTH), draw))
     return chosen
@@ -90,17 +96,17 @@ def _draw_role(node: NodeStatus, _: int) -> Text:
 
 
 def _draw_slots_or_role(node: NodeStatus, width: int) -> Text:
-    return (_draw_role if node.role is Role.SENTINEL else _draw_slots)(node, width)
+    return (_draw_role if node.role is ServerRole.SENTINEL else _draw_slots)(node, width)
 
 
 def _draw_slots(node: NodeStatus, width: int) -> Text:
     """Draw which part of all slots a master has. Half a column is the smallest step."""
-    if node.role is Role.SENTINEL:
-        return Text(count(node.monitored, "master") if node.answers else "", "dim")
+    if node.role is ServerRole.SENTINEL:
+        return Text(count(node.monitored, "master") if node.is_reachable else "", "dim")
     text = Text()
-    if node.role is not Role.MASTER or not (node.answers or node.slots):
+    if node.role is not ServerRole.MASTER or not (node.is_reachable or node.slots):
         return text
-    style = "blue" if node.answers else "red"
+    style = "blue" if node.is_reachable else "red"
     for column in range(width):
         left, right = (_covers(node.slots, 2 * column + half, 2 * width) for half in (0, 1))
         if left or right:
@@ -119,7 +125,7 @@ def _covers(slots: int, part: int, parts: int) -> bool:
 
 def _draw_number(node: NodeStatus, text: str) -> Text:
     """Return a figure of a node that answers. Other figures would be out of date."""
-    return Text(text if node.answers and node.role is not Role.SENTINEL else "")
+    return Text(text if node.is_reachable and node.role is not ServerRole.SENTINEL else "")
 
 
 def _draw_keys(node: NodeStatus, width: int) -> Text:
@@ -180,7 +186,7 @@ def draw_title(survey: Survey, width: int) -> Text:
     versions = sorted({node.version for node in survey.nodes if node.version})
     counts = [
         count(len(survey.masters), "master"),
-        count(sum(node.role is Role.REPLICA for node in survey.nodes), "replica"),
+        count(sum(node.role is ServerRole.REPLICA for node in survey.nodes), "replica"),
     ]
     if survey.sentinels:
         counts.append(count(len(survey.sentinels), "sentinel"))
@@ -198,7 +204,7 @@ def count(number: int, noun: str) -> str:
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
-def draw_failover(failover: Failover) -> Text:
+def draw_failover(failover: FailoverEvent) -> Text:
     """Return a line about a failover."""
     is_recent = dt.datetime.now().astimezone() - failover.at < dt.timedelta(days=1)
     at = f"{failover.at:{'%H:%M:%S' if is_recent else '%Y-%m-%d'}}"

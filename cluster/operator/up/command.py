@@ -20,18 +20,18 @@ from sentrio.cluster.operator.deployment.errors import (
     describe_error,
     find_failure,
     get_exit_code,
-    run_to_end,
+    run_reporting_errors,
 )
 from sentrio.cluster.operator.deployment.local.certificates import describe_options
-from sentrio.cluster.operator.deployment.local.control import NotRunning, Tell, ask
+from sentrio.cluster.operator.deployment.local.control import EventCallback, NotRunning, ask
 from sentrio.cluster.operator.deployment.local.folder import (
-    DEFAULT,
-    InUse,
+    DEFAULT_FOLDER,
+    FolderInUse,
     describe_folder,
     require_cluster,
 )
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, ROUTER_PORT
-from sentrio.cluster.operator.up.foreground import Foreground, await_answer
+from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
     find_given,
@@ -39,7 +39,7 @@ from sentrio.cluster.operator.up.options import (
     parse_port,
     parse_router_port,
 )
-from sentrio.help import Command
+from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.system.compilation import explain_fallback
@@ -51,14 +51,14 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
         "--dir",
         "folder",
         type=click.Path(path_type=Path, file_okay=False),
-        default=DEFAULT,
+        default=DEFAULT_FOLDER,
         show_default=True,
         help=help,
     )
 
 
 @click.command(
-    cls=Command,
+    cls=CliCommand,
     context_settings={"ignore_unknown_options": True},
     examples={
         "sentrio up": "Run three masters with a replica each, and three sentinels.",
@@ -200,7 +200,7 @@ def up(
     given = find_given(context, options)
     printed: list[object] = []
 
-    def tell(event: str) -> None:
+    def log(event: str) -> None:
         """Print an event with the time of day."""
         click.echo(f"{dt.datetime.now().astimezone():%H:%M:%S} {event}", err=is_json)
 
@@ -212,9 +212,9 @@ def up(
 
     def work() -> None:
         if start:
-            trio.run(start_again, folder, start, tell)
+            trio.run(restart_exited, folder, start, log)
             if wait or is_json:
-                show(trio.run(ask_running, folder, given, wait, tell))
+                show(trio.run(query_running, folder, given, wait, log))
             return
         plan = make_plan(context, folder, options, given)
         warning = explain_fallback()
@@ -222,18 +222,18 @@ def up(
             click.echo(f"{warning}\n", err=True)
         try:
             pid, connected = launch(plan, folder, "ready" if wait else "follow")
-        except InUse:
+        except FolderInUse:
             if not wait and not is_json:
-                uses = describe_uses(folder, plan.port, plan.tls)
+                uses = describe_next_steps(folder, plan.port, plan.tls)
                 raise Refused(f"The cluster in {folder} is already running. {uses}") from None
-            show(trio.run(ask_running, folder, given, wait, tell))
+            show(trio.run(query_running, folder, given, wait, log))
             return
         if wait:
-            document = trio.run(await_answer, pid, connected, tell)
-            tell(f"It runs in the background. {describe_uses(folder, plan.port, plan.tls)}")
+            document = trio.run(await_result, pid, connected, log)
+            log(f"It runs in the background. {describe_next_steps(folder, plan.port, plan.tls)}")
             show(document)
             return
-        foreground = Foreground(pid, connected, plan, folder, tell, show)
+        foreground = Foreground(pid, connected, plan, folder, log, show)
         if is_interactive() and not is_json:
             foreground.show_table()
         else:
@@ -245,13 +245,13 @@ def up(
         error = find_failure(raised)
         if not isinstance(error, EXPECTED_ERRORS):
             raise error from None
-        tell(f"Error: {error}")
+        log(f"Error: {error}")
         show(describe_error(error))
         context.exit(get_exit_code(error))
 
 
 @click.command(
-    cls=Command,
+    cls=CliCommand,
     examples={
         "sentrio down": "Stop the cluster whose data is in the folder sentrio-cluster.",
         "sentrio down --dir /srv/test": "Stop the cluster whose data is in another folder.",
@@ -274,22 +274,24 @@ def down(context: click.Context, folder: Path) -> None:
     def work() -> int:
         require_cluster(folder)
         try:
-            trio.run(partial(ask, folder, "down", tell=click.echo))
+            trio.run(partial(ask, folder, "down", log=click.echo))
         except NotRunning as error:
             click.echo(str(error))
         return EXIT_DONE
 
-    context.exit(run_to_end(work, partial(click.echo, err=True)))
+    context.exit(run_reporting_errors(work, partial(click.echo, err=True)))
 
 
-async def start_again(folder: Path, name: str, tell: Tell) -> None:
+async def restart_exited(folder: Path, name: str, log: EventCallback) -> None:
     """Start processes of a running cluster that have ended. Raises ToolError."""
     require_cluster(folder)
-    if not await ask(folder, "start", name, "wait", tell=tell):
-        tell("All processes are running" if name == "all" else f"{name} is already running")
+    if not await ask(folder, "start", name, "wait", log=log):
+        log("All processes are running" if name == "all" else f"{name} is already running")
 
 
-async def ask_running(folder: Path, given: Mapping[str, Any], wait: bool, tell: Tell) -> Any:
+async def query_running(
+    folder: Path, given: Mapping[str, Any], wait: bool, log: EventCallback
+) -> Any:
     """Return where everything is in a running cluster; with ``wait`` only when it is ready.
 
     Raises ToolError, also if it was started with other options than those given.
@@ -304,15 +306,15 @@ async def ask_running(folder: Path, given: Mapping[str, Any], wait: bool, tell: 
             )
     if not wait:
         return await ask(folder, "status")
-    document = await ask(folder, "ready", tell=tell)
-    tell(f"The cluster is ready. Connect with: {document['connect']['command']}")
+    document = await ask(folder, "ready", log=log)
+    log(f"The cluster is ready. Connect with: {document['connect']['command']}")
     if document["router"]:
-        tell(f"Without cluster support: {document['router']['command']}")
-    tell(describe_uses(folder, running["port"], running["tls"]))
+        log(f"Without cluster support: {document['router']['command']}")
+    log(describe_next_steps(folder, running["port"], running["tls"]))
     return document
 
 
-def describe_uses(folder: Path, port: int, tls: bool) -> str:
+def describe_next_steps(folder: Path, port: int, tls: bool) -> str:
     """Return what can be done with a running cluster."""
     options = describe_options(folder, tls)
     return (

@@ -18,39 +18,39 @@ from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     EXPECTED_ERRORS,
 )
-from sentrio.cluster.operator.deployment.local.certificates import open_folder
-from sentrio.cluster.operator.deployment.local.control import Tell, ask, wrap
-from sentrio.cluster.operator.deployment.local.plan import Plan
-from sentrio.cluster.operator.top.observer import Observer
-from sentrio.cluster.operator.top.survey import Event
-from sentrio.cluster.operator.up.supervised import Supervised
+from sentrio.cluster.operator.deployment.local.certificates import open_local_network
+from sentrio.cluster.operator.deployment.local.control import EventCallback, ask, wrap
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.top.observer import DeploymentObserver
+from sentrio.cluster.operator.top.survey import LogEvent
+from sentrio.cluster.operator.up.supervised import SupervisedProcesses
 
-REPLY_TIMEOUT: Final = 5.0
+REPLY_TIMEOUT_SECONDS: Final = 5.0
 
 
-async def await_answer(pid: int, connected: socket.socket, tell: Tell) -> Any:
+async def await_result(pid: int, connected: socket.socket, log: EventCallback) -> Any:
     """Return the answer of a supervisor that has just started, and report its events.
 
     Signals are passed on to the supervisor, which stops the cluster. Raises ToolError.
     """
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_pass_on, signals, pid)
-            answer = await hear_answer(connected, tell)
+            nursery.start_soon(_forward_signals, signals, pid)
+            answer = await read_result(connected, log)
             nursery.cancel_scope.cancel()
     return answer
 
 
-async def hear_answer(connected: socket.socket, tell: Tell) -> Any:
+async def read_result(connected: socket.socket, log: EventCallback) -> Any:
     """Do the same without signals."""
     link = wrap(connected)
     try:
-        return await link.hear(tell)
+        return await link.read_result(log)
     finally:
         await link.close()
 
 
-async def _pass_on(signals: AsyncIterator[int], pid: int) -> None:
+async def _forward_signals(signals: AsyncIterator[int], pid: int) -> None:
     async for number in signals:
         os.kill(pid, number)
 
@@ -66,30 +66,30 @@ class Foreground:
         self,
         pid: int,
         connected: socket.socket,
-        plan: Plan,
+        plan: ClusterPlan,
         folder: Path,
-        tell: Tell,
+        log: EventCallback,
         on_ready: Callable[[Any], None],
     ) -> None:
         self._pid = pid
         self._connected = connected
         self._folder = folder
-        self._tell = tell
+        self._log = log
         self._on_ready = on_ready
-        self._processes = Supervised(folder)
-        self._observer = Observer(
-            open_folder(folder, plan.tls),
+        self._processes = SupervisedProcesses(folder)
+        self._observer = DeploymentObserver(
+            open_local_network(folder, plan.tls),
             plan.addresses,
             plan.credentials,
-            REPLY_TIMEOUT,
+            REPLY_TIMEOUT_SECONDS,
             self._processes,
             plan.sentinel_addresses,
         )
 
     def print_events(self) -> None:
         """Print a line for each event. Raises ToolError."""
-        observe = partial(self._observer.run, on_event=lambda event: self._tell(event.text))
-        trio.run(self._attend, self._tell, partial(await_answer, self._pid), observe)
+        observe = partial(self._observer.run, on_event=lambda event: self._log(event.text))
+        trio.run(self._run_until_stopped, self._log, partial(await_result, self._pid), observe)
 
     def show_table(self) -> None:
         """Show the live view, whose keys also kill and start processes. Raises ToolError."""
@@ -99,29 +99,29 @@ class Foreground:
         last = ""
 
         async def work(app: Top) -> int:
-            def tell(text: str) -> None:
+            def log(text: str) -> None:
                 nonlocal last
                 last = text
-                app.tell(Event(dt.datetime.now().astimezone(), text))
+                app.show_event(LogEvent(dt.datetime.now().astimezone(), text))
 
-            await self._attend(tell, hear_answer, partial(app.observe, self._observer))
+            await self._run_until_stopped(log, read_result, partial(app.observe, self._observer))
             return EXIT_DONE
 
         # The view also leaves when it receives a signal.
         run_app(Top(work, self._processes, on_leave=partial(os.kill, self._pid, signal.SIGINT)))
-        self._tell(last)
+        self._log(last)
 
-    async def _attend(
+    async def _run_until_stopped(
         self,
-        tell: Tell,
-        await_end: Callable[[socket.socket, Tell], Awaitable[Any]],
+        log: EventCallback,
+        await_end: Callable[[socket.socket, EventCallback], Awaitable[Any]],
         observe: Callable[[], Awaitable[None]],
     ) -> None:
         """Observe the cluster until it stops."""
 
         def pass_on(event: str) -> None:
-            tell(event)
-            self._processes.look()
+            log(event)
+            self._processes.refresh()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._observe, observe)

@@ -8,15 +8,15 @@ from typing import Final
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.fleet import Fleet, sees
-from sentrio.cluster.operator.deployment.local.plan import Plan
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.deployment.node_pool import NodePool, knows_all
 from sentrio.cluster.operator.tool.membership import create
 from sentrio.node.client.errors import ErrorReply
 
-RESUME_LIMIT: Final = 15.0
+RESUME_TIMEOUT_SECONDS: Final = 15.0
 """Seconds to wait until the nodes of a resumed cluster have connected to each other."""
 
-HASTY_TIMEOUT: Final = 2000
+FORMATION_NODE_TIMEOUT_MS: Final = 2000
 """The nodes' `cluster-node-timeout` while the cluster is formed, in milliseconds. They tell each
 other of changes within half of it, and serve clients only when it has passed.
 """
@@ -25,17 +25,17 @@ other of changes within half of it, and serve clients only when it has passed.
 class EventDisplay(Display):
     """Shows the output of `sentrio cluster` commands as events. Tables are left out."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
+    def __init__(self, log: Callable[[str], None]) -> None:
         super().__init__(yes=True)
-        self._tell = tell
+        self._log = log
 
     def say(self, text: str) -> None:
-        self._tell(text)
+        self._log(text)
 
     step = good = say
 
     def warn(self, text: str) -> None:
-        self._tell(f"Warning: {text}")
+        self._log(f"Warning: {text}")
 
     bad = warn
 
@@ -45,28 +45,28 @@ class EventDisplay(Display):
         return None
 
 
-async def form(fleet: Fleet, plan: Plan, tell: Callable[[str], None]) -> None:
+async def form(pool: NodePool, plan: ClusterPlan, log: Callable[[str], None]) -> None:
     """Form the cluster, unless the nodes already have one, in whatever state it is."""
-    topology = await fleet.survey()
+    topology = await pool.survey()
     whole = not topology.uncovered() and all(
-        sees(member.view, topology.members) for member in topology.members.values()
+        knows_all(member.view, topology.members) for member in topology.members.values()
     )
     if whole and len(topology.members) >= plan.nodes:
-        tell(f"Resumed the cluster of {len(topology.members)} nodes")
+        log(f"Resumed the cluster of {len(topology.members)} nodes")
         with contextlib.suppress(Failed):
-            await fleet.wait_for(
+            await pool.wait_for(
                 lambda now: all(member.state == "ok" for member in now.members.values()),
                 "Not all nodes reported cluster_state:ok",
-                RESUME_LIMIT,
+                RESUME_TIMEOUT_SECONDS,
             )
         return
-    await _set_node_timeout(fleet, plan, HASTY_TIMEOUT)
-    await create(fleet, plan.addresses, plan.replicas, EventDisplay(tell), fewest=1)
-    await _set_node_timeout(fleet, plan, plan.node_timeout)
+    await _set_node_timeout(pool, plan, FORMATION_NODE_TIMEOUT_MS)
+    await create(pool, plan.addresses, plan.replicas, EventDisplay(log), min_masters=1)
+    await _set_node_timeout(pool, plan, plan.node_timeout)
 
 
-async def _set_node_timeout(fleet: Fleet, plan: Plan, milliseconds: int) -> None:
+async def _set_node_timeout(pool: NodePool, plan: ClusterPlan, milliseconds: int) -> None:
     for address in plan.addresses:
         # A node that refuses it only takes longer.
         with contextlib.suppress(ErrorReply):
-            await fleet.call(address, "CONFIG", "SET", "cluster-node-timeout", milliseconds)
+            await pool.call(address, "CONFIG", "SET", "cluster-node-timeout", milliseconds)

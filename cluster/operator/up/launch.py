@@ -22,24 +22,24 @@ import trio
 
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, get_exit_code
 from sentrio.cluster.operator.deployment.local import certificates
-from sentrio.cluster.operator.deployment.local.control import Control, listen, remove, wrap
+from sentrio.cluster.operator.deployment.local.control import ControlServer, listen, remove, wrap
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME, claim_folder
-from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, ROUTER_PORT, Plan
+from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, ROUTER_PORT, ClusterPlan
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
-from sentrio.cluster.operator.up.requests import Requests
-from sentrio.cluster.operator.up.supervisor import Supervisor
+from sentrio.cluster.operator.up.requests import ControlHandlers
+from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 
-FAREWELL_LIMIT: Final = 10.0
+DRAIN_TIMEOUT_SECONDS: Final = 10.0
 """Seconds for the last answers, which some clients may not read."""
 
 
-def launch(plan: Plan, folder: Path, request: str) -> tuple[int, socket.socket]:
+def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.socket]:
     """Start the supervisor. Return its process ID, and a connection that will answer ``request``.
 
     If the connection is closed before the answer, the cluster is stopped. So it ends with the
-    program that started it. Must be called before threads or an event loop exist. Raises InUse,
-    Refused.
+    program that started it. Must be called before threads or an event loop exist. Raises
+    FolderInUse, Refused.
     """
     with contextlib.ExitStack() as claims:
         claims.enter_context(claim_folder(folder, plan))
@@ -90,7 +90,7 @@ def _detach(log: Path) -> None:
 
 
 async def _supervise(
-    plan: Plan,
+    plan: ClusterPlan,
     folder: Path,
     claims: contextlib.ExitStack,
     listener: socket.socket,
@@ -98,39 +98,39 @@ async def _supervise(
 ) -> int:
     """Run the supervisor and its control socket. Return the exit code."""
 
-    def tell(event: str) -> None:
+    def log(event: str) -> None:
         print(f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}", flush=True)
-        control.tell(event)
+        control.log(event)
 
-    supervisor = Supervisor(plan, folder, tell)
-    control = Control(Requests(supervisor).handlers)
+    supervisor = ClusterSupervisor(plan, folder, log)
+    control = ControlServer(ControlHandlers(supervisor).handlers)
 
     def lose_owner() -> None:
         if not supervisor.stopping:
             supervisor.stop("`sentrio up` has ended")
 
-    async def heed(signals: AsyncIterator[int]) -> None:
+    async def handle_signals(signals: AsyncIterator[int]) -> None:
         async for number in signals:
             if number == signal.SIGCHLD:
-                supervisor.look()
+                supervisor.poll()
             else:
                 supervisor.stop(signal.Signals(number).name)
 
     numbers = (signal.SIGCHLD, signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     with trio.open_signal_receiver(*numbers) as signals:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(heed, signals)
-            door = trio.socket.from_stdlib_socket(listener)
-            nursery.start_soon(control.accept, door)
+            nursery.start_soon(handle_signals, signals)
+            control_socket = trio.socket.from_stdlib_socket(listener)
+            nursery.start_soon(control.accept, control_socket)
             nursery.start_soon(control.serve, wrap(owner), lose_owner)
             # The owner is to hear all events.
             await control.asked.wait()
             await supervisor.run()
             # Another `sentrio up` may start before the clients learn that this one has stopped.
             remove(folder)
-            door.close()
+            control_socket.close()
             claims.close()
-            with trio.move_on_after(FAREWELL_LIMIT):
+            with trio.move_on_after(DRAIN_TIMEOUT_SECONDS):
                 await control.drain()
             nursery.cancel_scope.cancel()
     return get_exit_code(supervisor.failure) if supervisor.failure else EXIT_DONE

@@ -12,8 +12,8 @@ import click
 from click.core import ParameterSource
 
 from sentrio.cluster.operator.deployment.local.folder import read_size
-from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, FIRST_PORT, Plan
-from sentrio.cluster.operator.tool.layout import FEWEST_MASTERS
+from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, FIRST_PORT, ClusterPlan
+from sentrio.cluster.operator.tool.layout import MIN_MASTERS
 from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config import make_config
@@ -52,7 +52,7 @@ def find_given(context: click.Context, options: Mapping[str, Any]) -> dict[str, 
 
 def make_plan(
     context: click.Context, folder: Path, options: Mapping[str, Any], given: Mapping[str, Any]
-) -> Plan:
+) -> ClusterPlan:
     """Return the plan of a cluster to start.
 
     A cluster in the folder keeps its size and its ports, unless other ones are given. Raises
@@ -60,20 +60,20 @@ def make_plan(
     """
     size = read_size(folder)
     kept = {name: value for name, value in size.items() if name not in given}
-    plan = Plan(**{**options, **kept})
+    plan = ClusterPlan(**{**options, **kept})
     check_directives(context, plan.directives, known=not plan.node_command)
     if plan.user and not plan.secret:
         raise click.UsageError("--user needs a password. Set SENTRIO_AUTH, or use --password.")
     if "secret" in given and plan.password != plan.secret:
         raise click.UsageError("--password and --requirepass differ. Use one of them.")
-    if plan.shards < FEWEST_MASTERS and not plan.sentinels:
+    if plan.shards < MIN_MASTERS and not plan.sentinels:
         raise click.UsageError(
-            f"Without sentinels, a cluster needs at least {FEWEST_MASTERS} masters to replace a "
-            f"failed one. Use --shards {FEWEST_MASTERS}, or --sentinels 3."
+            f"Without sentinels, a cluster needs at least {MIN_MASTERS} masters to replace a "
+            f"failed one. Use --shards {MIN_MASTERS}, or --sentinels 3."
         )
     if not plan.port:
         plan = replace(plan, port=FIRST_PORT)
-        plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, least=0) or FIRST_PORT)
+        plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, min_offset=0) or FIRST_PORT)
     if max(plan.ports) > MAX_PORT:
         raise click.UsageError(
             f"The cluster needs ports up to {max(plan.ports)}, and there are only {MAX_PORT}. "

@@ -18,7 +18,7 @@ from typing import Final
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.protocol.ports import MAX_PORT
 
-STEP: Final = 100
+PORT_STEP: Final = 100
 """The distance between the ports in use and the ones that are suggested instead."""
 _LISTENING: Final = "0A"
 
@@ -80,12 +80,12 @@ def _describe(host: str, ports: Sequence[int], port: int, option: str, user: str
     return f"{text} {f'Try {option} {first}' if first else f'Choose other ports with {option}'}."
 
 
-def find_ports(host: str, ports: Sequence[int], least: int = STEP) -> int:
+def find_ports(host: str, ports: Sequence[int], min_offset: int = PORT_STEP) -> int:
     """Return the first port of a free range like ``ports``, or 0 if there is none.
 
     The range is at least ``least`` ports above.
     """
-    for shift in range(least, MAX_PORT - max(ports) + 1, STEP):
+    for shift in range(min_offset, MAX_PORT - max(ports) + 1, PORT_STEP):
         if all(is_free(host, port + shift) for port in ports):
             return ports[0] + shift
     return 0

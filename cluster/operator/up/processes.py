@@ -25,15 +25,15 @@ from sentrio.node.client.address import Address
 from sentrio.node.system.parent import die_with_parent
 
 LOG_NAME: Final = "node.log"
-STOP_LIMIT: Final = 20.0
+STOP_TIMEOUT_SECONDS: Final = 20.0
 """Seconds after SIGTERM until a process is killed."""
-POLL_INTERVAL: Final = 0.05
-LOG_TAIL: Final = 2000
+POLL_INTERVAL_SECONDS: Final = 0.05
+LOG_TAIL_CHARACTERS: Final = 2000
 """Characters of a log that are shown if a process fails to start."""
 
 
 @dataclass(slots=True)
-class Process:
+class ManagedProcess:
     """A node or sentinel, with the address at which it listens.
 
     ``ended`` describes how the process ended, and is empty while it runs.
@@ -57,7 +57,7 @@ class Process:
         except OSError:
             return False
 
-    def look(self) -> bool:
+    def poll(self) -> bool:
         """Return whether the process has ended since the last call."""
         if self.ended or self.handle.poll() is None:
             return False
@@ -72,7 +72,9 @@ class Process:
     def tail(self) -> str:
         """Return the end of the log."""
         with contextlib.suppress(OSError):
-            return (self.folder / LOG_NAME).read_text(errors="replace")[-LOG_TAIL:].strip()
+            return (
+                (self.folder / LOG_NAME).read_text(errors="replace")[-LOG_TAIL_CHARACTERS:].strip()
+            )
         return ""
 
 
@@ -85,7 +87,7 @@ def describe_end(code: int) -> str:
     return f"killed by signal {-code}"
 
 
-def start(command: Sequence[str], folder: Path, address: Address) -> Process:
+def start(command: Sequence[str], folder: Path, address: Address) -> ManagedProcess:
     """Start a program in ``folder``, which is created if it does not exist. Raises OSError."""
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / LOG_NAME).open("ab") as log:
@@ -100,20 +102,22 @@ def start(command: Sequence[str], folder: Path, address: Address) -> Process:
             # signal when that thread ends.
             preexec_fn=_die_with_parent if sys.platform == "linux" else None,  # noqa: PLW1509
         )
-    return Process(address, folder, handle, command=command)
+    return ManagedProcess(address, folder, handle, command=command)
 
 
 def _die_with_parent() -> None:
     die_with_parent(signal.SIGTERM)
 
 
-async def stop(processes: Sequence[Process], limit: float = STOP_LIMIT) -> list[Process]:
+async def stop(
+    processes: Sequence[ManagedProcess], limit: float = STOP_TIMEOUT_SECONDS
+) -> list[ManagedProcess]:
     """Stop all processes with SIGTERM, and kill those that are still running after ``limit``
     seconds.
 
     Return the killed ones. If this call is cancelled, all processes are killed at once.
     """
-    killed: list[Process] = []
+    killed: list[ManagedProcess] = []
     try:
         for process in processes:
             if process.handle.poll() is None:
@@ -121,12 +125,12 @@ async def stop(processes: Sequence[Process], limit: float = STOP_LIMIT) -> list[
         with trio.move_on_after(limit):
             for process in processes:
                 while process.handle.poll() is None:  # noqa: ASYNC110
-                    await trio.sleep(POLL_INTERVAL)
+                    await trio.sleep(POLL_INTERVAL_SECONDS)
     finally:
         for process in processes:
             if process.handle.poll() is None:
                 process.handle.kill()
                 killed.append(process)
             process.handle.wait()
-            process.look()
+            process.poll()
     return killed

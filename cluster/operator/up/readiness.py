@@ -9,71 +9,72 @@ import trio
 
 from sentrio.cluster.operator.deployment.diagnosis import EPOCHS, OPEN, diagnose
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.sentinels import (
-    MonitoredCluster,
-    ask_sentinel,
+    ReportedCluster,
     diagnose_sentinel,
+    fetch_monitored_clusters,
 )
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.cluster.operator.up.processes import Process
+from sentrio.cluster.operator.up.processes import ManagedProcess
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
-START_LIMIT: Final = 600.0
+START_TIMEOUT_SECONDS: Final = 600.0
 """Seconds until all nodes must answer. Loading a large dataset takes long."""
-POLL_INTERVAL: Final = 0.05
+POLL_INTERVAL_SECONDS: Final = 0.05
 
 
-async def await_answers(fleet: Fleet, processes: Sequence[Process]) -> None:
+async def await_answers(pool: NodePool, processes: Sequence[ManagedProcess]) -> None:
     """Wait until all processes answer, with their data loaded. Raises Failed."""
-    deadline = trio.current_time() + START_LIMIT
+    deadline = trio.current_time() + START_TIMEOUT_SECONDS
     for process in processes:
         while True:
             for other in processes:
-                other.look()
+                other.poll()
                 if other.ended:
                     raise Failed(
                         f"{other.address} did not start: {other.ended}. The end of its log:\n"
                         f"{other.tail()}"
                     )
             try:
-                await _check_identity(fleet, process)
+                await _check_identity(pool, process)
                 break
             except (Unreachable, ErrorReply) as error:
                 if trio.current_time() > deadline:
                     raise Failed(
-                        f"{process.address} did not answer within {START_LIMIT:g} s: {error}"
+                        f"{process.address} did not answer within {START_TIMEOUT_SECONDS:g} s: "
+                        f"{error}"
                     ) from None
-            await trio.sleep(POLL_INTERVAL)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def await_router(fleet: Fleet, process: Process) -> None:
+async def await_router(pool: NodePool, process: ManagedProcess) -> None:
     """Wait until the router answers, which it does when it has found the cluster. Raises Failed."""
-    deadline = trio.current_time() + START_LIMIT
+    deadline = trio.current_time() + START_TIMEOUT_SECONDS
     while True:
-        process.look()
+        process.poll()
         if process.ended:
             raise Failed(
                 f"The router at {process.address} did not start: {process.ended}. The end of its "
                 f"log:\n{process.tail()}"
             )
         try:
-            await fleet.call(process.address, "PING")
+            await pool.call(process.address, "PING")
             return
         except (Unreachable, ErrorReply) as error:
             if trio.current_time() > deadline:
                 raise Failed(f"{process.address}: {error}") from None
-        await trio.sleep(POLL_INTERVAL)
+        await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def _check_identity(fleet: Fleet, process: Process) -> None:
+async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
     """Make sure that a process answers at its address. Raises Failed if another program does.
 
     Raises Unreachable or ErrorReply if it does not answer yet, or is loading its data.
     """
-    await fleet.call(process.address, "PING")
-    info = parse_info(await fleet.call(process.address, "INFO", "server"))
+    await pool.call(process.address, "PING")
+    info = parse_info(await pool.call(process.address, "INFO", "server"))
     found = int(info.get("process_id", 0))
     # A command that starts the node may stay its parent.
     if found != process.pid and not process.has_started(found):
@@ -83,18 +84,18 @@ async def _check_identity(fleet: Fleet, process: Process) -> None:
         )
 
 
-async def find_obstacle(fleet: Fleet, sentinels: Sequence[Process]) -> str:
+async def find_readiness_problem(pool: NodePool, sentinels: Sequence[ManagedProcess]) -> str:
     """Return why the cluster is not ready, or an empty text if it is.
 
     It is ready when all slots are served, all replicas are connected to their masters, and each
     sentinel monitors all shards and knows all other sentinels.
     """
     try:
-        topology = await fleet.survey()
-        found = check_nodes(topology, await fleet.ask_links(topology))
+        topology = await pool.survey()
+        found = check_nodes(topology, await pool.fetch_link_states(topology))
         for process in sentinels:
             if not found:
-                monitored = await ask_sentinel(fleet, process.address)
+                monitored = await fetch_monitored_clusters(pool, process.address)
                 found = check_sentinel(topology, monitored, len(sentinels) - 1)
     except (Unreachable, Refused) as error:
         return str(error)
@@ -116,7 +117,7 @@ def check_nodes(topology: Topology, links: Mapping[str, str]) -> str:
     return ""
 
 
-def check_sentinel(topology: Topology, monitored: Sequence[MonitoredCluster], others: int) -> str:
+def check_sentinel(topology: Topology, monitored: Sequence[ReportedCluster], others: int) -> str:
     """Return why a sentinel is not ready, or an empty text. It should know ``others`` others."""
     for cluster in monitored:
         for finding in diagnose_sentinel(cluster, topology):

@@ -25,8 +25,8 @@ from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.control import Handler
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
 from sentrio.cluster.operator.tool.membership import describe_member
-from sentrio.cluster.operator.up.processes import LOG_NAME, Process
-from sentrio.cluster.operator.up.supervisor import Supervisor
+from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess
+from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.client.errors import Unreachable
 
@@ -34,10 +34,10 @@ MEMBER_FIELDS: Final = ("id", "role", "master", "slots", "slots_count", "keys", 
 """What `status` adds to each node: None if the node does not answer."""
 
 
-class Requests:
+class ControlHandlers:
     """Answers requests. All arguments are the words after a request's name."""
 
-    def __init__(self, supervisor: Supervisor) -> None:
+    def __init__(self, supervisor: ClusterSupervisor) -> None:
         self._supervisor = supervisor
         self.handlers: dict[str, Handler] = {
             "processes": self.list_processes,
@@ -91,9 +91,9 @@ class Requests:
         members = {}
         alive = [node.address for node in self._supervisor.nodes if not node.ended]
         if alive and not self._supervisor.stopping:
-            self._supervisor.fleet.entry = alive[0]
+            self._supervisor.pool.entry = alive[0]
             with contextlib.suppress(Unreachable, Refused):
-                topology = await self._supervisor.fleet.survey()
+                topology = await self._supervisor.pool.survey()
                 members = {str(member.address): member for member in topology.members.values()}
         for node in document["nodes"]:
             member = members.get(node["address"])
@@ -108,17 +108,17 @@ class Requests:
         """Wait until the cluster is ready, and describe it. Raises ToolError."""
         supervisor = self._supervisor
         await supervisor.settled.wait()
-        obstacle = "" if supervisor.stopping else await supervisor.await_ready()
+        problem = "" if supervisor.stopping else await supervisor.await_ready()
         if supervisor.stopping:
             await supervisor.stopped.wait()
             raise supervisor.failure or Failed("The cluster was stopped before it was ready.")
-        if obstacle:
-            raise Failed(f"The cluster is running, but not ready: {obstacle}")
+        if problem:
+            raise Failed(f"The cluster is running, but not ready: {problem}")
         return await self.describe_cluster(words)
 
     async def start(self, words: Sequence[str]) -> list[str]:
         """Start processes that have ended; with `wait`, until they answer. Raises ToolError."""
-        started = self._supervisor.start_again(self._find(words))
+        started = self._supervisor.restart_exited(self._find(words))
         if "wait" in words:
             await self._supervisor.await_answers(started)
         return [str(process.address) for process in started]
@@ -140,7 +140,7 @@ class Requests:
             self._supervisor.stop("`sentrio down`")
         await self._supervisor.stopped.wait()
 
-    def _find(self, words: Sequence[str]) -> list[Process]:
+    def _find(self, words: Sequence[str]) -> list[ManagedProcess]:
         """Return the processes with a port or an address, or `all`. Raises Refused."""
         name = words[0] if words else ""
         processes = self._supervisor.processes
@@ -153,7 +153,7 @@ class Requests:
         return found
 
 
-def _describe(process: Process) -> dict[str, Any]:
+def _describe(process: ManagedProcess) -> dict[str, Any]:
     return {
         "address": str(process.address),
         "host": process.address.host,

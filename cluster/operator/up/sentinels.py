@@ -7,11 +7,11 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.deployment.fleet import Fleet
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES
 from sentrio.cluster.operator.deployment.local.folder import SENTINEL_PREFIX, sentinel_home
-from sentrio.cluster.operator.deployment.local.plan import Plan
-from sentrio.cluster.operator.up.processes import Process
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.up.processes import ManagedProcess
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.words import quote, split_words
@@ -19,11 +19,11 @@ from sentrio.node.system.replacement import replace_file
 
 CLUSTER_NAME: Final = "sentrio"
 CONFIG_NAME: Final = "sentinel.conf"
-FAILOVER_TIMEOUT: Final = 10_000
+FAILOVER_TIMEOUT_MS: Final = 10_000
 """The sentinels' `failover-timeout`, in milliseconds."""
 
 
-def prepare(folder: Path, plan: Plan) -> None:
+def prepare(folder: Path, plan: ClusterPlan) -> None:
     """Create a config file for each sentinel that has none. Raises OSError.
 
     If the password or the number of sentinels has changed, all their folders are deleted first:
@@ -61,7 +61,7 @@ def read_directive(path: Path, name: bytes) -> str:
     return ""
 
 
-def describe(plan: Plan, address: Address) -> str:
+def describe(plan: ClusterPlan, address: Address) -> str:
     """Return a sentinel's config file."""
     name, entry = CLUSTER_NAME, plan.addresses[0]
     quorum = plan.sentinels // 2 + 1
@@ -70,7 +70,7 @@ def describe(plan: Plan, address: Address) -> str:
         f"bind {address.host}",
         f"sentinel monitor-cluster {name} {entry.host} {entry.port} {quorum}",
         f"sentinel down-after-milliseconds {name} {plan.down_after}",
-        f"sentinel failover-timeout {name} {FAILOVER_TIMEOUT}",
+        f"sentinel failover-timeout {name} {FAILOVER_TIMEOUT_MS}",
     ]
     if plan.password:
         quoted = quote(plan.password.encode(errors="surrogateescape")).decode()
@@ -85,15 +85,15 @@ def describe(plan: Plan, address: Address) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _describe_port(plan: Plan, address: Address) -> list[str]:
+def _describe_port(plan: ClusterPlan, address: Address) -> list[str]:
     if not plan.tls:
         return [f"port {address.port}"]
     files = [f"{name} {value}" for name, value in DIRECTIVES.items()]
     return ["port 0", f"tls-port {address.port}", *files]
 
 
-async def adjust(fleet: Fleet, process: Process, down_after: int) -> None:
+async def set_down_after(pool: NodePool, process: ManagedProcess, down_after: int) -> None:
     """Set `down-after-milliseconds` on a sentinel that may have been created with another value."""
     words = ["SENTINEL", "SET", CLUSTER_NAME, "down-after-milliseconds", str(down_after)]
     with contextlib.suppress(Unreachable, ErrorReply):
-        await fleet.call(process.address, *words)
+        await pool.call(process.address, *words)

@@ -10,11 +10,11 @@ import trio
 from sentrio.cluster.operator.deployment.local.control import ask, connect
 from sentrio.node.client.address import Address
 
-START_INTERVAL: Final = 0.2
+POLL_INTERVAL_SECONDS: Final = 0.2
 """Seconds between two looks whether the cluster has been formed."""
 
 
-class Supervised:
+class SupervisedProcesses:
     """The processes that a supervisor has started.
 
     ``formed`` is set when the cluster has been formed.
@@ -24,7 +24,7 @@ class Supervised:
         self.formed = trio.Event()
         self._folder = folder
         self._ends: dict[Address, str] = {}
-        self._news = trio.Event()
+        self._changed = trio.Event()
 
     def owns(self, address: Address) -> bool:
         return address in self._ends
@@ -38,9 +38,9 @@ class Supervised:
     async def start(self, address: Address) -> None:
         await ask(self._folder, "start", str(address))
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Ask for the processes again, because one may have started or ended."""
-        self._news.set()
+        self._changed.set()
 
     async def follow(self) -> None:
         """Keep the state of the processes up to date until they are being stopped.
@@ -50,7 +50,7 @@ class Supervised:
         control = connect(self._folder)
         try:
             while True:
-                self._news = trio.Event()
+                self._changed = trio.Event()
                 found = await control.ask("processes")
                 self._ends = {
                     Address(process["host"], process["port"]): process["ended"] or ""
@@ -59,9 +59,9 @@ class Supervised:
                 if found["state"] == "stopping":
                     return
                 if found["state"] == "starting":
-                    await trio.sleep(START_INTERVAL)
+                    await trio.sleep(POLL_INTERVAL_SECONDS)
                 else:
                     self.formed.set()
-                    await self._news.wait()
+                    await self._changed.wait()
         finally:
             await control.close()

@@ -19,47 +19,54 @@ from sentrio.cluster.operator.deployment.errors import (
     ToolError,
     find_failure,
 )
-from sentrio.cluster.operator.deployment.fleet import Fleet
-from sentrio.cluster.operator.deployment.local.certificates import describe_options, open_folder
+from sentrio.cluster.operator.deployment.local.certificates import (
+    describe_options,
+    open_local_network,
+)
 from sentrio.cluster.operator.deployment.local.folder import (
     ROUTER_HOME,
     describe_folder,
     node_home,
     sentinel_home,
 )
-from sentrio.cluster.operator.deployment.local.plan import OWN_SENTINEL, Plan
+from sentrio.cluster.operator.deployment.local.plan import SENTINEL_COMMAND, ClusterPlan
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.up.formation import form
-from sentrio.cluster.operator.up.processes import Process, start, stop
-from sentrio.cluster.operator.up.readiness import await_answers, await_router, find_obstacle
-from sentrio.cluster.operator.up.sentinels import CLUSTER_NAME, CONFIG_NAME, adjust, prepare
+from sentrio.cluster.operator.up.processes import ManagedProcess, start, stop
+from sentrio.cluster.operator.up.readiness import (
+    await_answers,
+    await_router,
+    find_readiness_problem,
+)
+from sentrio.cluster.operator.up.sentinels import CLUSTER_NAME, CONFIG_NAME, prepare, set_down_after
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import Unreachable
 
-READY_LIMIT: Final = 60.0
+READY_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""
-POLL_INTERVAL: Final = 0.05
-REPLY_TIMEOUT: Final = 5.0
+POLL_INTERVAL_SECONDS: Final = 0.05
+REPLY_TIMEOUT_SECONDS: Final = 5.0
 
 
-class Supervisor:
+class ClusterSupervisor:
     """Runs the cluster in ``folder``, and reports each event to ``tell``.
 
     ``state`` is `starting`, `running` or `stopping`.
     """
 
-    def __init__(self, plan: Plan, folder: Path, tell: Callable[[str], None]) -> None:
+    def __init__(self, plan: ClusterPlan, folder: Path, log: Callable[[str], None]) -> None:
         self.plan = plan
         self.folder = folder
-        self.tell = tell
+        self.log = log
         self.state = "starting"
-        self.nodes: list[Process] = []
-        self.sentinels: list[Process] = []
-        self.routers: list[Process] = []  # at most one
-        self.fleet = Fleet(
-            open_folder(folder, plan.tls),
+        self.nodes: list[ManagedProcess] = []
+        self.sentinels: list[ManagedProcess] = []
+        self.routers: list[ManagedProcess] = []  # at most one
+        self.pool = NodePool(
+            open_local_network(folder, plan.tls),
             plan.addresses[0],
             plan.credentials,
-            REPLY_TIMEOUT,
+            REPLY_TIMEOUT_SECONDS,
         )
         self.settled = trio.Event()
         """Set when the cluster is ready for the first time or has not become so in time, and when
@@ -69,12 +76,12 @@ class Supervisor:
         self.failure: ToolError | Unreachable | None = None
         """Why the cluster stopped without a request."""
         self._work = trio.CancelScope()
-        self._ending = trio.CancelScope(shield=True)
-        self._deserted = trio.Event()
+        self._shutdown_scope = trio.CancelScope(shield=True)
+        self._all_nodes_exited = trio.Event()
         """Set when all nodes have exited."""
 
     @property
-    def processes(self) -> list[Process]:
+    def processes(self) -> list[ManagedProcess]:
         """All processes that were started."""
         return [*self.nodes, *self.sentinels, *self.routers]
 
@@ -96,37 +103,37 @@ class Supervisor:
         finally:
             self.state = "stopping"
             self.settled.set()
-            with self._ending:
+            with self._shutdown_scope:
                 await self._stop_processes()
         self.stopped.set()
 
     def stop(self, reason: str) -> None:
         """Stop the cluster in an orderly way, or kill all processes if it is being stopped."""
         if self.stopping:
-            self.tell("Killing all nodes")
-            self._ending.cancel()
+            self.log("Killing all nodes")
+            self._shutdown_scope.cancel()
         else:
-            self.tell(f"{reason}: stopping all nodes")
+            self.log(f"{reason}: stopping all nodes")
             self._work.cancel()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Report processes that have ended. They are not restarted, because their end is assumed to
         be intended.
         """
         for process in self.processes:
-            if process.look() and self.state == "running":
-                self.tell(self._describe_end(process))
+            if process.poll() and self.state == "running":
+                self.log(self._describe_end(process))
         if self.nodes and all(node.ended for node in self.nodes):
-            self._deserted.set()
+            self._all_nodes_exited.set()
 
-    def _describe_end(self, process: Process) -> str:
+    def _describe_end(self, process: ManagedProcess) -> str:
         verb = "was " if process.ended.startswith("killed") else ""
         words = f"sentrio up{describe_folder(self.folder)} --start {process.address.port}"
         return f"{process.address} {verb}{process.ended}. To start it again: {words}"
 
-    def start_again(self, processes: Sequence[Process]) -> list[Process]:
+    def restart_exited(self, processes: Sequence[ManagedProcess]) -> list[ManagedProcess]:
         """Start those of the processes that have ended, and return them. Raises ToolError."""
-        self.look()
+        self.poll()
         ended = [process for process in processes if process.ended]
         if ended and self.stopping:
             raise Refused("The cluster is being stopped.")
@@ -135,27 +142,27 @@ class Supervisor:
                 process.restart()
             except OSError as error:
                 raise Failed(f"{process.address} cannot be started: {error.strerror}") from None
-            self.tell(f"{process.address} restarted (process {process.pid})")
+            self.log(f"{process.address} restarted (process {process.pid})")
         return ended
 
-    async def await_answers(self, processes: Sequence[Process]) -> None:
+    async def await_answers(self, processes: Sequence[ManagedProcess]) -> None:
         """Wait until these processes answer. Raises Failed."""
         routers = [process for process in processes if process in self.routers]
-        await await_answers(self.fleet, [each for each in processes if each not in routers])
+        await await_answers(self.pool, [each for each in processes if each not in routers])
         for process in routers:
-            await await_router(self.fleet, process)
+            await await_router(self.pool, process)
 
     async def await_ready(self) -> str:
         """Wait until the cluster is ready. Return an empty text, or why it does not become so."""
-        deadline = trio.current_time() + READY_LIMIT
+        deadline = trio.current_time() + READY_TIMEOUT_SECONDS
         while True:
             for process in self.processes:
                 if process.ended:
                     return self._describe_end(process)
-            obstacle = await find_obstacle(self.fleet, self.sentinels)
-            if not obstacle or trio.current_time() > deadline:
-                return obstacle
-            await trio.sleep(POLL_INTERVAL)
+            problem = await find_readiness_problem(self.pool, self.sentinels)
+            if not problem or trio.current_time() > deadline:
+                return problem
+            await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def _run_cluster(self) -> None:
         """Start and form the cluster, and wait until all nodes have exited. Raises ToolError."""
@@ -164,7 +171,7 @@ class Supervisor:
         for address in plan.addresses:
             home = node_home(self.folder, address)
             self.nodes.append(self._start(plan.node_words(address), home, address))
-        await await_answers(self.fleet, self.nodes)
+        await await_answers(self.pool, self.nodes)
         # The sentinels start while the nodes get to know each other, which is mostly waiting.
         self._start_sentinels()
         if plan.router:
@@ -172,29 +179,29 @@ class Supervisor:
             self.routers.append(
                 self._start(plan.router_words(), home, Address(LOOPBACK, plan.router))
             )
-        await form(self.fleet, plan, self.tell)
+        await form(self.pool, plan, self.log)
         await self._adjust_sentinels()
         await self.await_answers(self.routers)
         self.state = "running"
-        obstacle = await self.await_ready()
-        if obstacle:
-            self.tell(f"The cluster is not ready: {obstacle}")
+        problem = await self.await_ready()
+        if problem:
+            self.log(f"The cluster is not ready: {problem}")
         else:
             seconds = trio.current_time() - began
-            self.tell(f"The cluster is ready after {seconds:.1f} s: {plan}")
-        self.tell(f"Connect with: {plan.connect_command(self.folder)}")
+            self.log(f"The cluster is ready after {seconds:.1f} s: {plan}")
+        self.log(f"Connect with: {plan.connect_command(self.folder)}")
         if plan.router:
-            self.tell(f"Without cluster support: {plan.router_command(self.folder)}")
+            self.log(f"Without cluster support: {plan.router_command(self.folder)}")
         self.settled.set()
-        await self._deserted.wait()
+        await self._all_nodes_exited.wait()
         raise Failed("All nodes have exited.")
 
-    def _start(self, words: Sequence[str], home: Path, address: Address) -> Process:
+    def _start(self, words: Sequence[str], home: Path, address: Address) -> ManagedProcess:
         try:
             process = start(words, home, address)
         except OSError as error:
             raise Failed(f"Cannot start {words[0]}: {error.strerror}") from None
-        self.tell(f"{address} started (process {process.pid}, folder {home})")
+        self.log(f"{address} started (process {process.pid}, folder {home})")
         return process
 
     def _start_sentinels(self) -> None:
@@ -206,25 +213,25 @@ class Supervisor:
             raise Failed(f"{self.folder}: {error.strerror}") from None
         for address in plan.sentinel_addresses:
             home = sentinel_home(self.folder, address)
-            words = [*OWN_SENTINEL, str(home / CONFIG_NAME)]
+            words = [*SENTINEL_COMMAND, str(home / CONFIG_NAME)]
             self.sentinels.append(self._start(words, home, address))
 
     async def _adjust_sentinels(self) -> None:
         """Wait until all sentinels answer, and set the options of this plan. Raises Failed."""
-        await await_answers(self.fleet, self.sentinels)
+        await await_answers(self.pool, self.sentinels)
         for process in self.sentinels:
-            await adjust(self.fleet, process, self.plan.down_after)
+            await set_down_after(self.pool, process, self.plan.down_after)
         if self.sentinels:
             options = describe_options(self.folder, self.plan.tls)
             port = self.sentinels[0].address.port
             place = f"-p {port}{options} SENTINEL CLUSTER {CLUSTER_NAME}"
-            self.tell(f"{len(self.sentinels)} sentinels monitor the cluster: redis-cli {place}")
+            self.log(f"{len(self.sentinels)} sentinels monitor the cluster: redis-cli {place}")
 
     async def _stop_processes(self) -> None:
-        self.fleet.close()
+        self.pool.close()
         # Stop the sentinels first, or they would start a failover.
         for group in ([*self.routers, *self.sentinels], self.nodes):
             for process in await stop(group):
-                self.tell(f"{process.address} did not stop in time and was killed")
+                self.log(f"{process.address} did not stop in time and was killed")
         if self.nodes:
-            self.tell(f"All nodes have stopped. Their data is kept in {self.folder}.")
+            self.log(f"All nodes have stopped. Their data is kept in {self.folder}.")

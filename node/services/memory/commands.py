@@ -116,7 +116,7 @@ class Memory(Component):
         """Return a map of figures, which has a nested map for each database with keys."""
         engine = self.engine
         source = engine.ended_ns // INFO_CACHE_NS, engine.keyspace.count, self.memory_stats.watch()
-        return self._cached_stats.tell(source, ctx.protocol)
+        return self._cached_stats.get(source, ctx.protocol)
 
     def _encode_stats(self, source: object, protocol: int) -> bytes:
         keyspace = self.engine.keyspace

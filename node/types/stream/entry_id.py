@@ -12,7 +12,7 @@ from typing import Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from sentrio.node.protocol.number import PADDED, SHORT, parse_integer
+from sentrio.node.protocol.number import DIGITS, PADDED_DIGITS, parse_integer
 
 MAX_UINT64: Final = (1 << 64) - 1
 """The greatest time, and the greatest sequence number."""
@@ -49,11 +49,11 @@ def format_id_parts(time: int, sequence: int) -> bytes:
         if 1_000_000 <= head < 1_000_000_000:
             # The usual length, for times of these decades.
             out = BytesWriter()
-            out.write(SHORT[head // 1_000_000])
-            out.write(PADDED[head // 1000 % 1000])
-            out.write(PADDED[head % 1000])
-            out.write(PADDED[upper // 1000 % 1000])
-            out.write(PADDED[upper % 1000])
+            out.write(DIGITS[head // 1_000_000])
+            out.write(PADDED_DIGITS[head // 1000 % 1000])
+            out.write(PADDED_DIGITS[head % 1000])
+            out.write(PADDED_DIGITS[upper // 1000 % 1000])
+            out.write(PADDED_DIGITS[upper % 1000])
             out.write(_SEQUENCE_SUFFIXES[sequence])
             return out.getvalue()
     return b"%d-%d" % (time, sequence)

@@ -26,7 +26,7 @@ from sentrio.node.engine.options import EX, EXAT, EXPIRY, EXPIRY_UNITS, PX, PXAT
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
 from sentrio.node.keyspace.key_table import object_memory
-from sentrio.node.protocol.long_double import MAX_TEXT, add_long_double
+from sentrio.node.protocol.long_double import MAX_TEXT_BYTES, add_long_double
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.types.string import lcs
@@ -574,7 +574,7 @@ def incrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_string_for_write(db, name)
     try:
         text = add_long_double(
-            b"0" if value is None else bytes(value[: MAX_TEXT + 1]),
+            b"0" if value is None else bytes(value[: MAX_TEXT_BYTES + 1]),
             argv[2],
         )
     except ValueError:

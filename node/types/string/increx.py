@@ -15,8 +15,8 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
 from sentrio.node.protocol.long_double import (
     INFINITE,
-    LARGEST,
-    MAX_TEXT,
+    MAX_FINITE,
+    MAX_TEXT_BYTES,
     LongDouble,
     add,
     compare,
@@ -152,8 +152,8 @@ def _parse_floats(
 ) -> tuple[LongDouble, LongDouble, LongDouble]:
     """Return the increment and the bounds."""
     change = _parse_float_increment(increment)
-    minimum = -LARGEST[0], LARGEST[1]
-    maximum = LARGEST
+    minimum = -MAX_FINITE[0], MAX_FINITE[1]
+    maximum = MAX_FINITE
     if low is not None:
         minimum = _long_double(low, b"ERR LBOUND is not a valid float")
     if high is not None:
@@ -207,12 +207,12 @@ def increx(ctx: Session, argv: list[bytes]) -> Reply:
     if options.by_float:
         floats = _parse_floats(increment, options.low, options.high)
         value = find_string_for_write(db, name)
-        old = None if value is None else bytes(value[: MAX_TEXT + 1])
+        old = None if value is None else bytes(value[: MAX_TEXT_BYTES + 1])
         result = _increment_float(old, *floats, options.saturate)
     else:
         integers = _parse_integers(increment, options.low, options.high)
         value = find_string_for_write(db, name)
-        old = None if value is None else bytes(value[: MAX_TEXT + 1])
+        old = None if value is None else bytes(value[: MAX_TEXT_BYTES + 1])
         result = _increment_integer(old, *integers, options.saturate)
     text = result.text
     if text is None:

@@ -15,7 +15,7 @@ from mypy_extensions import i64
 
 from sentrio.node.keyspace.data_type import batch_requests
 from sentrio.node.protocol.number import (
-    WHOLE,
+    MAX_PLAIN_INTEGER,
     format_exact,
     format_integer,
     to_double,
@@ -149,7 +149,7 @@ def _format_score(score: float) -> bytes:
                 return format_integer(eighths >> 3) + _FRACTIONS[eighths & 7]
             eighths = -eighths
             return b"-" + format_integer(eighths >> 3) + _FRACTIONS[eighths & 7]
-    elif -WHOLE <= score <= WHOLE and int(score) == score:
+    elif -MAX_PLAIN_INTEGER <= score <= MAX_PLAIN_INTEGER and int(score) == score:
         return b"%d" % int(score)
     return format_exact(score)
 

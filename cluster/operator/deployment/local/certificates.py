@@ -44,7 +44,7 @@ def prepare(folder: Path) -> None:
     (home / AUTHORITY).write_bytes(authority.cert_pem.bytes())  # last: now all are complete
 
 
-def open_folder(folder: Path, tls: bool) -> Connector:
+def open_local_network(folder: Path, tls: bool) -> Connector:
     """Return the network on which the cluster in ``folder`` can be reached."""
     home = folder.absolute() / FOLDER
     if not tls:

@@ -38,18 +38,18 @@ from sentrio.cluster.operator.deployment.local.folder import SOCKET_NAME, UP_LOG
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.system.network import SystemNetwork
 
-LONGEST_PATH: Final = 103
+MAX_PATH_BYTES: Final = 103
 """Bytes that every system accepts as the path of a Unix socket: macOS 103, Linux 107."""
 PERMISSIONS: Final = 0o600
 BACKLOG: Final = 64
-NO_SOCKETS: Final = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EPERM, errno.EINVAL)
+SOCKETS_UNSUPPORTED: Final = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EPERM, errno.EINVAL)
 """What file systems answer that have no sockets."""
-RECEIVE_SIZE: Final = 65536
-LONGEST_LINE: Final = 1 << 20
+RECEIVE_BYTES: Final = 65536
+MAX_LINE_BYTES: Final = 1 << 20
 """Bytes after which a connection is closed that sends no end of line."""
 
 Handler = Callable[[Sequence[str]], Awaitable[object]]
-Tell = Callable[[str], None]
+EventCallback = Callable[[str], None]
 
 
 def ignore(_: str) -> None:
@@ -75,25 +75,25 @@ class ControlConnection:
         """Return the next line, or an empty text at the end of the connection."""
         while b"\n" not in self._received:
             try:
-                data = await self._stream.receive_some(RECEIVE_SIZE)
+                data = await self._stream.receive_some(RECEIVE_BYTES)
             except trio.BrokenResourceError:
                 data = b""
-            if not data or len(self._received) > LONGEST_LINE:
+            if not data or len(self._received) > MAX_LINE_BYTES:
                 return ""
             self._received += data
         line, _, self._received = self._received.partition(b"\n")
         return line.decode(errors="replace") + "\n"
 
-    async def ask(self, *words: str, tell: Tell = ignore) -> Any:
+    async def ask(self, *words: str, log: EventCallback = ignore) -> Any:
         """Send a request and return its result. Events go to ``tell``.
 
         Raises ToolError, also if the supervisor ends before it has answered.
         """
         with contextlib.suppress(trio.BrokenResourceError):
             await self.send(" ".join(words))
-        return await self.hear(tell)
+        return await self.read_result(log)
 
-    async def hear(self, tell: Tell = ignore) -> Any:
+    async def read_result(self, log: EventCallback = ignore) -> Any:
         """Return the result of the next request that was sent, as `ask` does."""
         while line := await self.receive():
             message = json.loads(line)
@@ -101,7 +101,7 @@ class ControlConnection:
                 return message["result"]
             if "error" in message:
                 raise find_error(message["exit_code"])(message["error"])
-            tell(message["event"])
+            log(message["event"])
         raise Failed(f"The cluster's supervisor has failed. See {UP_LOG_NAME} in the folder.")
 
     async def close(self) -> None:
@@ -116,14 +116,14 @@ def find_error(code: int) -> type[Exception]:
 
 
 @contextlib.contextmanager
-def reach(folder: Path) -> Iterator[str]:
+def socket_path(folder: Path) -> Iterator[str]:
     """Return the socket's path, short enough for the system.
 
     If the whole path is too long, the folder is the working directory meanwhile. So nothing may be
     awaited within the context.
     """
     path = folder.absolute() / SOCKET_NAME
-    if len(os.fsencode(path)) <= LONGEST_PATH:
+    if len(os.fsencode(path)) <= MAX_PATH_BYTES:
         yield str(path)
     else:
         with contextlib.chdir(folder):
@@ -139,10 +139,10 @@ def listen(folder: Path) -> socket.socket:
     network = SystemNetwork()
     try:
         try:
-            with reach(folder) as path:
+            with socket_path(folder) as path:
                 return network.listen_unix(path, PERMISSIONS, BACKLOG)
         except OSError as error:
-            if error.errno not in NO_SOCKETS:
+            if error.errno not in SOCKETS_UNSUPPORTED:
                 raise
         # Folders that a virtual machine shares with its host may support no sockets, but links.
         elsewhere = Path(tempfile.mkdtemp(prefix="sentrio-")) / SOCKET_NAME
@@ -167,7 +167,7 @@ def connect(folder: Path) -> ControlConnection:
     """Connect to the cluster in a folder. Raises NotRunning."""
     client = socket.socket(socket.AF_UNIX)
     try:
-        with reach(folder) as path:
+        with socket_path(folder) as path:
             client.connect(path)
     except (FileNotFoundError, ConnectionRefusedError):
         client.close()
@@ -186,19 +186,19 @@ def wrap(connected: socket.socket) -> ControlConnection:
     return ControlConnection(trio.SocketStream(trio.socket.from_stdlib_socket(connected)))
 
 
-async def ask(folder: Path, *words: str, tell: Tell = ignore) -> Any:
+async def ask(folder: Path, *words: str, log: EventCallback = ignore) -> Any:
     """Send one request to the cluster in a folder, and return its result.
 
     Events go to ``tell``. Raises NotRunning if it is not running, and other ToolErrors.
     """
     link = connect(folder)
     try:
-        return await link.ask(*words, tell=tell)
+        return await link.ask(*words, log=log)
     finally:
         await link.close()
 
 
-class Control:
+class ControlServer:
     """Answers requests. ``handlers`` get the words after a request's first one."""
 
     def __init__(self, handlers: Mapping[str, Handler]) -> None:
@@ -209,7 +209,7 @@ class Control:
         self._unanswered = 0
         self._drained = trio.Event()
 
-    def tell(self, event: str) -> None:
+    def log(self, event: str) -> None:
         """Send an event to all clients whose requests are in progress."""
         for listener in self._listeners:
             listener.send_nowait(event)

@@ -22,11 +22,11 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.local.plan import Plan
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.node.client.address import Address
 from sentrio.node.system.replacement import read_file, replace_file
 
-DEFAULT: Final = Path("sentrio-cluster")
+DEFAULT_FOLDER: Final = Path("sentrio-cluster")
 PLAN_NAME: Final = "up.json"
 LOCK_NAME: Final = "up.lock"
 SOCKET_NAME: Final = "up.sock"
@@ -35,11 +35,11 @@ IGNORE_NAME: Final = ".gitignore"
 """Keeps the data out of the repository in which `sentrio up` may have been started."""
 SENTINEL_PREFIX: Final = "sentinel-"
 ROUTER_HOME: Final = "router"
-SAVED: Final = ("shards", "replicas", "port")
+SAVED_FIELDS: Final = ("shards", "replicas", "port")
 """The fields of a plan that belong to the data, and so are saved."""
 
 
-class InUse(Refused):
+class FolderInUse(Refused):
     """The cluster in the folder is running."""
 
 
@@ -61,26 +61,26 @@ def read_size(folder: Path) -> dict[str, int]:
     path = folder / PLAN_NAME
     try:
         found = json.loads(read_file(str(path)))
-        return {name: int(found[name]) for name in SAVED}
+        return {name: int(found[name]) for name in SAVED_FIELDS}
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise Refused(f"{path} cannot be read: {error}") from None
 
 
-def require_cluster(folder: Path) -> Plan:
+def require_cluster(folder: Path) -> ClusterPlan:
     """Return the saved part of a cluster's plan. Raises Refused if the folder has no cluster."""
     size = read_size(folder)
     if not size:
         raise Refused(f"No cluster in {folder}. Start one with `sentrio up`.")
-    return Plan(size["shards"], size["replicas"], size["port"])
+    return ClusterPlan(size["shards"], size["replicas"], size["port"])
 
 
 @contextlib.contextmanager
-def claim_folder(folder: Path, plan: Plan) -> Iterator[None]:
+def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
     """Lock the folder for this cluster, and create it if it does not exist.
 
-    Raises InUse, or Refused if the folder has a cluster of another size.
+    Raises FolderInUse, or Refused if the folder has a cluster of another size.
     """
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -91,11 +91,11 @@ def claim_folder(folder: Path, plan: Plan) -> Iterator[None]:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
-            raise InUse(f"The cluster in {folder} is already running.") from None
+            raise FolderInUse(f"The cluster in {folder} is already running.") from None
         ignored = folder / IGNORE_NAME
         if not ignored.exists():
             replace_file(str(ignored), b"*\n")
-        wanted = {name: getattr(plan, name) for name in SAVED}
+        wanted = {name: getattr(plan, name) for name in SAVED_FIELDS}
         found = read_size(folder)
         if not found:
             replace_file(str(folder / PLAN_NAME), (json.dumps(wanted) + "\n").encode())
@@ -113,4 +113,4 @@ def claim_folder(folder: Path, plan: Plan) -> Iterator[None]:
 
 def describe_folder(folder: Path) -> str:
     """Return the option that names the folder on a command line; empty for the default one."""
-    return "" if folder == DEFAULT else f" --dir {shlex.quote(str(folder))}"
+    return "" if folder == DEFAULT_FOLDER else f" --dir {shlex.quote(str(folder))}"

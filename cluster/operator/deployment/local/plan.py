@@ -16,29 +16,29 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
 FIRST_PORT: Final = 7000
-SENTINEL_DISTANCE: Final = 20000
+SENTINEL_PORT_OFFSET: Final = 20000
 """The distance from the first node's port to the first sentinel's."""
 PROGRAM: Final = [sys.executable, str(Path(sentrio.__file__).with_name("__main__.py"))]
 """Not `python -m sentrio`: the processes run in their own folders, where Python would not find a
 checkout.
 """
-OWN_NODE: Final = [*PROGRAM, "node"]
-OWN_SENTINEL: Final = [*PROGRAM, "sentinel"]
-OWN_ROUTER: Final = [*PROGRAM, "router"]
+NODE_COMMAND: Final = [*PROGRAM, "node"]
+SENTINEL_COMMAND: Final = [*PROGRAM, "sentinel"]
+ROUTER_COMMAND: Final = [*PROGRAM, "router"]
 ROUTER_PORT: Final = 6379
 """Where clients look for a server. If the port is in use, the router takes the next free one."""
 ANY_PORT: Final = -1
-"""The value of `Plan.router` until that port has been chosen."""
-ENCRYPTED: Final = (
+"""The value of `ClusterPlan.router` until that port has been chosen."""
+TLS_ARGUMENTS: Final = (
     *("--port", "0", "--tls-cluster", "yes"),
     *(word for name, value in DIRECTIVES.items() for word in (f"--{name}", value)),
 )
-NODE_TIMEOUT: Final = 5000
+NODE_TIMEOUT_MS: Final = 5000
 """The nodes' `cluster-node-timeout`, in milliseconds."""
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class ClusterPlan:
     """The options of `sentrio up`. The first three are saved in the cluster's folder.
 
     ``metrics_port`` is 0 if the nodes serve no metrics, and ``router`` is 0 if there is no router.
@@ -77,7 +77,7 @@ class Plan:
     @property
     def sentinel_addresses(self) -> list[Address]:
         """The addresses at which the sentinels listen."""
-        first = self.port + SENTINEL_DISTANCE
+        first = self.port + SENTINEL_PORT_OFFSET
         return [Address(LOOPBACK, first + n) for n in range(self.sentinels)]
 
     @property
@@ -127,7 +127,7 @@ class Plan:
     @property
     def node_timeout(self) -> int:
         """The nodes' `cluster-node-timeout`, in milliseconds."""
-        return int(find_directive(self.directives, "cluster-node-timeout") or NODE_TIMEOUT)
+        return int(find_directive(self.directives, "cluster-node-timeout") or NODE_TIMEOUT_MS)
 
     def node_words(self, address: Address) -> list[str]:
         """Return the command line of one node.
@@ -136,10 +136,10 @@ class Plan:
         """
         metrics = self.metrics_port + address.port - self.port
         return [
-            *(shlex.split(self.node_command) if self.node_command else OWN_NODE),
+            *(shlex.split(self.node_command) if self.node_command else NODE_COMMAND),
             *("--tls-port" if self.tls else "--port", str(address.port), "--bind", address.host),
-            *(ENCRYPTED if self.tls else ()),
-            *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT)),
+            *(TLS_ARGUMENTS if self.tls else ()),
+            *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS)),
             *("--cluster-replica-no-failover", "yes" if self.sentinels else "no"),
             # By default, a master waits for more replicas before it sends them its data.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
@@ -154,10 +154,10 @@ class Plan:
     def router_words(self) -> list[str]:
         """Return the command line of the router."""
         return [
-            *OWN_ROUTER,
+            *ROUTER_COMMAND,
             *("--cluster", ",".join(map(str, self.addresses))),
             *("--tls-port" if self.tls else "--port", str(self.router), "--bind", LOOPBACK),
-            *(ENCRYPTED if self.tls else ()),
+            *(TLS_ARGUMENTS if self.tls else ()),
             *(("--masteruser", self.user) if self.user else ()),
             *(("--masterauth", self.password) if self.password else ()),
         ]

@@ -8,21 +8,26 @@ from contextlib import asynccontextmanager
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.chaos.follower import (
-    Denied,
-    Follower,
-    Unanswered,
+from sentrio.cluster.operator.chaos.health import (
+    HealthChecker,
+    find_disagreement,
+    find_node_problem,
+    locate,
+)
+from sentrio.cluster.operator.chaos.schedule import MASTER, REPLICA, SENTINEL, ClusterSize, Victim
+from sentrio.cluster.operator.chaos.shard_client import (
+    NotExecuted,
+    OutcomeUnknown,
+    ShardClient,
     choose_owner,
     find_tag,
 )
-from sentrio.cluster.operator.chaos.lookout import Lookout, find_disagreement, find_trouble, locate
-from sentrio.cluster.operator.chaos.schedule import MASTER, REPLICA, SENTINEL, ClusterSize, Place
 from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.sentinels import (
-    MonitoredCluster,
-    MonitoredNode,
-    MonitoredShard,
+    ReportedCluster,
+    ReportedNode,
+    ReportedShard,
 )
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.client.address import Address
@@ -43,28 +48,28 @@ def address(number: int) -> Address:
 
 
 class Script(AsyncConnection):
-    """Answers from the fleet's script. An exception in the script is raised."""
+    """Answers from the pool's script. An exception in the script is raised."""
 
-    def __init__(self, where: Address, fleet: ScriptedFleet) -> None:
+    def __init__(self, where: Address, pool: ScriptedPool) -> None:
         super().__init__(SystemNetwork(), where, Credentials(), 1.0)
-        self._fleet = fleet
+        self._pool = pool
 
     async def connect(self) -> None:
-        if self.address in self._fleet.closed:
+        if self.address in self._pool.closed:
             raise Unreachable("refused")
 
     async def pipeline(
-        self, requests: Iterable[Sequence[Word]], patience: float = 0.0
+        self, requests: Iterable[Sequence[Word]], recovery_timeout: float = 0.0
     ) -> list[Reply]:
         queue = list(requests)
-        self._fleet.asked.append((self.address, queue))
-        reply = self._fleet.script.pop(0)
+        self._pool.asked.append((self.address, queue))
+        reply = self._pool.script.pop(0)
         if isinstance(reply, Unreachable):
             raise reply
         return [reply if words[0] == "GET" else b"OK" for words in queue]
 
 
-class ScriptedFleet(Fleet):
+class ScriptedPool(NodePool):
     """Connections that answer from a script."""
 
     def __init__(self, *script: Reply) -> None:
@@ -97,56 +102,56 @@ def test_the_owner_is_the_one_of_the_greatest_epoch() -> None:
 
 async def test_redirections() -> None:
     slot = key_slot(find_tag(HALF).encode())
-    fleet = ScriptedFleet(
+    pool = ScriptedPool(
         ErrorReply(f"MOVED {slot} 127.0.0.1:7002"),
         ErrorReply(f"ASK {slot} 127.0.0.1:7003"),
         b"value",
         b"again",
     )
-    follower = Follower(fleet, MASTERS, 1.0)
-    assert await follower.call(0, [["GET", "a"], ["WAIT", 1, 1]]) == [b"value", b"OK"]
-    assert [where for where, _ in fleet.asked] == [address(1), address(2), address(3)]
-    assert fleet.asked[2][1][0] == ["ASKING"]
+    client = ShardClient(pool, MASTERS, 1.0)
+    assert await client.call(0, [["GET", "a"], ["WAIT", 1, 1]]) == [b"value", b"OK"]
+    assert [where for where, _ in pool.asked] == [address(1), address(2), address(3)]
+    assert pool.asked[2][1][0] == ["ASKING"]
     # The client remembers a MOVED redirection, but not an ASK redirection.
-    assert await follower.call(0, [["GET", "a"]]) == [b"again"]
-    assert fleet.asked[3] == (address(2), [["GET", "a"]])
+    assert await client.call(0, [["GET", "a"]]) == [b"again"]
+    assert pool.asked[3] == (address(2), [["GET", "a"]])
 
 
 async def test_what_was_not_done_and_what_may_have_been() -> None:
-    fleet = ScriptedFleet(ErrorReply("CLUSTERDOWN The cluster is down"), Unreachable("gone"))
-    follower = Follower(fleet, MASTERS, 1.0)
-    with pytest.raises(Denied, match="CLUSTERDOWN"):
-        await follower.call(0, [["GET", "a"]])
-    with pytest.raises(Unanswered):
-        await follower.call(0, [["GET", "a"]])
-    fleet.closed.add(address(1))
-    with pytest.raises(Denied):
-        await follower.call(0, [["GET", "a"]])
-    fleet.closed.clear()
-    fleet.script = [ErrorReply("MOVED 1 127.0.0.1:7001")] * 9
-    with pytest.raises(Denied, match="redirections"):
-        await follower.call(0, [["GET", "a"]])
+    pool = ScriptedPool(ErrorReply("CLUSTERDOWN The cluster is down"), Unreachable("gone"))
+    client = ShardClient(pool, MASTERS, 1.0)
+    with pytest.raises(NotExecuted, match="CLUSTERDOWN"):
+        await client.call(0, [["GET", "a"]])
+    with pytest.raises(OutcomeUnknown):
+        await client.call(0, [["GET", "a"]])
+    pool.closed.add(address(1))
+    with pytest.raises(NotExecuted):
+        await client.call(0, [["GET", "a"]])
+    pool.closed.clear()
+    pool.script = [ErrorReply("MOVED 1 127.0.0.1:7001")] * 9
+    with pytest.raises(NotExecuted, match="redirections"):
+        await client.call(0, [["GET", "a"]])
 
 
 def test_a_cluster_that_is_whole_and_others_that_are_not() -> None:
     nodes = [Node(1, HALF), Node(2, REST), Node(3, master=1), Node(4, master=2)]
     links = {node_id(3): "up", node_id(4): "up"}
-    assert find_trouble(topology(*nodes), SIZE, links) == ""
-    assert "no link" in find_trouble(topology(*nodes), SIZE, {**links, node_id(4): "down"})
-    assert "too few replicas" in find_trouble(topology(*nodes[:3]), SIZE, links)
-    assert "slots" in find_trouble(topology(Node(1, HALF), *nodes[2:]), SIZE, links)
+    assert find_node_problem(topology(*nodes), SIZE, links) == ""
+    assert "no link" in find_node_problem(topology(*nodes), SIZE, {**links, node_id(4): "down"})
+    assert "too few replicas" in find_node_problem(topology(*nodes[:3]), SIZE, links)
+    assert "slots" in find_node_problem(topology(Node(1, HALF), *nodes[2:]), SIZE, links)
     failing = topology(*nodes)
     failing.members[node_id(2)].state = "fail"
-    assert "fail" in find_trouble(failing, SIZE, links)
+    assert "fail" in find_node_problem(failing, SIZE, links)
     gone = topology(*nodes)
     gone.absent[node_id(4)] = gone.members.pop(node_id(4)).me
-    assert "does not answer" in find_trouble(gone, SIZE, links)
+    assert "does not answer" in find_node_problem(gone, SIZE, links)
 
 
-def monitored(number: int, *flags: str) -> MonitoredCluster:
-    master = MonitoredNode(node_id(number), address(number), frozenset({"master", *flags}))
-    shard = MonitoredShard("shop/1", master, (), 8192, 1, 2)
-    return MonitoredCluster(Address("127.0.0.1", 27000), "shop", 2, (shard,))
+def monitored(number: int, *flags: str) -> ReportedCluster:
+    master = ReportedNode(node_id(number), address(number), frozenset({"master", *flags}))
+    shard = ReportedShard("shop/1", master, (), 8192, 1, 2)
+    return ReportedCluster(Address("127.0.0.1", 27000), "shop", 2, (shard,))
 
 
 def test_sentinels_that_see_the_same_and_others_that_do_not() -> None:
@@ -156,7 +161,7 @@ def test_sentinels_that_see_the_same_and_others_that_do_not() -> None:
     assert "down" in find_disagreement([monitored(1, "failover_in_progress")], MASTERS)
 
 
-class Sentinels(Fleet):
+class Sentinels(NodePool):
     """Healthy nodes, and a sentinel that is not Sentrio's. ``info`` is its reply to INFO."""
 
     def __init__(self, topology: Topology, info: str) -> None:
@@ -167,7 +172,7 @@ class Sentinels(Fleet):
     async def survey(self) -> Topology:
         return self._topology
 
-    async def ask_all(
+    async def broadcast(
         self, members: Iterable[Member], requests: Sequence[Sequence[Word]], database: int = 0
     ) -> dict[str, list[Reply] | Unreachable]:
         return {one.id: [b"master_link_status:up"] for one in members}
@@ -179,27 +184,27 @@ class Sentinels(Fleet):
 
 
 @pytest.mark.parametrize(("tilt", "trouble"), [("0", ""), ("1", "is in TILT")])
-async def test_a_sentinel_that_would_do_nothing(tilt: str, trouble: str) -> None:
+async def test_a_sentinel_that_would_do_nothing(tilt: str, problem: str) -> None:
     """A sentinel whose clock has jumped is in TILT: it takes no action for half a minute."""
     nodes = (Node(1, HALF), Node(2, REST), Node(3, master=1), Node(4, master=2))
-    fleet = Sentinels(topology(*nodes), f"# Sentinel\r\nsentinel_tilt:{tilt}\r\n")
-    lookout = Lookout(fleet, SIZE, [address(1)], [address(9)])
-    if trouble:
-        with pytest.raises(Failed, match=trouble):
-            await lookout.await_whole(0.0)
+    pool = Sentinels(topology(*nodes), f"# Sentinel\r\nsentinel_tilt:{tilt}\r\n")
+    health = HealthChecker(pool, SIZE, [address(1)], [address(9)])
+    if problem:
+        with pytest.raises(Failed, match=problem):
+            await health.await_healthy(0.0)
     else:
-        assert len((await lookout.await_whole(0.0)).members) == 4
+        assert len((await health.await_healthy(0.0)).members) == 4
 
 
 def test_places() -> None:
     slots = [0, 9000]
     sentinels = [Address("127.0.0.1", 27000)]
 
-    def who(place: Place) -> Address:
+    def who(place: Victim) -> Address:
         return locate(place, MASTERS, slots, sentinels)
 
-    assert who(Place(MASTER, 1)) == address(2)
-    assert who(Place(REPLICA, 0, 0)) == who(Place(REPLICA, 0, 5)) == address(3)
-    assert who(Place(SENTINEL, number=0)) == sentinels[0]
+    assert who(Victim(MASTER, 1)) == address(2)
+    assert who(Victim(REPLICA, 0, 0)) == who(Victim(REPLICA, 0, 5)) == address(3)
+    assert who(Victim(SENTINEL, number=0)) == sentinels[0]
     with pytest.raises(Failed, match="no reachable replica"):
-        who(Place(REPLICA, 1, 0))
+        who(Victim(REPLICA, 1, 0))

@@ -8,14 +8,14 @@ import pytest
 
 from sentrio.cluster.operator.chaos.history import (
     CounterRecord,
-    Failover,
-    History,
-    Load,
-    Outage,
+    LoadRecorder,
+    MasterChange,
+    OperationHistory,
     QueueRecord,
     Read,
     RegisterRecord,
     SetRecord,
+    WriteOutage,
     analyse,
     find_outages,
     percentile,
@@ -24,7 +24,7 @@ from sentrio.cluster.operator.chaos.history import (
 
 def test_sets() -> None:
     record = SetRecord({"a", "b", "c"}, refused={"d", "e"}, found={"a", "d", "z"})
-    findings = analyse(History(sets={"s": record}))
+    findings = analyse(OperationHistory(sets={"s": record}))
     assert findings.writes == 3
     assert findings.lost == {"set": 2}
     assert findings.resurrected == 1  # d; the outcome of z was unknown
@@ -36,7 +36,7 @@ def test_sets() -> None:
 )
 def test_counters(found: int, lost: int, duplicated: int) -> None:
     record = CounterRecord(acknowledged=10, unknown=2, found=found)
-    findings = analyse(History(counters={"c": record}))
+    findings = analyse(OperationHistory(counters={"c": record}))
     assert (findings.all_lost, findings.all_duplicated) == (lost, duplicated)
     assert bool(findings.examples) == bool(lost or duplicated)
 
@@ -49,17 +49,17 @@ def test_queues() -> None:
         rest=["b", "r"],
         unknown_pops=1,
     )
-    findings = analyse(History(queues={"q": record}))
+    findings = analyse(OperationHistory(queues={"q": record}))
     # c, d and e are missing; a pop without an answer may have taken one of them.
     assert findings.lost == {"queue": 2}
-    assert findings.untold == 1
+    assert findings.indeterminate == 1
     assert findings.duplicated == {"queue": 1}
     assert findings.resurrected == 1
 
 
 def test_a_pop_that_too_few_replicas_had_may_come_again() -> None:
-    record = QueueRecord({"a", "b"}, popped=["a", "a", "b"], doubtful={"a"})
-    findings = analyse(History(queues={"q": record}))
+    record = QueueRecord({"a", "b"}, popped=["a", "a", "b"], unconfirmed={"a"})
+    findings = analyse(OperationHistory(queues={"q": record}))
     assert findings.all_duplicated == 0
 
 
@@ -72,9 +72,9 @@ WRITES = [(1, 1.0), (2, 2.0), (3, 3.0), (4, 4.0)]
 
 def findings_of(record: RegisterRecord, *failovers: float) -> tuple[int, int]:
     """Return how many writes were lost, and how many reads were stale."""
-    changes = [Failover(0, time, "a", "b") for time in failovers]
-    changes.append(Failover(1, 3.5, "c", "d"))  # another shard's
-    findings = analyse(History(registers={"r": record}, failovers=changes))
+    changes = [MasterChange(0, time, "a", "b") for time in failovers]
+    changes.append(MasterChange(1, 3.5, "c", "d"))  # another shard's
+    findings = analyse(OperationHistory(registers={"r": record}, failovers=changes))
     return findings.all_lost, findings.stale
 
 
@@ -122,21 +122,21 @@ def test_a_failover_may_be_seen_late() -> None:
     [
         ([], []),
         ([(1.0, True), (2.0, True)], []),
-        ([(1.0, True), (1.5, False), (2.0, False), (3.0, True)], [Outage(1.0, 3.0)]),
-        ([(0.5, False), (1.0, True)], [Outage(0.0, 1.0)]),
-        ([(1.0, True), (2.0, False)], [Outage(1.0, 10.0)]),
+        ([(1.0, True), (1.5, False), (2.0, False), (3.0, True)], [WriteOutage(1.0, 3.0)]),
+        ([(0.5, False), (1.0, True)], [WriteOutage(0.0, 1.0)]),
+        ([(1.0, True), (2.0, False)], [WriteOutage(1.0, 10.0)]),
         (
             [(1.0, True), (2.0, False), (3.0, True), (4.0, True), (5.0, False), (6.0, True)],
-            [Outage(1.0, 3.0), Outage(4.0, 6.0)],
+            [WriteOutage(1.0, 3.0), WriteOutage(4.0, 6.0)],
         ),
     ],
 )
-def test_outages(probes: list[tuple[float, bool]], outages: list[Outage]) -> None:
+def test_outages(probes: list[tuple[float, bool]], outages: list[WriteOutage]) -> None:
     assert find_outages(probes, 0.0, 10.0) == outages
 
 
 def test_load_by_the_second() -> None:
-    load = Load(0.0)
+    load = LoadRecorder(0.0)
     load.add(0.1, 0.2, True)
     load.add(0.5, 2.5, False)
     load.add(2.1, 2.4, True)

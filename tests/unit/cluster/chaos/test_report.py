@@ -9,40 +9,46 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from sentrio.cluster.operator.chaos.history import Failover, Findings, Outage, Second
-from sentrio.cluster.operator.chaos.report import Allowance, Event, Report, as_json, write_text
-from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, ClusterSize, Fault, Place
+from sentrio.cluster.operator.chaos.history import Analysis, MasterChange, SecondStats, WriteOutage
+from sentrio.cluster.operator.chaos.report import (
+    ChaosReport,
+    FaultRecord,
+    Tolerance,
+    as_json,
+    format_report,
+)
+from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, ClusterSize, Fault, Victim
 from sentrio.cluster.operator.chaos.timeline import COLOURS, FAILOVER, OUTAGE, draw
 
 SVG = "{http://www.w3.org/2000/svg}"
-KILLED = Event(
-    Fault(1, "kill", (Place(MASTER, 1),), 4.0, 2.0), ["127.0.0.1:7001"], begun=4.1, ended=6.2
+KILLED = FaultRecord(
+    Fault(1, "kill", (Victim(MASTER, 1),), 4.0, 2.0), ["127.0.0.1:7001"], begun=4.1, ended=6.2
 )
-MISSED = Event(
-    Fault(2, "stop", (Place(SENTINEL, number=2),), 9.0, 2.0), trouble="<it> is not running & gone"
+MISSED = FaultRecord(
+    Fault(2, "stop", (Victim(SENTINEL, number=2),), 9.0, 2.0), problem="<it> is not running & gone"
 )
 
 
-def report() -> Report:
+def report() -> ChaosReport:
     """Return the report of a run with a fault and a failover, but without losses."""
-    return Report(
+    return ChaosReport(
         seed=7,
         size=ClusterSize(2, 1, 3),
         wait_replicas=0,
-        impossible={"clock": "no <faketime>"},
+        unsupported={"clock": "no <faketime>"},
         seconds=20.0,
         planned=2,
         events=[KILLED, MISSED],
-        failovers=[Failover(1, 5.0, "127.0.0.1:7001", "127.0.0.1:7003")],
-        outages={0: [], 1: [Outage(4.0, 5.5), Outage(8.0, 8.5)]},
-        load=[Second(100, 0, [0.002] * 100), Second(), Second(1, 3, [0.5])],
-        findings=Findings(writes=90, reads=10),
-        allowance=Allowance(),
+        failovers=[MasterChange(1, 5.0, "127.0.0.1:7001", "127.0.0.1:7003")],
+        outages={0: [], 1: [WriteOutage(4.0, 5.5), WriteOutage(8.0, 8.5)]},
+        load=[SecondStats(100, 0, [0.002] * 100), SecondStats(), SecondStats(1, 3, [0.5])],
+        findings=Analysis(writes=90, reads=10),
+        tolerance=Tolerance(),
     )
 
 
 def test_text() -> None:
-    text = "\n".join(write_text(report()))
+    text = "\n".join(format_report(report()))
     assert "Not possible here: clock (clock jumps ahead): no <faketime>" in text
     assert "1 of 2 faults" in text
     assert "4.1 s    1. kill master of shard 2 (127.0.0.1:7001) for 2.1 s" in text
@@ -76,18 +82,18 @@ def test_verdicts(findings: dict[str, object], problem: str) -> None:
     bad = replace(report(), findings=replace(report().findings, **findings))  # type: ignore[arg-type]
     assert [text.startswith(problem) for text in bad.problems()] == [True]
     assert not as_json(bad)["ok"]
-    assert problem in write_text(bad)[-1]
+    assert problem in format_report(bad)[-1]
 
 
 def test_what_is_allowed_is_no_problem() -> None:
-    findings = Findings(writes=9, lost=Counter(set=2), duplicated=Counter(queue=1), stale=2)
-    allowed = replace(report(), findings=findings, allowance=Allowance(3, 2))
+    findings = Analysis(writes=9, lost=Counter(set=2), duplicated=Counter(queue=1), stale=2)
+    allowed = replace(report(), findings=findings, tolerance=Tolerance(3, 2))
     assert allowed.problems() == []
-    assert len(replace(allowed, allowance=Allowance(2, 1)).problems()) == 2
+    assert len(replace(allowed, tolerance=Tolerance(2, 1)).problems()) == 2
 
 
 def test_a_cluster_that_is_broken_or_was_left_alone_is_a_problem() -> None:
-    assert replace(report(), broken="a slot is gone").problems() == ["a slot is gone"]
+    assert replace(report(), final_problem="a slot is gone").problems() == ["a slot is gone"]
     assert replace(report(), events=[MISSED]).problems() == ["no fault was carried out"]
 
 

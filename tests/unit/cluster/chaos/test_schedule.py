@@ -15,7 +15,7 @@ from sentrio.cluster.operator.chaos.schedule import (
     SENTINEL,
     ClusterSize,
     Fault,
-    draw_schedule,
+    generate_schedule,
     list_schedule,
 )
 
@@ -24,17 +24,17 @@ SEEDS = range(20)
 
 
 def test_a_seed_draws_the_same_again_and_another_one_does_not() -> None:
-    drawn = [draw_schedule(seed, SIZE, KINDS, seconds=300) for seed in SEEDS]
-    assert drawn == [draw_schedule(seed, SIZE, KINDS, seconds=300) for seed in SEEDS]
+    drawn = [generate_schedule(seed, SIZE, KINDS, seconds=300) for seed in SEEDS]
+    assert drawn == [generate_schedule(seed, SIZE, KINDS, seconds=300) for seed in SEEDS]
     assert len({str(faults) for faults in drawn}) == len(SEEDS)
     # The order in which the kinds are named does not matter.
-    assert drawn[3] == draw_schedule(3, SIZE, tuple(reversed(KINDS)), seconds=300)
-    assert drawn[3] != draw_schedule(3, ClusterSize(4, 1, 3), KINDS, seconds=300)
+    assert drawn[3] == generate_schedule(3, SIZE, tuple(reversed(KINDS)), seconds=300)
+    assert drawn[3] != generate_schedule(3, ClusterSize(4, 1, 3), KINDS, seconds=300)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_lengths_and_pauses_are_those_that_were_asked_for(seed: int) -> None:
-    faults = draw_schedule(seed, SIZE, [KILL], seconds=200, pause=2.0, length=(1.0, 4.0))
+    faults = generate_schedule(seed, SIZE, [KILL], seconds=200, pause=2.0, length=(1.0, 4.0))
     assert len(faults) > 200 / (4 + 4) - 1
     assert [fault.number for fault in faults] == list(range(1, len(faults) + 1))
     assert faults[0].start >= 2.0
@@ -46,12 +46,14 @@ def test_lengths_and_pauses_are_those_that_were_asked_for(seed: int) -> None:
 
 
 def test_as_many_as_were_asked_for() -> None:
-    assert len(draw_schedule(5, SIZE, KINDS, seconds=1, most=40)) == 40
-    assert draw_schedule(5, SIZE, [], seconds=100) == []
+    assert len(generate_schedule(5, SIZE, KINDS, seconds=1, count=40)) == 40
+    assert generate_schedule(5, SIZE, [], seconds=100) == []
 
 
 def test_everybody_is_hit_and_no_majority_of_the_sentinels_at_once() -> None:
-    faults = [fault for seed in SEEDS for fault in draw_schedule(seed, SIZE, KINDS, seconds=300)]
+    faults = [
+        fault for seed in SEEDS for fault in generate_schedule(seed, SIZE, KINDS, seconds=300)
+    ]
     places = {place for fault in faults for place in fault.places}
     assert {(p.shard, p.number) for p in places if p.role == MASTER} == {(n, 0) for n in range(3)}
     assert len({(p.shard, p.number) for p in places if p.role == REPLICA}) == 6
@@ -64,17 +66,17 @@ def test_everybody_is_hit_and_no_majority_of_the_sentinels_at_once() -> None:
 
 
 def test_disks_are_those_of_nodes() -> None:
-    faults = draw_schedule(1, SIZE, [FULL], most=200)
+    faults = generate_schedule(1, SIZE, [FULL], count=200)
     assert all(place.role != SENTINEL for fault in faults for place in fault.places)
 
 
 def test_a_cluster_of_masters_alone() -> None:
-    faults = draw_schedule(1, ClusterSize(3, 0, 0), [KILL], most=50)
+    faults = generate_schedule(1, ClusterSize(3, 0, 0), [KILL], count=50)
     assert {place.role for fault in faults for place in fault.places} == {MASTER}
 
 
 def test_it_is_listed() -> None:
-    faults: list[Fault] = draw_schedule(7, ClusterSize(3, 1, 3), ["kill", "stop"], seconds=20)
+    faults: list[Fault] = generate_schedule(7, ClusterSize(3, 1, 3), ["kill", "stop"], seconds=20)
     lines = list_schedule(faults)
     assert len(lines) == len(faults)
     assert lines[0].split()[:2] == [f"{faults[0].start}", "s"]

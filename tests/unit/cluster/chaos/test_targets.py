@@ -12,25 +12,25 @@ import pytest
 import trio
 
 from sentrio.cluster.operator.chaos.containers import (
+    ComposeTarget,
     Container,
-    Containers,
-    begin_words,
-    end_words,
-    list_words,
+    begin_commands,
+    end_commands,
+    list_command,
     parse_containers,
     parse_disk,
 )
 from sentrio.cluster.operator.chaos.processes import (
     CHAIN,
-    Processes,
-    cut_commands,
+    LocalTarget,
     find_process,
     is_small_disk,
+    partition_commands,
     slow_commands,
 )
 from sentrio.cluster.operator.chaos.schedule import KINDS, ClusterSize
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.local.control import Control, listen
+from sentrio.cluster.operator.deployment.local.control import ControlServer, listen
 from sentrio.cluster.operator.deployment.local.folder import PLAN_NAME
 from sentrio.cluster.operator.up.processes import start, stop
 from sentrio.node.client.address import Address
@@ -53,8 +53,8 @@ def test_containers() -> None:
     assert first == NODE
     assert (second.port, second.is_sentinel) == (7002, False)
     assert (sentinel.name, sentinel.port, sentinel.is_sentinel) == ("p_sentinel-1_1", 26379, True)
-    assert "label=com.docker.compose.project=shop" in list_words("shop")
-    assert "label=com.docker.compose.project" in list_words("")
+    assert "label=com.docker.compose.project=shop" in list_command("shop")
+    assert "label=com.docker.compose.project" in list_command("")
 
 
 @pytest.mark.parametrize(
@@ -90,13 +90,13 @@ def test_containers() -> None:
     ],
 )
 def test_commands_for_docker(kind: str, begin: list[str], end: list[str]) -> None:
-    assert [" ".join(words) for words in begin_words(kind, NODE)] == begin
-    assert [" ".join(words) for words in end_words(kind, NODE)] == end
+    assert [" ".join(words) for words in begin_commands(kind, NODE)] == begin
+    assert [" ".join(words) for words in end_commands(kind, NODE)] == end
 
 
 def test_what_docker_cannot_do() -> None:
     with pytest.raises(Failed):
-        begin_words("flood", NODE)
+        begin_commands("flood", NODE)
 
 
 def test_sizes_of_disks() -> None:
@@ -124,15 +124,15 @@ esac
     )
     docker.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
-    target = Containers("")
+    target = ComposeTarget("")
     await target.find()
     assert target.size == ClusterSize(1, 1, 1)
     assert target.entries == [Address("127.0.0.1", 7001), Address("127.0.0.1", 7002)]
     assert target.sentinels == [Address("127.0.0.1", 26379)]
-    impossible = await target.find_impossible(KINDS)
-    assert set(impossible) == {"slow", "full", "clock"}
-    assert "iproute2" in impossible["slow"]
-    assert "larger than 1 GiB" in impossible["full"]
+    unsupported = await target.find_unsupported(KINDS)
+    assert set(unsupported) == {"slow", "full", "clock"}
+    assert "iproute2" in unsupported["slow"]
+    assert "larger than 1 GiB" in unsupported["full"]
     await target.begin("kill", 26379)
     await target.end("kill", 26379)
     assert requests.read_text().splitlines() == [
@@ -150,15 +150,15 @@ esac
 
 
 def test_ports_that_are_cut_off() -> None:
-    assert [" ".join(words) for words in cut_commands([7001])] == [
+    assert [" ".join(words) for words in partition_commands([7001])] == [
         f"iptables -w -F {CHAIN}",
         f"iptables -w -A {CHAIN} -p tcp --dport 7001 -j DROP",
         f"iptables -w -A {CHAIN} -p tcp --sport 7001 -j DROP",
     ]
-    assert len(cut_commands([7001, 17001])) == 5
-    assert len(cut_commands([])) == 1
+    assert len(partition_commands([7001, 17001])) == 5
+    assert len(partition_commands([])) == 1
     chance = "-m statistic --mode random --probability 0.2"
-    assert [" ".join(words) for words in cut_commands([], [7002])][1:] == [
+    assert [" ".join(words) for words in partition_commands([], [7002])][1:] == [
         f"iptables -w -A {CHAIN} -p tcp --dport 7002 {chance} -j DROP",
         f"iptables -w -A {CHAIN} -p tcp --sport 7002 {chance} -j DROP",
     ]
@@ -186,7 +186,7 @@ def make_folder(folder: Path) -> Path:
 
 def test_a_folder_that_is_none(tmp_path: Path) -> None:
     with pytest.raises(Refused):
-        Processes(tmp_path)
+        LocalTarget(tmp_path)
 
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -194,12 +194,12 @@ linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
 @linux
 async def test_processes_of_a_folder(tmp_path: Path, nursery: trio.Nursery) -> None:
-    target = Processes(make_folder(tmp_path))
+    target = LocalTarget(make_folder(tmp_path))
     assert target.size == ClusterSize(3, 1, 3)
     assert len(target.entries) == 6
     assert [address.port for address in target.sentinels] == [27000, 27001, 27002]
-    impossible = await target.find_impossible(["clock", "full"])
-    assert set(impossible) == {"clock"}
+    unsupported = await target.find_unsupported(["clock", "full"])
+    assert set(unsupported) == {"clock"}
     with pytest.raises(Failed, match="not running"):
         await target.begin("kill", 7001)
     home = tmp_path / "7001"
@@ -225,7 +225,7 @@ async def test_processes_of_a_folder(tmp_path: Path, nursery: trio.Nursery) -> N
 
         with listen(tmp_path) as listener:
             nursery.start_soon(
-                Control({"start": note}).accept, trio.socket.from_stdlib_socket(listener)
+                ControlServer({"start": note}).accept, trio.socket.from_stdlib_socket(listener)
             )
             await target.end("kill", 7001)
         assert requests == [["7001"]]
@@ -238,8 +238,8 @@ async def test_processes_of_a_folder(tmp_path: Path, nursery: trio.Nursery) -> N
 
 @linux
 async def test_disks_that_are_large(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sentrio.cluster.operator.chaos.processes.ENDING_LIMIT", 0.0)
-    target = Processes(make_folder(tmp_path))
+    monkeypatch.setattr("sentrio.cluster.operator.chaos.processes.EXIT_TIMEOUT_SECONDS", 0.0)
+    target = LocalTarget(make_folder(tmp_path))
     home = tmp_path / "7001"
     write = """
 import time
@@ -267,7 +267,7 @@ while True:
 
 @linux
 async def test_clocks_that_jump(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    target = Processes(make_folder(tmp_path))
+    target = LocalTarget(make_folder(tmp_path))
     monkeypatch.setenv(SHIFT_VARIABLE, "clock")
     ports = [*range(7000, 7006), *range(27000, 27003)]
     folders = [*map(str, range(7000, 7006)), *(f"sentinel-{port}" for port in ports[6:])]
@@ -276,7 +276,7 @@ async def test_clocks_that_jump(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         for port, name in zip(ports, folders, strict=True):
             words = ["sleep", "600", "0", str(port)]
             processes.append(start(words, tmp_path / name, Address("127.0.0.1", port)))
-        assert await target.find_impossible(["clock"]) == {}
+        assert await target.find_unsupported(["clock"]) == {}
         for port, name in ((7001, "7001"), (27002, "sentinel-27002")):
             await target.begin("clock", port)
             assert float((tmp_path / name / "clock").read_text()) == 3600
@@ -284,7 +284,7 @@ async def test_clocks_that_jump(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             assert not (tmp_path / name / "clock").exists()
     finally:
         await stop(processes)
-    reasons = await target.find_impossible(["clock"])
+    reasons = await target.find_unsupported(["clock"])
     assert SHIFT_VARIABLE in reasons["clock"]
 
 

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.batches import ROUND_SECONDS
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import Mover
@@ -87,7 +87,7 @@ class Line(AsyncConnection):
         return b"OK"
 
 
-class LocalFleet(Fleet):
+class LocalPool(NodePool):
     """Connections to the machine's nodes."""
 
     def __init__(self, machine: Machine) -> None:
@@ -104,7 +104,7 @@ async def move_all(machine: Machine) -> float:
     display = Display(as_json=True)
     begin = trio.current_time()
     with display.progress("Moving", SLOTS, TOTAL) as meter:
-        mover = Mover(LocalFleet(machine), cluster, MoveOptions(), display, meter)
+        mover = Mover(LocalPool(machine), cluster, MoveOptions(), display, meter)
         moves = [Move(slot, node_id(1), node_id(2)) for slot in range(SLOTS)]
         assert await mover.move(moves) == []
     assert not any(machine.keys.values())

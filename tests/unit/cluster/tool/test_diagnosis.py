@@ -85,5 +85,5 @@ def test_epochs_and_states() -> None:
 
 def test_the_master_with_the_fewest_replicas() -> None:
     cluster = topology(Node(1, FIRST, epoch=1), Node(2, SECOND, epoch=2), Node(3, master=1))
-    assert cluster.fewest_replicas().id == node_id(2)
-    assert cluster.fewest_replicas([node_id(2)]).id == node_id(1)
+    assert cluster.master_with_fewest_replicas().id == node_id(2)
+    assert cluster.master_with_fewest_replicas([node_id(2)]).id == node_id(1)

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.tool.layout import count_together, plan_layout, share_slots
+from sentrio.cluster.operator.tool.layout import count_colocated, plan_layout, split_slots
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
@@ -45,17 +45,17 @@ def test_equal_hosts_keep_masters_and_replicas_apart(hosts: int, replicas: int, 
     if hosts <= replicas or count // (replicas + 1) < 3:
         return
     named = [Address(f"10.0.0.{n % hosts}", 7000 + n) for n in range(count)]
-    assert count_together(plan_layout(named, replicas)) == 0
+    assert count_colocated(plan_layout(named, replicas)) == 0
 
 
 def test_one_host_is_possible() -> None:
     named = [Address("127.0.0.1", 7000 + n) for n in range(6)]
-    assert count_together(plan_layout(named, 1)) == 3
+    assert count_colocated(plan_layout(named, 1)) == 3
 
 
 def test_slots_are_shared_as_redis_does() -> None:
-    assert share_slots(3) == [range(5461), range(5461, 10923), range(10923, 16384)]
-    assert [len(share) for share in share_slots(5)] == [3277, 3277, 3276, 3277, 3277]
+    assert split_slots(3) == [range(5461), range(5461, 10923), range(10923, 16384)]
+    assert [len(share) for share in split_slots(5)] == [3277, 3277, 3276, 3277, 3277]
 
 
 def test_too_few_nodes() -> None:

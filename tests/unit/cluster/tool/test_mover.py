@@ -8,14 +8,14 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.cli.display import format_seconds
-from sentrio.cluster.operator.deployment.disturbances import (
+from sentrio.cluster.operator.deployment.retries import (
     BUSY_KEY,
     FATAL,
-    MOVED_ON,
-    PASSING,
+    TOPOLOGY_CHANGED,
+    TRANSIENT,
     classify,
 )
-from sentrio.cluster.operator.tool.journal import Journal
+from sentrio.cluster.operator.tool.journal import ReshardJournal
 from sentrio.cluster.operator.tool.mover import successor
 from sentrio.cluster.operator.tool.planning import Move
 from tests.unit.cluster.tool.drawn import Node, node_id, topology
@@ -29,14 +29,14 @@ from tests.unit.cluster.tool.drawn import Node, node_id, topology
             "ERR Target instance replied with error: BUSYKEY Target key name already exists.",
             BUSY_KEY,
         ),
-        ("IOERR error or timeout reading to target instance", PASSING),
-        ("ERR Target instance replied with error: LOADING Redis is loading", PASSING),
-        ("TRYAGAIN Multiple keys request during rehashing of slot", PASSING),
-        ("CLUSTERDOWN The cluster is down", PASSING),
-        ("ERR Target instance replied with error: MOVED 5 127.0.0.1:7000", MOVED_ON),
-        ("READONLY You can't write against a read only replica.", MOVED_ON),
-        ("ERR I'm not the owner of hash slot 5", MOVED_ON),
-        ("ERR Please use SETSLOT only with masters.", MOVED_ON),
+        ("IOERR error or timeout reading to target instance", TRANSIENT),
+        ("ERR Target instance replied with error: LOADING Redis is loading", TRANSIENT),
+        ("TRYAGAIN Multiple keys request during rehashing of slot", TRANSIENT),
+        ("CLUSTERDOWN The cluster is down", TRANSIENT),
+        ("ERR Target instance replied with error: MOVED 5 127.0.0.1:7000", TOPOLOGY_CHANGED),
+        ("READONLY You can't write against a read only replica.", TOPOLOGY_CHANGED),
+        ("ERR I'm not the owner of hash slot 5", TOPOLOGY_CHANGED),
+        ("ERR Please use SETSLOT only with masters.", TOPOLOGY_CHANGED),
         ("ERR Target instance replied with error: OOM command not allowed", FATAL),
         ("ERR Target instance replied with error: NOAUTH Authentication required.", FATAL),
     ],
@@ -65,14 +65,14 @@ def test_slots_of_keys() -> None:
 
 
 def test_a_plan_is_kept_until_it_is_done(tmp_path: Path) -> None:
-    journal = Journal(tmp_path / "state", ["b", "a"])
+    journal = ReshardJournal(tmp_path / "state", ["b", "a"])
     assert journal.load() is None
     moves = [Move(1, "a", "b"), Move(2, "a", "b")]
     journal.save({"count": 2}, "today", moves)
-    again = Journal(tmp_path / "state", ["a", "b"]).load()
+    again = ReshardJournal(tmp_path / "state", ["a", "b"]).load()
     assert again is not None
     assert (again.request, again.begun, again.moves) == ({"count": 2}, "today", moves)
-    assert Journal(tmp_path / "state", ["a", "c"]).load() is None
+    assert ReshardJournal(tmp_path / "state", ["a", "c"]).load() is None
     journal.path.write_text("{")
     assert journal.load() is None
     journal.clear()

@@ -10,17 +10,17 @@ from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.planning import (
     Move,
     apportion,
-    cut_groups,
-    exceeds,
-    gather,
-    involve,
+    compute_shares,
+    exceeds_threshold,
+    group_by_route,
     plan_by_load,
-    plan_emptying,
+    plan_drain,
     plan_rebalance,
     plan_reshard,
     plan_slots,
     remaining,
-    share_out,
+    select_masters,
+    split_groups,
 )
 
 COUNT = 60
@@ -88,7 +88,7 @@ def test_a_rebalance_gives_each_its_share(slots: dict[str, set[int]], data: st.D
     )
     if not any(weights.get(node_id, 1.0) for node_id in slots):
         return
-    shares = share_out(slots, weights, use_empty=True)
+    shares = compute_shares(slots, weights, use_empty=True)
     moves = plan_rebalance(slots, shares)
     after = apply(slots, moves)
     assert {share.id: share.expected for share in shares} == {
@@ -96,8 +96,8 @@ def test_a_rebalance_gives_each_its_share(slots: dict[str, set[int]], data: st.D
     }
     assert len({move.slot for move in moves}) == len(moves)
     # A second rebalance has nothing to do.
-    again = share_out(after, weights, use_empty=True)
-    assert not exceeds(again, 2.0)
+    again = compute_shares(after, weights, use_empty=True)
+    assert not exceeds_threshold(again, 2.0)
     assert not plan_rebalance(after, again)
 
 
@@ -105,23 +105,23 @@ def test_a_rebalance_that_is_right_already_moves_nothing() -> None:
     slots = {"a": set(range(34)), "b": set(range(34, 67)), "c": set(range(67, 100))}
     for names in ("abc", "cab", "bca"):
         renamed = dict(zip(names, slots.values(), strict=True))
-        assert plan_rebalance(renamed, share_out(renamed, {}, False)) == []
+        assert plan_rebalance(renamed, compute_shares(renamed, {}, False)) == []
 
 
 def test_masters_without_slots_are_left_alone() -> None:
     slots = {"a": set(range(80)), "b": set(range(80, 100)), "c": set[int]()}
-    assert [share.id for share in share_out(slots, {}, False)] == ["a", "b"]
-    assert [share.expected for share in share_out(slots, {}, True)] == [34, 33, 33]
+    assert [share.id for share in compute_shares(slots, {}, False)] == ["a", "b"]
+    assert [share.expected for share in compute_shares(slots, {}, True)] == [34, 33, 33]
     with pytest.raises(Refused, match="use-empty-masters"):
-        share_out(slots, {"c": 1.0}, False)
+        compute_shares(slots, {"c": 1.0}, False)
     with pytest.raises(Refused, match="All weights are 0"):
-        share_out(slots, {"a": 0.0, "b": 0.0}, False)
+        compute_shares(slots, {"a": 0.0, "b": 0.0}, False)
 
 
 def test_the_threshold() -> None:
     slots = {"a": set(range(51)), "b": set(range(51, 100))}
-    assert not exceeds(share_out(slots, {}, False), 5.0)
-    assert exceeds(share_out(slots, {}, False), 1.0)
+    assert not exceeds_threshold(compute_shares(slots, {}, False), 5.0)
+    assert exceeds_threshold(compute_shares(slots, {}, False), 1.0)
 
 
 def test_slots_by_name() -> None:
@@ -135,13 +135,13 @@ def test_what_is_left_of_a_plan() -> None:
     moves = [Move(1, "a", "c"), Move(2, "a", "c"), Move(3, "b", "c")]
     # Slot 1 has moved. For slot 2, a's replica r has been promoted.
     assert remaining(moves, {1: "c", 2: "r", 3: "b"}) == [Move(2, "r", "c"), Move(3, "b", "c")]
-    assert gather(moves) == {("a", "c"): [1, 2], ("b", "c"): [3]}
+    assert group_by_route(moves) == {("a", "c"): [1, 2], ("b", "c"): [3]}
 
 
 @given(st.dictionaries(st.integers(0, 99), st.integers(0, 50)))
 def test_groups_are_bounded(keys: dict[int, int]) -> None:
     slots = list(range(100))
-    groups = cut_groups(slots, keys, 8, 60)
+    groups = split_groups(slots, keys, 8, 60)
     assert [slot for group in groups for slot in group] == slots
     for group in groups:
         assert 1 <= len(group) <= 8
@@ -150,10 +150,10 @@ def test_groups_are_bounded(keys: dict[int, int]) -> None:
 
 def test_the_slots_of_a_leaving_master_go_where_there_are_few() -> None:
     slots = {"a": set(range(10)), "b": set(range(10, 12)), "c": set(range(12, COUNT))}
-    after = apply(slots, plan_emptying(slots, "a"))
+    after = apply(slots, plan_drain(slots, "a"))
     assert [len(after[node_id]) for node_id in "abc"] == [0, 12, COUNT - 12]
     with pytest.raises(Refused, match="no other master"):
-        plan_emptying({"a": {1}}, "a")
+        plan_drain({"a": {1}}, "a")
 
 
 @given(ownership(), st.lists(st.integers(0, 20), min_size=COUNT, max_size=COUNT), st.data())
@@ -163,7 +163,7 @@ def test_a_plan_by_load_relieves_all_masters(
     weights = {"m0": data.draw(st.sampled_from([0.0, 0.5, 1.0, 3.0]))}
     whole = sum(numbers)
     loads = {slot: number / whole for slot, number in enumerate(numbers)} if whole else {}
-    involved = involve(slots, {"m1": 1.0, **weights}, use_empty=True)
+    involved = select_masters(slots, {"m1": 1.0, **weights}, use_empty=True)
     moves, shares = plan_by_load(slots, involved, loads, {}, 10.0)
     assert len({move.slot for move in moves}) == len(moves)
     after = apply(slots, moves)
@@ -180,7 +180,7 @@ def test_a_plan_by_load_relieves_all_masters(
 def test_a_plan_by_load_moves_few_and_light_slots() -> None:
     slots = {"a": set(range(10)), "b": set(range(10, 20)), "c": set()}
     loads = {**dict.fromkeys(range(20), 0.02), 3: 0.2, 4: 0.2, 5: 0.3}
-    involved = involve(slots, {}, use_empty=False)
+    involved = select_masters(slots, {}, use_empty=False)
     # One slot is enough. Of those that fit, the one with fewer keys moves.
     moves, shares = plan_by_load(slots, involved, loads, {3: 9, 4: 5, 5: 8}, 30.0)
     assert moves == [Move(4, "a", "b")]

@@ -35,7 +35,7 @@ def carry_out(state: SlotState, repair: Repair | None) -> SlotState:
     """Return the state of the slot after the repair."""
     if repair is None:
         return state
-    owners = set(state.owners) - set(repair.renounce)
+    owners = set(state.owners) - set(repair.unassign)
     migrating = dict(state.migrating)
     importing = dict(state.importing)
     keys = {node_id: n for node_id, n in state.keys.items() if n}
@@ -124,10 +124,10 @@ def test_slots_of_nobody() -> None:
 def test_of_two_owners_keys_decide_then_epochs() -> None:
     keys = decide(SlotState(7, ("a", "b"), {}, {}, {"a": 1}), MASTERS)
     assert keys is not None
-    assert (keys.owner, keys.renounce) == ("a", ("b",))
+    assert (keys.owner, keys.unassign) == ("a", ("b",))
     epochs = decide(SlotState(7, ("a", "b"), {}, {}, {}), MASTERS)
     assert epochs is not None
-    assert (epochs.owner, epochs.renounce) == ("b", ("a",))
+    assert (epochs.owner, epochs.unassign) == ("b", ("a",))
 
 
 def test_uncovered_slots_go_to_who_has_few() -> None:

@@ -8,8 +8,8 @@ import click
 import trio
 from click.testing import CliRunner
 
-from sentrio.cluster.operator.cli.options import common
-from sentrio.cluster.operator.cli.run import Run
+from sentrio.cluster.operator.cli.options import common_options
+from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.deployment.errors import EXIT_PROBLEMS
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
@@ -24,9 +24,9 @@ def test_an_error_reply_is_reported_without_a_traceback() -> None:
             nursery.start_soon(refuse)
 
     @click.command()
-    @common
+    @common_options
     def command(**options: object) -> None:
-        Run(options, Address("127.0.0.1", 1))(work)
+        CommandRunner(options, Address("127.0.0.1", 1))(work)
 
     result = CliRunner().invoke(command, ["--json"])
     assert result.exit_code == EXIT_PROBLEMS

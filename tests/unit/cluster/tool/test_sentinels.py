@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from sentrio.cluster.operator.deployment.diagnosis import Finding
-from sentrio.cluster.operator.deployment.local.plan import Plan
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.cluster.operator.deployment.sentinels import (
-    MonitoredCluster,
+    ReportedCluster,
     diagnose_sentinel,
     list_shards,
     parse_cluster,
@@ -54,7 +54,7 @@ def shard(name: str, master: Reply, *replicas: Reply, others: int = 2) -> Reply:
     )
 
 
-def monitored(*shards: Reply) -> MonitoredCluster:
+def monitored(*shards: Reply) -> ReportedCluster:
     return parse_cluster(HERE, flat(name="shop", quorum=2, shards=list(shards), more=b"later"))
 
 
@@ -113,7 +113,7 @@ def test_what_is_no_answer(reply: Reply) -> None:
 
 
 def test_config_files() -> None:
-    plan = Plan(3, 1, 7000, sentinels=2, down_after=700)
+    plan = ClusterPlan(3, 1, 7000, sentinels=2, down_after=700)
     first, second = plan.sentinel_addresses
     assert (first.port, second.port) == (27000, 27001)
     lines = describe(plan, second).splitlines()
@@ -125,7 +125,7 @@ def test_config_files() -> None:
 def test_a_password_survives_the_config_file(tmp_path: Path) -> None:
     path = tmp_path / "sentinel.conf"
     for password in ("", "plain", 'a "b" \\ \x01 é'):
-        plan = Plan(3, 1, 7000, sentinels=1, directives=("--requirepass", password))
+        plan = ClusterPlan(3, 1, 7000, sentinels=1, directives=("--requirepass", password))
         path.write_text(describe(plan, plan.sentinel_addresses[0]))
         assert read_password(path) == password
     assert read_password(tmp_path / "missing") == ""

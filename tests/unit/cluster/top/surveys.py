@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from dataclasses import replace
 
-from sentrio.cluster.operator.top.survey import Failover, NodeStatus, Role, Survey
+from sentrio.cluster.operator.top.survey import FailoverEvent, NodeStatus, ServerRole, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
@@ -30,7 +30,7 @@ def make_cluster() -> Survey:
         count = THIRD if n < 2 else SLOTS - 2 * THIRD
         master = NodeStatus(
             at(7000 + n),
-            Role.MASTER,
+            ServerRole.MASTER,
             slots=slots(n * THIRD, count),
             keys=28722,
             memory=1_900_000,
@@ -38,9 +38,9 @@ def make_cluster() -> Survey:
             clients=12,
             version="Redis 7.0.15",
         )
-        replica = replace(master, address=at(7003 + n), role=Role.REPLICA, slots=0, lag=0)
+        replica = replace(master, address=at(7003 + n), role=ServerRole.REPLICA, slots=0, lag=0)
         nodes += [master, replace(replica, master=master.address)]
-    sentinels = [NodeStatus(at(27000 + n), Role.SENTINEL, monitored=3) for n in range(3)]
+    sentinels = [NodeStatus(at(27000 + n), ServerRole.SENTINEL, monitored=3) for n in range(3)]
     return Survey(tuple(nodes), tuple(sentinels), is_cluster=True)
 
 
@@ -53,6 +53,6 @@ def change(survey: Survey, port: int, **fields: object) -> Survey:
     return replace(survey, nodes=tuple(nodes))
 
 
-def make_failover(old: int, new: int, seconds: float | None = 1.04) -> Failover:
+def make_failover(old: int, new: int, seconds: float | None = 1.04) -> FailoverEvent:
     """Return a failover between two ports."""
-    return Failover(MOMENT, str(at(old)), str(at(new)), seconds)
+    return FailoverEvent(MOMENT, str(at(old)), str(at(new)), seconds)

@@ -8,8 +8,8 @@ import pytest
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.top.actions import choose_method, choose_replica, plan_failover
-from sentrio.cluster.operator.top.observer import Observer
-from sentrio.cluster.operator.top.survey import Level, Survey
+from sentrio.cluster.operator.top.observer import DeploymentObserver
+from sentrio.cluster.operator.top.survey import Severity, Survey
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.top.surveys import at, change, make_cluster
@@ -29,7 +29,7 @@ def test_choice_of_the_replica() -> None:
     assert choose(survey, 7001) == (7004, 7001)
     two = change(survey, 7005, master=at(7001), lag=0)
     assert choose(change(two, 7004, lag=100), 7001) == (7005, 7001)
-    assert choose(change(two, 7004, state="link down", level=Level.BAD), 7001) == (7005, 7001)
+    assert choose(change(two, 7004, state="link down", level=Severity.BAD), 7001) == (7005, 7001)
     assert choose(change(two, 7004, silent=1), 7001) == (7005, 7001)
 
 
@@ -54,7 +54,7 @@ def test_without_the_majority_a_replica_takes_over_by_itself() -> None:
 
 
 def test_sentinels_have_to_be_known_before_a_master_is_replaced() -> None:
-    observer = Observer(SystemNetwork(), [at(7000)], Credentials(), 1.0)
+    observer = DeploymentObserver(SystemNetwork(), [at(7000)], Credentials(), 1.0)
     observer.survey = replace(make_cluster(), is_cluster=False, sentinels=())
     node = observer.survey.nodes[0]
     assert "Promote 127.0.0.1:7003" in plan_failover(observer, node).question
@@ -64,7 +64,7 @@ def test_sentinels_have_to_be_known_before_a_master_is_replaced() -> None:
 
 
 def test_lost_writes_are_announced() -> None:
-    observer = Observer(SystemNetwork(), [at(7000)], Credentials(), 1.0)
+    observer = DeploymentObserver(SystemNetwork(), [at(7000)], Credentials(), 1.0)
     observer.survey = make_cluster()
     assert plan_failover(observer, observer.survey.nodes[0]).warning == ""
     observer.survey = change(observer.survey, 7000, silent=1)

@@ -13,10 +13,10 @@ from textual.widgets import Static
 
 from sentrio.cluster.operator.deployment.errors import Failed, find_failure
 from sentrio.cluster.operator.top.app import Top
-from sentrio.cluster.operator.top.chooser import Chooser
-from sentrio.cluster.operator.top.observer import Observer
+from sentrio.cluster.operator.top.observer import DeploymentObserver
 from sentrio.cluster.operator.top.panels import Confirmation, ListingPage
-from sentrio.cluster.operator.top.survey import Event, Level, Role, Survey
+from sentrio.cluster.operator.top.selection_list import SelectionList
+from sentrio.cluster.operator.top.survey import LogEvent, ServerRole, Severity, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.login import Credentials
@@ -28,7 +28,7 @@ LIMIT = 10.0
 SLOW_LOG: Reply = [[1, 1767323045, 12_345, [b"KEYS", b"*"], b"127.0.0.1:40000", b""]]
 
 
-class Scripted(Observer):
+class Scripted(DeploymentObserver):
     """An observer that sees one survey and notes the requests."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class Scripted(Observer):
     async def run(
         self,
         on_survey: Callable[[Survey], None] | None = None,
-        on_event: Callable[[Event], None] | None = None,
+        on_event: Callable[[LogEvent], None] | None = None,
     ) -> None:
         assert on_survey is not None
         on_survey(self.survey)
@@ -85,7 +85,7 @@ def run(
 
         app = Top(observe, owner)
         async with app.run_test(size=size) as pilot:
-            await until(pilot, lambda: bool(app.query_one(Chooser).chosen))
+            await until(pilot, lambda: bool(app.query_one(SelectionList).chosen))
             await test(app, pilot, observer)
 
     asyncio.run(work())
@@ -134,7 +134,7 @@ def test_resize_adds_columns() -> None:
 def test_chosen_node_stays_chosen_when_lines_move() -> None:
     async def test(app: Top, pilot: Pilot[int], observer: Scripted) -> None:
         await pilot.press("down", "down")
-        table = app.query_one(Chooser)
+        table = app.query_one(SelectionList)
         assert table.chosen == "127.0.0.1:7001"
         survey = observer.survey
         app.show(type(survey)(survey.nodes[::-1], is_cluster=True))
@@ -156,7 +156,7 @@ def test_long_table_scrolls_to_the_chosen_node() -> None:
         assert "127.0.0.1:10099" not in "\n".join(read(app))
         await pilot.press("end")
         await until(pilot, lambda: "127.0.0.1:10099" in "\n".join(read(app)))
-        assert app.query_one(Chooser).chosen == "127.0.0.1:10099"
+        assert app.query_one(SelectionList).chosen == "127.0.0.1:10099"
 
     run(test)
 
@@ -164,7 +164,7 @@ def test_long_table_scrolls_to_the_chosen_node() -> None:
 def test_only_changed_lines_are_drawn() -> None:
     async def test(app: Top, pilot: Pilot[int], observer: Scripted) -> None:
         await pilot.pause()
-        table = app.query_one(Chooser)
+        table = app.query_one(SelectionList)
         before = list(table._strips)
         app.show(change(observer.survey, 7001, keys=5))
         drawn = [old is not new for old, new in zip(before, table._strips, strict=True)]
@@ -178,7 +178,7 @@ def test_failovers_and_events_are_shown() -> None:
         assert not app.query_one("#failovers", Static).display
         survey = observer.survey
         app.show(type(survey)(survey.nodes, failovers=(make_failover(7001, 7004),)))
-        app.tell(Event(MOMENT, "127.0.0.1:7001: down", Level.BAD))
+        app.show_event(LogEvent(MOMENT, "127.0.0.1:7001: down", Severity.BAD))
         await until(pilot, lambda: "7001: down" in "\n".join(read(app)))
         assert "127.0.0.1:7001 → 127.0.0.1:7004  1.04 s" in "\n".join(read(app))
 
@@ -272,7 +272,7 @@ def test_work_is_cancelled_when_the_operator_leaves(key: str) -> None:
 
 def test_failover_of_a_sentinel_is_refused() -> None:
     async def test(app: Top, pilot: Pilot[int], observer: Scripted) -> None:
-        assert observer.survey.sentinels[0].role is Role.SENTINEL
+        assert observer.survey.sentinels[0].role is ServerRole.SENTINEL
         await pilot.press("end", "f")
         await pilot.pause()
         assert not isinstance(app.screen, Confirmation)

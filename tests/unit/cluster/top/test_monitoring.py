@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sentrio.cluster.operator.top.monitoring import parse_hello, read_event, read_masters
-from sentrio.cluster.operator.top.survey import Level
+from sentrio.cluster.operator.top.survey import Severity
 from sentrio.node.client.address import Address
 from tests.unit.cluster.top.surveys import at
 
@@ -31,7 +31,7 @@ def test_events(channel: str, payload: str, text: str) -> None:
     event = read_event([b"pmessage", b"+*", channel.encode(), payload.encode()])
     assert event is not None
     assert event.text == f"sentinel: {text}"
-    assert (event.level is Level.BAD) is (channel in ("+odown", "+tilt"))
+    assert (event.level is Severity.BAD) is (channel in ("+odown", "+tilt"))
 
 
 def test_discovery_is_not_shown() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from sentrio.cluster.operator.top.probes import NodeProbe
 from sentrio.cluster.operator.top.reading import REFUSED, arrange, describe, describe_version
-from sentrio.cluster.operator.top.survey import Level
+from sentrio.cluster.operator.top.survey import Severity
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import count_keys, list_replicas
 from sentrio.node.client.login import Credentials
@@ -29,24 +29,26 @@ def probe(info: Mapping[str, str], fault: str = "") -> NodeProbe:
 @pytest.mark.parametrize(
     ("info", "state"),
     [
-        ({"role": "master"}, ("ok", "", Level.GOOD)),
-        ({"role": "slave", "master_link_status": "up"}, ("ok", "", Level.GOOD)),
+        ({"role": "master"}, ("ok", "", Severity.GOOD)),
+        ({"role": "slave", "master_link_status": "up"}, ("ok", "", Severity.GOOD)),
         (
             {"role": "slave", "master_link_status": "down", "master_link_down_since_seconds": "4"},
-            ("link down", "4 s", Level.BAD),
+            ("link down", "4 s", Severity.BAD),
         ),
         (
             {"role": "slave", "master_link_status": "down", "master_sync_in_progress": "1"},
-            ("full resync", "", Level.PASSING),
+            ("full resync", "", Severity.TRANSIENT),
         ),
         (
             {"role": "master", "loading": "1", "loading_loaded_perc": "45.67"},
-            ("loading", "45%", Level.PASSING),
+            ("loading", "45%", Severity.TRANSIENT),
         ),
-        ({"role": "master", "rdb_last_bgsave_status": "err"}, ("saving fails", "", Level.BAD)),
+        ({"role": "master", "rdb_last_bgsave_status": "err"}, ("saving fails", "", Severity.BAD)),
     ],
 )
-def test_state_of_a_node_that_answers(info: dict[str, str], state: tuple[str, str, Level]) -> None:
+def test_state_of_a_node_that_answers(
+    info: dict[str, str], state: tuple[str, str, Severity]
+) -> None:
     assert describe(probe(info), None) == state
 
 
@@ -62,7 +64,7 @@ def test_state_of_a_node_that_answers(info: dict[str, str], state: tuple[str, st
     ],
 )
 def test_state_of_a_node_that_does_not(fault: str, end: str, state: tuple[str, str]) -> None:
-    assert describe(probe({}, fault), 3.4, end) == (*state, Level.BAD)
+    assert describe(probe({}, fault), 3.4, end) == (*state, Severity.BAD)
 
 
 def test_masters_are_in_the_order_of_their_slots() -> None:

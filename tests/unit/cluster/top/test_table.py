@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from sentrio.cluster.operator.top.survey import Level, Role, Survey
+from sentrio.cluster.operator.top.survey import ServerRole, Severity, Survey
 from sentrio.cluster.operator.top.table import (
-    WIDE,
+    MIN_WIDE_COLUMNS,
     choose_columns,
     draw_failover,
     draw_title,
@@ -28,7 +28,7 @@ def draw(survey: Survey, width: int) -> list[str]:
 
 @pytest.mark.parametrize("width", [40, 60, 78, 100, 118, 200])
 def test_lines_fit(width: int) -> None:
-    survey = change(make_cluster(), 7000, state="no answer", detail="12345 s", level=Level.BAD)
+    survey = change(make_cluster(), 7000, state="no answer", detail="12345 s", level=Severity.BAD)
     lines = draw(survey, width)
     assert max(map(len, lines)) <= width
     for node in survey.all():
@@ -48,7 +48,7 @@ def test_longest_addresses_leave_room_for_all_figures(width: int) -> None:
 def test_columns() -> None:
     names = [column.name for column in choose_columns(make_cluster(), 78)]
     assert names == ["node", "slots", "keys", "memory", "ops/s", "lag", "state"]
-    wide = [column.name for column in choose_columns(make_cluster(), WIDE)]
+    wide = [column.name for column in choose_columns(make_cluster(), MIN_WIDE_COLUMNS)]
     assert set(wide) - set(names) == {"role", "clients"}
     single = replace(make_cluster(), is_cluster=False)
     assert "slots" not in [column.name for column in choose_columns(single, 78)]
@@ -64,7 +64,7 @@ def test_bar_shows_where_the_slots_are() -> None:
 
 
 def test_figures_of_a_silent_node_are_left_out() -> None:
-    survey = change(make_cluster(), 7000, silent=3, state="down", level=Level.BAD)
+    survey = change(make_cluster(), 7000, silent=3, state="down", level=Severity.BAD)
     (line,) = [line for line in draw(survey, 78) if "127.0.0.1:7000" in line]
     assert "28,722" not in line
 
@@ -73,9 +73,12 @@ def test_figures_of_a_silent_node_are_left_out() -> None:
     ("survey", "verdict"),
     [
         (make_cluster(), "all ok"),
-        (change(make_cluster(), 7003, state="link down", level=Level.BAD), "1 not ok"),
+        (change(make_cluster(), 7003, state="link down", level=Severity.BAD), "1 not ok"),
         (change(make_cluster(), 7000, silent=1), "5461 slots without a master"),
-        (change(replace(make_cluster(), is_cluster=False), 7000, role=Role.REPLICA), "all ok"),
+        (
+            change(replace(make_cluster(), is_cluster=False), 7000, role=ServerRole.REPLICA),
+            "all ok",
+        ),
         (Survey(()), "no master answers"),
     ],
 )

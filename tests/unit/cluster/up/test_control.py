@@ -15,9 +15,9 @@ from trio.testing import wait_all_tasks_blocked
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.control import (
-    LONGEST_PATH,
-    Control,
+    MAX_PATH_BYTES,
     ControlConnection,
+    ControlServer,
     NotRunning,
     ask,
     connect,
@@ -34,7 +34,7 @@ class Server:
 
     def __init__(self) -> None:
         self.finish = trio.Event()
-        self.control = Control({"echo": self.echo, "refuse": self.refuse, "work": self.work})
+        self.control = ControlServer({"echo": self.echo, "refuse": self.refuse, "work": self.work})
 
     async def echo(self, words: Sequence[str]) -> list[str]:
         return list(words)
@@ -43,9 +43,9 @@ class Server:
         raise Refused("not now")
 
     async def work(self, _: Sequence[str]) -> str:
-        self.control.tell("begun")
+        self.control.log("begun")
         await self.finish.wait()
-        self.control.tell("done")
+        self.control.log("done")
         return "ready"
 
 
@@ -64,14 +64,14 @@ async def test_requests_and_events(server: Server, tmp_path: Path) -> None:
     for words in (("sing",), ("",)):
         with pytest.raises(Refused, match="There are: echo, refuse, work"):
             await ask(tmp_path, *words)
-    server.control.tell("before")
+    server.control.log("before")
     events: list[str] = []
 
-    def hear(event: str) -> None:
+    def read_result(event: str) -> None:
         events.append(event)
         server.finish.set()
 
-    assert await ask(tmp_path, "work", tell=hear) == "ready"
+    assert await ask(tmp_path, "work", log=read_result) == "ready"
     assert events == ["begun", "done"]
     await server.control.drain()
 
@@ -83,7 +83,7 @@ async def test_requests_on_one_connection_are_answered_in_turn(
     for line in ("work", "echo 1", "echo 2"):
         await link.send(line)
     server.finish.set()
-    assert [await link.hear() for _ in range(3)] == ["ready", ["1"], ["2"]]
+    assert [await link.read_result() for _ in range(3)] == ["ready", ["1"], ["2"]]
     await link.close()
 
 
@@ -98,7 +98,7 @@ async def test_a_client_that_leaves_before_its_answer(answered: bool) -> None:
         nursery.start_soon(server.control.serve, wrap(theirs), lambda: lost.append(True))
         link = wrap(ours)
         await link.send("work")
-        await (link.hear() if answered else link.receive())
+        await (link.read_result() if answered else link.receive())
         await link.close()
         if not answered:
             with trio.fail_after(10):
@@ -160,7 +160,7 @@ async def test_only_the_owner_may_connect(tmp_path: Path) -> None:
 async def test_a_path_that_is_too_long_for_a_socket(tmp_path: Path) -> None:
     folder = tmp_path / ("long" * 40)
     folder.mkdir()
-    assert len(str(folder)) > LONGEST_PATH
+    assert len(str(folder)) > MAX_PATH_BYTES
     before = Path.cwd()
     with listen(folder):
         await connect(folder).close()
@@ -201,4 +201,4 @@ async def test_a_folder_that_supports_no_sockets(
 async def test_a_listener_that_is_closed_between_two_clients(tmp_path: Path) -> None:
     listener = trio.socket.from_stdlib_socket(listen(tmp_path))
     listener.close()
-    await Control({}).accept(listener)
+    await ControlServer({}).accept(listener)

@@ -17,7 +17,7 @@ from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
 
-class Chooser(ScrollView, can_focus=True):
+class SelectionList(ScrollView, can_focus=True):
     """Lines by key. The key of the chosen line is marked, and stays chosen if lines move."""
 
     BINDINGS: ClassVar[list[BindingType]] = [

@@ -9,9 +9,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.disturbances import PASSING, classify
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.slot_jobs import DIALECTS, REDIS, Dialect, Job
+from sentrio.cluster.operator.deployment.retries import TRANSIENT, classify
+from sentrio.cluster.operator.deployment.slot_jobs import DIALECTS, REDIS, Dialect, SlotJob
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.client.address import Address, NodeAddress, get_node_id
 from sentrio.node.client.codec import Reply, Request, Word
@@ -23,22 +23,22 @@ from sentrio.node.client.topology import NodeLine, NotClusterNodes, View, parse_
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.system.network import Connector
 
-POLL_INTERVAL: Final = 0.1
-FIRST_INTERVAL: Final = 0.01
+POLL_INTERVAL_SECONDS: Final = 0.1
+MIN_POLL_INTERVAL_SECONDS: Final = 0.01
 """Seconds until the tool asks the nodes again. The intervals then grow up to the other one."""
-STATS_PORTION: Final = 128
+STATS_BATCH_SLOTS: Final = 128
 """Slots in one request for their numbers of keys, for which other clients of the node wait.
 
 It has to divide their total.
 """
 KEY_COUNT: Final = b"key-count"
-ABSENCE_LIMIT: Final = 2.0
+FAILED_NODE_TIMEOUT_SECONDS: Final = 2.0
 """Seconds to wait for a node that other nodes report as failed."""
-LOADING_LIMIT: Final = 600.0
+LOADING_TIMEOUT_SECONDS: Final = 600.0
 """Seconds to wait for a node that is loading its data."""
 
 
-class Fleet:
+class NodePool:
     """Connections to the nodes of a cluster, which it finds by way of one entry node.
 
     ``timeout`` (seconds) limits connecting and each reply.
@@ -88,8 +88,10 @@ class Fleet:
             return await connection.call(*words)
 
     async def call_when_loaded(self, address: Address, *words: Word) -> Reply:
-        """Like :meth:`call`, but wait for up to ``LOADING_LIMIT`` while the node is loading."""
-        deadline = trio.current_time() + LOADING_LIMIT
+        """Like :meth:`call`, but wait for up to ``LOADING_TIMEOUT_SECONDS`` while the node is
+        loading.
+        """
+        deadline = trio.current_time() + LOADING_TIMEOUT_SECONDS
         while True:
             try:
                 return await self.call(address, *words)
@@ -97,11 +99,13 @@ class Fleet:
                 is_loading = isinstance(error, StillLoading) or error.code == "LOADING"
                 if not is_loading or trio.current_time() > deadline:
                     raise
-            await trio.sleep(POLL_INTERVAL)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def survey_when_loaded(self) -> Topology:
-        """Like :meth:`survey`, but wait for up to ``LOADING_LIMIT`` while any node is loading."""
-        deadline = trio.current_time() + LOADING_LIMIT
+        """Like :meth:`survey`, but wait for up to ``LOADING_TIMEOUT_SECONDS`` while any node is
+        loading.
+        """
+        deadline = trio.current_time() + LOADING_TIMEOUT_SECONDS
         while True:
             is_late = trio.current_time() > deadline
             try:
@@ -112,7 +116,7 @@ class Fleet:
             else:
                 if is_late or not topology.loading:
                     return topology
-            await trio.sleep(POLL_INTERVAL)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def pipeline(
         self, address: Address, requests: Iterable[Request], database: int = 0
@@ -123,7 +127,7 @@ class Fleet:
         async with self.connected(address, database) as connection:
             return await connection.pipeline(requests)
 
-    async def ask_all(
+    async def broadcast(
         self, members: Iterable[Member], requests: Sequence[Request], database: int = 0
     ) -> dict[str, list[Reply] | Unreachable]:
         """Send the same requests to all of these members at once. Return the replies by node ID."""
@@ -140,20 +144,20 @@ class Fleet:
                 nursery.start_soon(ask, member)
         return answers
 
-    async def ask_links(self, topology: Topology) -> dict[str, str]:
+    async def fetch_link_states(self, topology: Topology) -> dict[str, str]:
         """Return the `master_link_status` of the members that answer by ID; "" for masters."""
-        answers = await self.ask_all(topology.members.values(), [["INFO", "replication"]])
+        answers = await self.broadcast(topology.members.values(), [["INFO", "replication"]])
         return {
             node_id: parse_info(replies[0]).get("master_link_status", "")
             for node_id, replies in answers.items()
             if not isinstance(replies, Unreachable)
         }
 
-    async def look(self, address: Address, patience: float | None = None) -> Member:
+    async def inspect(self, address: Address, reply_timeout: float | None = None) -> Member:
         """Ask a node for its view of the cluster.
 
-        ``patience`` (seconds) replaces the usual timeout. Raises Unreachable, or Refused if the
-        server is not a cluster node.
+        ``reply_timeout`` (seconds) replaces the usual timeout. Raises Unreachable, or Refused if
+        the server is not a cluster node.
         """
         requests: list[list[Word]] = [
             ["CLUSTER", "NODES"],
@@ -161,10 +165,10 @@ class Fleet:
             ["INFO", "keyspace"],
             ["INFO", "replication"],
         ]
-        if patience is None:
+        if reply_timeout is None:
             replies = await self.pipeline(address, requests)
         else:
-            with contextlib.closing(self.open(address, patience)) as connection:
+            with contextlib.closing(self.open(address, reply_timeout)) as connection:
                 replies = await connection.pipeline(requests)
         nodes, about, keyspace, replication = replies
         if isinstance(nodes, ErrorReply):
@@ -192,14 +196,16 @@ class Fleet:
         """Ask all nodes that the entry node knows, and return the topology. Raises Unreachable,
         Refused.
         """
-        entry = await self._enter()
+        entry = await self._inspect_entry()
         topology = Topology({entry.id: entry}, entry=entry.id)
 
         async def visit(line: NodeLine) -> None:
             try:
                 if not line.is_usable:
                     raise Unreachable("its address is unknown")
-                member = await self.look(line.address, ABSENCE_LIMIT if line.is_failing else None)
+                member = await self.inspect(
+                    line.address, FAILED_NODE_TIMEOUT_SECONDS if line.is_failing else None
+                )
                 if member.id != line.id:
                     raise Unreachable(f"another node answers at {line.address}")
             except (Unreachable, Refused) as error:
@@ -218,13 +224,13 @@ class Fleet:
         self._ids = {*topology.members, *topology.absent}
         return topology
 
-    async def _enter(self) -> Member:
+    async def _inspect_entry(self) -> Member:
         """Return the entry node's view, or else that of another known node.
 
         The entry's address is no use if it does not answer, or if a node of another cluster does.
         """
         try:
-            entry = await self.look(self.entry)
+            entry = await self.inspect(self.entry)
             if self._ids and self._ids.isdisjoint(entry.view.members()):
                 raise Unreachable(f"{self.entry}: a node of another cluster answers there")
             return entry
@@ -232,7 +238,7 @@ class Fleet:
             for address in self._known:
                 with contextlib.suppress(Unreachable, Refused):
                     if address is not self.entry:
-                        return await self.look(address)
+                        return await self.inspect(address)
             raise error from None
 
     async def wait_for(
@@ -244,7 +250,7 @@ class Fleet:
         Unreachable if no node answers.
         """
         deadline = trio.current_time() + limit
-        interval = FIRST_INTERVAL
+        interval = MIN_POLL_INTERVAL_SECONDS
         while True:
             topology = await self.survey()
             if condition(topology):
@@ -252,7 +258,7 @@ class Fleet:
             if trio.current_time() > deadline:
                 raise Failed(f"{what} within {limit:g} s")
             await trio.sleep(interval)
-            interval = min(2 * interval, POLL_INTERVAL)
+            interval = min(2 * interval, POLL_INTERVAL_SECONDS)
 
     async def count_keys(
         self, members: Iterable[Member], slots: Iterable[int]
@@ -267,7 +273,7 @@ class Fleet:
             return counts
         requests: list[list[Word]] = [["CLUSTER", "COUNTKEYSINSLOT", slot] for slot in wanted]
         for database, holders in (await self.find_databases(members)).items():
-            for node_id, replies in (await self.ask_all(holders, requests, database)).items():
+            for node_id, replies in (await self.broadcast(holders, requests, database)).items():
                 if isinstance(replies, Unreachable):
                     raise replies
                 for slot, count in zip(wanted, replies, strict=True):
@@ -287,11 +293,11 @@ class Fleet:
         wanted = set(slots)
         if not wanted:
             return {}
-        firsts = sorted({slot - slot % STATS_PORTION for slot in wanted})
+        firsts = sorted({slot - slot % STATS_BATCH_SLOTS for slot in wanted})
         replies = await self.pipeline(
             master.address,
             [
-                ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + STATS_PORTION - 1]
+                ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + STATS_BATCH_SLOTS - 1]
                 for first in firsts
             ],
         )
@@ -301,8 +307,8 @@ class Fleet:
         return {
             slot: count
             for reply in replies
-            for slot, figures in reply
-            if slot in wanted and (count := figures[figures.index(KEY_COUNT) + 1])
+            for slot, stats in reply
+            if slot in wanted and (count := stats[stats.index(KEY_COUNT) + 1])
         }
 
     async def count_foreign_keys(
@@ -340,7 +346,7 @@ class Fleet:
         """
         known = {member.id: member for member in members}
         found: dict[int, list[Member]] = {}
-        answers = await self.ask_all(known.values(), [["INFO", "keyspace"]])
+        answers = await self.broadcast(known.values(), [["INFO", "keyspace"]])
         for node_id, replies in answers.items():
             if isinstance(replies, Unreachable):
                 raise replies
@@ -362,12 +368,12 @@ class Fleet:
                 for dialect, reply in zip(DIALECTS, replies, strict=True)
                 if not isinstance(reply, ErrorReply)
             ]
-            if not known and any(classify(reply.text) == PASSING for reply in replies):
+            if not known and any(classify(reply.text) == TRANSIENT for reply in replies):
                 return None  # it is busy, and may know them
             self._dialects[member.id] = known[0] if known else None
         return self._dialects[member.id]
 
-    async def list_jobs(self, member: Member) -> list[Job]:
+    async def list_jobs(self, member: Member) -> list[SlotJob]:
         """Return the moves of whole slots that this node has in its list. Raises Unreachable."""
         dialect = await self.find_dialect(member)
         return dialect.parse(await self.call(member.address, *dialect.listing)) if dialect else []
@@ -381,15 +387,15 @@ class Fleet:
         left = await self._count_strays(topology)
         while left:
             before = left
-            await trio.sleep(POLL_INTERVAL)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
             left = await self._count_strays(topology)
-            if add_up(left) >= add_up(before):
+            if total_keys(left) >= total_keys(before):
                 break
         return left
 
     async def _count_strays(self, topology: Topology) -> dict[int, dict[str, int]]:
         strays: dict[int, dict[str, int]] = {}
-        owners = topology.last_word()
+        owners = topology.effective_owners()
         for master in topology.masters():
             if not master.keys:
                 continue
@@ -399,17 +405,17 @@ class Fleet:
         return strays
 
 
-def add_up(counts: Mapping[int, Mapping[str, int]]) -> int:
+def total_keys(counts: Mapping[int, Mapping[str, int]]) -> int:
     """Return the number of keys in these counts by slot and node ID."""
     return sum(sum(found.values()) for found in counts.values())
 
 
-def agree(topology: Topology) -> bool:
+def is_stable(topology: Topology) -> bool:
     """Return whether all nodes agree on the owners of the slots, and no slot is open."""
     return topology.agreed() and not topology.open_slots()
 
 
-def sees(view: View, ids: Iterable[str]) -> bool:
+def knows_all(view: View, ids: Iterable[str]) -> bool:
     """Return whether a node knows all of these nodes as members."""
     known = view.members()
     return all(node_id in known for node_id in ids)

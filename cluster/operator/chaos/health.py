@@ -8,30 +8,30 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, ClusterSize, Place
+from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, ClusterSize, Victim
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
-from sentrio.cluster.operator.deployment.sentinels import MonitoredCluster, ask_sentinel
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.sentinels import ReportedCluster, fetch_monitored_clusters
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
-POLL_INTERVAL: Final = 0.25
+POLL_INTERVAL_SECONDS: Final = 0.25
 UP: Final = "up"
 
 
-class Lookout:
+class HealthChecker:
     """Surveys all nodes and sentinels."""
 
     def __init__(
         self,
-        fleet: Fleet,
+        pool: NodePool,
         size: ClusterSize,
         entries: Sequence[Address],
         sentinels: Sequence[Address],
     ) -> None:
-        self._fleet = fleet
+        self._pool = pool
         self._size = size
         self._entries = entries
         self._sentinels = sentinels
@@ -40,14 +40,14 @@ class Lookout:
         """Return the topology from the first reachable node. Raises Unreachable, Refused."""
         last: Unreachable | None = None
         for entry in self._entries:
-            self._fleet.entry = entry
+            self._pool.entry = entry
             try:
-                return await self._fleet.survey()
+                return await self._pool.survey()
             except Unreachable as error:
                 last = error
         raise last or Unreachable("no node is known")
 
-    async def await_whole(self, limit: float) -> Topology:
+    async def await_healthy(self, limit: float) -> Topology:
         """Wait until the cluster is healthy, and return its topology.
 
         Raises Failed after ``limit`` seconds, with the remaining problem.
@@ -56,40 +56,44 @@ class Lookout:
         while True:
             try:
                 topology = await self.survey()
-                trouble = await self._find_trouble(topology)
-                if not trouble:
+                problem = await self._find_problem(topology)
+                if not problem:
                     return topology
             except (Unreachable, Refused) as error:
-                trouble = str(error)
+                problem = str(error)
             if trio.current_time() > deadline:
-                raise Failed(f"the cluster did not become healthy within {limit:g} s: {trouble}")
-            await trio.sleep(POLL_INTERVAL)
+                raise Failed(f"the cluster did not become healthy within {limit:g} s: {problem}")
+            await trio.sleep(POLL_INTERVAL_SECONDS)
 
-    async def _find_trouble(self, topology: Topology) -> str:
+    async def _find_problem(self, topology: Topology) -> str:
         """Return the first problem, or an empty text if there is none."""
-        trouble = find_trouble(topology, self._size, await self._fleet.ask_links(topology))
-        if trouble:
-            return trouble
+        problem = find_node_problem(
+            topology, self._size, await self._pool.fetch_link_states(topology)
+        )
+        if problem:
+            return problem
         for sentinel in self._sentinels:
             # A Redis sentinel refuses: it monitors masters, but not clusters.
             with contextlib.suppress(Refused):
-                trouble = find_disagreement(await ask_sentinel(self._fleet, sentinel), topology)
-            if not trouble and await self._is_tilted(sentinel):
-                trouble = "is in TILT mode, and would not fail over"
-            if trouble:
-                return f"the sentinel {sentinel} {trouble}"
+                problem = find_disagreement(
+                    await fetch_monitored_clusters(self._pool, sentinel), topology
+                )
+            if not problem and await self._is_tilted(sentinel):
+                problem = "is in TILT mode, and would not fail over"
+            if problem:
+                return f"the sentinel {sentinel} {problem}"
         return ""
 
     async def _is_tilted(self, sentinel: Address) -> bool:
         """Return whether a sentinel is in TILT mode, because its clock has jumped."""
         try:
-            info = parse_info(await self._fleet.call(sentinel, "INFO", "sentinel"))
+            info = parse_info(await self._pool.call(sentinel, "INFO", "sentinel"))
         except ErrorReply as error:
             raise Unreachable(f"{sentinel}: {error}") from None
         return info.get("sentinel_tilt") == "1"
 
 
-def find_trouble(topology: Topology, size: ClusterSize, links: Mapping[str, str]) -> str:
+def find_node_problem(topology: Topology, size: ClusterSize, links: Mapping[str, str]) -> str:
     """Return the first problem of the nodes, or an empty text.
 
     ``links`` has the `master_link_status` of the replicas by node ID.
@@ -113,7 +117,7 @@ def find_trouble(topology: Topology, size: ClusterSize, links: Mapping[str, str]
     return ""
 
 
-def find_disagreement(monitored: Sequence[MonitoredCluster], topology: Topology) -> str:
+def find_disagreement(monitored: Sequence[ReportedCluster], topology: Topology) -> str:
     """Return how a sentinel's view differs from that of the nodes, or an empty text."""
     ports = {master.me.address.port for master in topology.masters() if master.me.slots}
     for one in monitored:
@@ -128,7 +132,7 @@ def find_disagreement(monitored: Sequence[MonitoredCluster], topology: Topology)
 
 
 def locate(
-    place: Place, topology: Topology, slots: Sequence[int], sentinels: Sequence[Address]
+    place: Victim, topology: Topology, slots: Sequence[int], sentinels: Sequence[Address]
 ) -> Address:
     """Return the address of the node that has this role now. ``slots`` has one slot of each shard.
 

@@ -9,28 +9,28 @@ from typing import Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.chaos.history import Failover
+from sentrio.cluster.operator.chaos.history import MasterChange
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.topology import View
 
-MOST_REDIRECTIONS: Final = 5
-REFRESH_INTERVAL: Final = 0.5
-EAGER_INTERVAL: Final = 0.1
+MAX_REDIRECTS: Final = 5
+REFRESH_INTERVAL_SECONDS: Final = 0.5
+MIN_REFRESH_INTERVAL_SECONDS: Final = 0.1
 """Seconds between two surveys of the cluster, and the shorter interval while a node does not
 answer.
 """
 
 
-class Denied(Exception):
+class NotExecuted(Exception):
     """The operation was certainly not executed."""
 
 
-class Unanswered(Exception):
+class OutcomeUnknown(Exception):
     """The operation may have been executed, or may still be."""
 
 
@@ -51,7 +51,7 @@ def choose_owner(views: Iterable[View], slot: int) -> tuple[int, Address] | None
     return max(claims, key=lambda claim: claim[0], default=None)
 
 
-class Follower:
+class ShardClient:
     """Sends requests to the shards of a topology.
 
     A shard is identified by its index among the masters at the start, sorted by address. ``tags``
@@ -59,18 +59,18 @@ class Follower:
     the timeout in seconds for a node's view.
     """
 
-    def __init__(self, fleet: Fleet, topology: Topology, looks: float) -> None:
-        self._fleet = fleet
-        self._looks = looks
+    def __init__(self, pool: NodePool, topology: Topology, view_timeout: float) -> None:
+        self._pool = pool
+        self._view_timeout = view_timeout
         masters = [member for member in topology.masters() if member.me.slots]
         self.tags = [find_tag(member.me.slot_set) for member in masters]
         self.slots = [key_slot(tag.encode()) for tag in self.tags]
-        self.failovers: list[Failover] = []
+        self.failovers: list[MasterChange] = []
         self._owners = [member.address for member in masters]
         self._known = [(member.me.epoch, member.address) for member in masters]
         self._addresses = {member.address for member in topology.members.values()}
         self._views: dict[Address, View] = {}
-        self._suspicion = trio.Event()
+        self._refresh_requested = trio.Event()
 
     @property
     def owners(self) -> list[Address]:
@@ -81,16 +81,16 @@ class Follower:
         """Update the owners forever. The times of failovers are relative to ``start``."""
         while True:
             await self.refresh(start)
-            self._suspicion = trio.Event()
-            with trio.move_on_after(REFRESH_INTERVAL):
-                await self._suspicion.wait()
-                await trio.sleep(EAGER_INTERVAL)
+            self._refresh_requested = trio.Event()
+            with trio.move_on_after(REFRESH_INTERVAL_SECONDS):
+                await self._refresh_requested.wait()
+                await trio.sleep(MIN_REFRESH_INTERVAL_SECONDS)
 
     async def refresh(self, start: float) -> None:
         """Ask all known nodes for their views, and update the owners."""
         async with trio.open_nursery() as nursery:
             for address in self._addresses:
-                nursery.start_soon(self._look, address)
+                nursery.start_soon(self._fetch_view, address)
         seen = {
             line.address
             for view in self._views.values()
@@ -105,48 +105,49 @@ class Follower:
             epoch, address = self._known[shard]
             if found[0] >= epoch and found[1] != address:
                 now = trio.current_time() - start
-                self.failovers.append(Failover(shard, now, str(address), str(found[1])))
+                self.failovers.append(MasterChange(shard, now, str(address), str(found[1])))
             if found[0] >= epoch:
                 self._known[shard] = found
                 self._owners[shard] = found[1]
 
-    async def _look(self, address: Address) -> None:
+    async def _fetch_view(self, address: Address) -> None:
         try:
-            self._views[address] = (await self._fleet.look(address, self._looks)).view
+            self._views[address] = (await self._pool.inspect(address, self._view_timeout)).view
         except (Unreachable, Refused):
             self._views.pop(address, None)
 
     async def call(self, shard: int, requests: Sequence[Request]) -> list[Reply]:
         """Send requests about keys of one shard. The first one decides about the outcome.
 
-        Raises Denied if the first request was refused or no node could be reached, and Unanswered.
+        Raises NotExecuted if the first request was refused or no node could be reached, and
+        OutcomeUnknown.
         """
         address = self._owners[shard]
         asking: list[Request] = []
-        for _ in range(MOST_REDIRECTIONS):
+        for _ in range(MAX_REDIRECTS):
             replies = await self._send(address, [*asking, *requests])
             reply = replies[len(asking)]
             if not isinstance(reply, ErrorReply):
                 return replies[len(asking) :]
             if reply.code not in ("MOVED", "ASK"):
-                self._suspicion.set()
-                raise Denied(reply.text)
+                self._refresh_requested.set()
+                raise NotExecuted(reply.text)
             host, _, port = reply.text.split(" ")[2].rpartition(":")
             address = Address(host or address.host, int(port))
             asking = [["ASKING"]] if reply.code == "ASK" else []
             if reply.code == "MOVED":
                 self._owners[shard] = address
-        raise Denied("too many redirections")
+        raise NotExecuted("too many redirections")
 
     async def _send(self, address: Address, requests: Sequence[Request]) -> list[Reply]:
-        async with self._fleet.connected(address) as connection:
+        async with self._pool.connected(address) as connection:
             try:
                 await connection.connect()
             except Unreachable as error:
-                self._suspicion.set()
-                raise Denied(str(error)) from None
+                self._refresh_requested.set()
+                raise NotExecuted(str(error)) from None
             try:
                 return await connection.pipeline(requests)
             except Unreachable as error:
-                self._suspicion.set()
-                raise Unanswered(str(error)) from None
+                self._refresh_requested.set()
+                raise OutcomeUnknown(str(error)) from None

@@ -10,17 +10,17 @@ import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed
 
-FIRST_PAUSE: Final = 0.05
-LONGEST_PAUSE: Final = 1.0
+MIN_BACKOFF_SECONDS: Final = 0.05
+MAX_BACKOFF_SECONDS: Final = 1.0
 
 BUSY_KEY: Final = "busy key"
-PASSING: Final = "passing"
-MOVED_ON: Final = "moved on"
+TRANSIENT: Final = "transient"
+TOPOLOGY_CHANGED: Final = "topology changed"
 UNREADABLE: Final = "unreadable"
 FATAL: Final = "fatal"
 
-_TARGET_SAYS: Final = "ERR Target instance replied with error: "
-_PASSING_CODES: Final = {"IOERR", "TRYAGAIN", "LOADING", "CLUSTERDOWN", "BUSY", "MASTERDOWN"}
+_TARGET_ERROR_PREFIX: Final = "ERR Target instance replied with error: "
+_TRANSIENT_CODES: Final = {"IOERR", "TRYAGAIN", "LOADING", "CLUSTERDOWN", "BUSY", "MASTERDOWN"}
 _MOVED_CODES: Final = {"MOVED", "ASK", "READONLY"}
 _UNREADABLE_TEXTS: Final = ("ERR DUMP payload version", "ERR Bad data format")
 _MOVED_TEXTS: Final = (
@@ -33,7 +33,7 @@ _MOVED_TEXTS: Final = (
 )
 
 
-class Disturbed(Exception):
+class StaleTopology(Exception):
     """The cluster no longer matches the plan, after a failover or a lost connection: survey it
     again.
     """
@@ -41,35 +41,35 @@ class Disturbed(Exception):
 
 def classify(text: str) -> str:
     """Return what an error of MIGRATE or SETSLOT means for the move."""
-    text = text.removeprefix(_TARGET_SAYS)
+    text = text.removeprefix(_TARGET_ERROR_PREFIX)
     code = text.partition(" ")[0]
     if code == "BUSYKEY":
         return BUSY_KEY
-    if code in _PASSING_CODES:
-        return PASSING
+    if code in _TRANSIENT_CODES:
+        return TRANSIENT
     if code in _MOVED_CODES or any(known in text for known in _MOVED_TEXTS):
-        return MOVED_ON
+        return TOPOLOGY_CHANGED
     return UNREADABLE if text.startswith(_UNREADABLE_TEXTS) else FATAL
 
 
-class Pause:
-    """Waits longer each time, and gives up after ``patience`` seconds without progress."""
+class Backoff:
+    """Waits longer each time, and gives up after ``stall_timeout`` seconds without progress."""
 
-    def __init__(self, patience: float) -> None:
+    def __init__(self, stall_timeout: float) -> None:
         self.reason = ""
-        self._patience = patience
-        self._seconds = FIRST_PAUSE
-        self._deadline = trio.current_time() + patience
+        self._stall_timeout = stall_timeout
+        self._seconds = MIN_BACKOFF_SECONDS
+        self._deadline = trio.current_time() + stall_timeout
 
     def restart(self) -> None:
         """Reset the waiting times after progress."""
-        self._seconds = FIRST_PAUSE
-        self._deadline = trio.current_time() + self._patience
+        self._seconds = MIN_BACKOFF_SECONDS
+        self._deadline = trio.current_time() + self._stall_timeout
 
     async def wait(self) -> None:
         """Wait before the next attempt. Raises Failed after too long without progress."""
         if trio.current_time() > self._deadline:
-            raise Failed(f"No progress for {self._patience:g} s: {self.reason}")
+            raise Failed(f"No progress for {self._stall_timeout:g} s: {self.reason}")
         self.reason = ""
         await trio.sleep(self._seconds)
-        self._seconds = min(LONGEST_PAUSE, self._seconds * 2)
+        self._seconds = min(MAX_BACKOFF_SECONDS, self._seconds * 2)

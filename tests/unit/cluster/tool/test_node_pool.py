@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.fleet import Fleet
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.membership import del_node
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.node.client.address import Address
@@ -68,22 +68,22 @@ async def network(nursery: trio.Nursery) -> Network:
 
 
 async def test_a_request_for_a_member_reaches_no_other_node(network: Network) -> None:
-    fleet = Fleet(network, Address("h", 1), Credentials(), 5)
-    member = (await fleet.survey()).members[B]
-    await fleet.call(member.address, "FIRST")
-    fleet.close()
+    pool = NodePool(network, Address("h", 1), Credentials(), 5)
+    member = (await pool.survey()).members[B]
+    await pool.call(member.address, "FIRST")
+    pool.close()
     network.nodes = {1: B, 2: A}
     with pytest.raises(Unreachable, match="another node"):
-        await fleet.call(member.address, "SECOND")
+        await pool.call(member.address, "SECOND")
     assert network.writes == [(B, [b"FIRST"])]
 
 
 async def test_a_foreign_cluster_at_the_entry_is_not_adopted(network: Network) -> None:
-    fleet = Fleet(network, Address("h", 1), Credentials(), 5)
-    await fleet.survey()
-    fleet.close()
+    pool = NodePool(network, Address("h", 1), Credentials(), 5)
+    await pool.survey()
+    pool.close()
     network.nodes[1] = FOREIGN
-    topology = await fleet.survey()
+    topology = await pool.survey()
     assert (set(topology.members), set(topology.absent)) == ({B}, {A})
 
 
@@ -92,8 +92,8 @@ async def test_del_node_waits_for_a_node_that_is_loading(
     network: Network, removed: str, other: str, autojump_clock: trio.testing.MockClock
 ) -> None:
     network.loaded_at = trio.current_time() + 3
-    fleet = Fleet(network, Address("h", 1), Credentials(), 5)
-    await del_node(fleet, removed, False, MoveOptions(), Display(as_json=True, yes=True))
+    pool = NodePool(network, Address("h", 1), Credentials(), 5)
+    await del_node(pool, removed, False, MoveOptions(), Display(as_json=True, yes=True))
     assert network.writes == [
         (other, [b"CLUSTER", b"FORGET", removed.encode()]),
         (removed, [b"CLUSTER", b"RESET", b"SOFT"]),
