@@ -122,9 +122,9 @@ def compose(
 def _make_components(
     server: Server, types: Sequence[DataType], child: Child, exit_process: Callable[[int], object]
 ) -> tuple[list[Component], NodeComponents]:
-    """Make each component after those that it uses.
+    """Construct the components, each after its dependencies.
 
-    The list is in the order of installation, which is also that of the periodic work and of the
+    The list is in the order of installation, which is also the order of periodic work and of the
     fields within a section of INFO.
     """
     mode = "cluster" if server.config.boolean("cluster-enabled") else "standalone"

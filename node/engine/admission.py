@@ -4,7 +4,7 @@ The checks are made in the order of Redis's ``processCommand``: authentication, 
 the guards of components (:mod:`.guards`), then the restrictions of subscribers, monitors and
 replicas. Inside MULTI, a request that passes them all is queued.
 
-Most requests skip all this. It is necessary only if ``Session.gate`` is not 0, a guard is
+Most requests skip these checks. They run only if ``Session.gate`` is not 0, a guard is
 installed, or the command is protected.
 """
 
@@ -57,7 +57,10 @@ NEVER_QUEUED: Final = frozenset((b"exec", b"discard", b"multi", b"watch", b"quit
 
 
 def passes_acl_fast_path(session: Session, command: Command, argv: list[bytes]) -> bool:
-    """Return whether a user with limited rights may obviously execute a request."""
+    """Return whether ACL is the only check that the request needs, and it passes.
+
+    False means that :func:`admit` must decide.
+    """
     if session.gate != GATE_RESTRICTED or command.flags & PROTECTED:
         return False
     return session.user.permits(command, argv)

@@ -59,7 +59,7 @@ def bounded_integer(
     maximum: int = MAX_INTEGER,
     error: bytes | None = None,
 ) -> int:
-    """Return an integer from ``least`` to ``most``.
+    """Return an integer from ``minimum`` to ``maximum``, inclusive. Raises ReplyError.
 
     ``error`` replaces both of Redis's messages, for an invalid and for an out-of-range number.
     """
@@ -107,10 +107,10 @@ MIN_ITEM_BYTES: Final = len(b"$0\r\n\r\n")
 
 
 def max_reply_items(ctx: Session) -> int:
-    """Return how many strings a reply needs at most.
+    """Return a number of strings at which any reply exceeds the client's output limit.
 
-    A reply with that many is refused, however short they are (`Engine.find_reply_limit`). So a
-    command may stop there.
+    A command may stop collecting items there, because its reply will be rejected anyway
+    (``OutputLimits.find_reply_limit``).
     """
     limit = ctx.engine.output_limits.find_reply_limit(ctx)
     return limit // MIN_ITEM_BYTES + 1 if limit else MAX_INTEGER
@@ -138,10 +138,13 @@ def double(argument: bytes, error: bytes = NOT_A_FLOAT) -> float:
 
 
 def timeout_ms(argument: bytes, now: int = 0) -> int:
-    """Return a blocking command's timeout in milliseconds, given in (fractions of) seconds.
+    """Parse a blocking command's timeout in seconds, and return milliseconds, rounded up.
 
-    0 means to wait forever. ``now`` is the Unix time in milliseconds; a timeout that would end
-    after the last time that fits into 64 bits is refused.
+    0 means no timeout. ``now`` is the Unix time in milliseconds. Raises ReplyError if the timeout
+    is not a number, is negative, or its deadline overflows 64 bits.
+
+    >>> timeout_ms(b"0.1"), timeout_ms(b"0.0001")
+    (100, 1)
     """
     number = parse_long_double(argument)
     if number is None:
@@ -206,7 +209,7 @@ def find_untouched(db: Database, key: bytes) -> Value | None:
 
 
 def cut_at_nul(word: bytes) -> bytes:
-    """Return what Redis shows of a word in an error: the part before a zero byte."""
+    """Return the part of ``word`` before the first NUL byte, which is all that Redis prints."""
     return word.partition(b"\0")[0]
 
 
@@ -218,7 +221,7 @@ def command_name(ctx: Session) -> bytes:
 
 
 def arity_error(name: bytes) -> ReplyError:
-    """Return the error for a number of arguments that the declared arity permits, but is wrong."""
+    """Return the arity error, for argument counts that the declared arity cannot rule out."""
     return ReplyError(b"ERR wrong number of arguments for '%b' command" % name)
 
 

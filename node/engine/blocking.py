@@ -6,7 +6,7 @@ Redis does since 7.2 (``blocked.c``). Either the handler replies and the wait en
 data again and the wait keeps its place in the queue. So a command's logic is written only once.
 
 The waits on a key are served in order of arrival, after the command or transaction that created the
-key. A wait is not served if the key's type does not suit it. A command that needs more than the
+key. A wait is skipped if the key has the wrong type. A command that needs more than the
 key (XREADGROUP needs a group) also runs again when the key is deleted or replaced, and then returns
 an error. A command can also ask to run again after some time (:meth:`Blocking.resume_after`).
 """
@@ -67,15 +67,13 @@ class Wait:
         self.keys: list[bytes] = []  # keys that can end the wait, without duplicates
         self.kind: type | None = None  # the class of values that can end it; None: any
         self.needs_key = False  # it also ends when one of the keys is deleted or replaced
-        self.wakes_on_replace = (
-            False  # its command also runs again when a key that exists is replaced
-        )
+        self.wakes_on_replace = False  # the command also reruns when a key is overwritten
         self.deadline = deadline  # monotonic nanoseconds; 0: never
         self.alarm = 0  # when the command runs again, in monotonic nanoseconds; 0: never
         self.timeout_reply = timeout_reply
         self.serial = serial  # increases with every wait
         self.on_end: Callable[[Wait], None] | None = None  # called when the wait ends in any way
-        self.unblockable = True  # CLIENT UNBLOCK can end it, which is not so for a paused client
+        self.unblockable = True  # whether CLIENT UNBLOCK can end it; not during a pause
         # The request is held by a pause, which may outlast the client's timeout. It is dropped if
         # the client's input ends.
         self.is_paused = False
@@ -84,7 +82,31 @@ class Wait:
 
 
 class Blocking:
-    """All waits of one engine."""
+    """The blocked clients of one engine: their queues by key, and their timeouts.
+
+    A client is blocked for one of three reasons:
+
+    - It waits for a key (:meth:`wait_for_keys`). :meth:`serve` runs its handler again.
+    - It waits for another event (:meth:`wait`), such as acknowledgements for WAIT. The component
+      that blocked it calls :meth:`finish`.
+    - A guard has postponed its request (:meth:`postpone`), which has not run yet.
+      :meth:`resume_postponed` executes it from the start.
+
+    A session has at most one wait, ``session.blocked``. The wait ends exactly once: with a reply,
+    by its timeout, or by :meth:`cancel`. However often the handler runs, the statistics count one
+    call. Timeouts are in milliseconds, and deadlines in monotonic nanoseconds. This class has no
+    timer: the server calls :meth:`expire` at :attr:`next_deadline`.
+
+    Example::
+
+        def blocking_pop(ctx: Session, argv: list[bytes]) -> Reply:
+            timeout = timeout_ms(argv[2], ctx.now)
+            value = find_typed_for_write(ctx.db, argv[1], List)
+            if value is None:
+                blocking = ctx.engine.blocking
+                return blocking.wait_for_keys(ctx, argv, [argv[1]], List, timeout, NULL_ARRAY)
+            ...  # pop an element and return it
+    """
 
     __slots__ = (
         "engine",
@@ -111,10 +133,10 @@ class Blocking:
         self._deadlines: SortedList[tuple[int, int, Wait]] = SortedList()
         # (alarm, serial, wait) of all waits that have an alarm.
         self._alarms: SortedList[tuple[int, int, Wait]] = SortedList()
-        self._serial = 0  # that of the last wait
+        self._serial = 0  # the serial number of the latest wait
         # Called when a new wait has the earliest deadline, or the earliest alarm.
         self.on_deadline_change: list[Callable[[], None]] = []
-        self._serving = False  # :meth:`serve` is running, which may be called recursively
+        self._serving = False  # guards :meth:`serve` against recursion
 
     def wait(
         self, session: Session, argv: list[bytes], timeout_ms: int, timeout_reply: Reply
@@ -154,13 +176,14 @@ class Blocking:
         needs_key: bool = False,
         wakes_on_replace: bool = False,
     ) -> Reply:
-        """Block until one of ``keys`` holds a value of class ``kind``.
+        """Block the client until one of ``keys`` holds a value of class ``kind`` (None: any).
 
-        With ``needs_key``, the wait also ends when one of the keys is deleted or replaced. With
-        ``follows``, it may also end when a value of class ``kind`` is replaced by another.
+        With ``needs_key``, the command also runs again when one of the keys is deleted or replaced.
+        With ``wakes_on_replace``, it also runs again when a value is replaced by one of class
+        ``kind``. A ``timeout_ms`` of 0 means no timeout.
 
-        Return the reply that the handler must return: NO_REPLY, or ``timeout_reply`` if the client
-        cannot block (in a transaction, for example).
+        The handler must return the result: NO_REPLY, or ``timeout_reply`` if the client cannot
+        block (in a transaction, for example).
         """
         if session.deny_blocking:
             return timeout_reply
@@ -177,9 +200,9 @@ class Blocking:
         return NO_REPLY
 
     def resume_after(self, wait: Wait, delay_ms: int) -> None:
-        """Run a blocked command again after some time, unless its wait ends before.
+        """Run a blocked command again after ``delay_ms``, unless its wait ends first.
 
-        This replaces the time given before.
+        A wait has one alarm, so this replaces any earlier one.
         """
         self._cancel_alarm(wait)
         wait.alarm = self.engine.clock.monotonic_ns() + delay_ms * 1_000_000
@@ -209,10 +232,10 @@ class Blocking:
         argv: list[bytes],
         applies_to: Callable[[Command, list[bytes]], bool],
     ) -> Reply:
-        """Postpone a request of which ``concerns`` is true, unless the client cannot wait.
+        """Postpone a request if ``applies_to`` is true for it and the client can block.
 
-        Of a transaction, EXEC is postponed if it is true of any queued command, which does nothing
-        before. This is what a guard returns: NO_REPLY, or None for a request that may run.
+        Inside MULTI, commands are still queued, and EXEC is postponed if ``applies_to`` is true for
+        any of them. Return a guard's result: NO_REPLY if postponed, otherwise None.
         """
         if session.wake is None or session.gate & GATE_NO_KEYSPACE:
             return None
@@ -255,7 +278,7 @@ class Blocking:
         self.finish_counted(wait, reply)
 
     def finish_counted(self, wait: Wait, reply: Reply) -> None:
-        """Do the same for a reply whose error, if it is one, has been counted."""
+        """Like :meth:`finish`, but an error reply has already been counted in the statistics."""
         self._count(wait, reply)
         self.end(wait, reply)
 
@@ -295,9 +318,9 @@ class Blocking:
         return deadline
 
     def expire(self, now: int) -> None:
-        """End all waits whose deadline is not after ``now`` (monotonic nanoseconds).
+        """Handle all alarms and timeouts that are due at ``now`` (monotonic nanoseconds).
 
-        Before that, run the commands again whose alarm is not after ``now``.
+        Alarms are handled first, so that their commands can still succeed.
         """
         alarms = self._alarms
         while alarms and alarms[0][0] <= now:
@@ -337,7 +360,7 @@ class Blocking:
             engine.observers.report_slow(wait.session, wait.command, wait.argv, wait.spent, reply)
 
     def serve(self) -> None:
-        """Serve the waits on new keys, until serving them creates no more keys."""
+        """Resume the clients blocked on ``keyspace.ready``, until no more keys become ready."""
         if self._serving:
             return
         self._serving = True

@@ -6,7 +6,7 @@ remembers the size with which it was last counted, and counting it again changes
 difference.
 
 The periodic work counts a few clients at a time, as ``clientsCron`` in Redis's server.c does for
-``stat_clients_type_memory``. Each INFO counts a few more. With few clients, its figures are exact.
+``stat_clients_type_memory``. Each INFO counts a few more. With few clients, the totals are exact.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ class ClientStatistics:
     def __init__(self, sessions: Mapping[int, Session]) -> None:
         self._sessions = sessions
         self._remaining: list[Session] = []  # sessions still to be counted in the current round
-        self._last_info_ns = 0  # the time of the last :meth:`glance`
+        self._last_info_ns = 0  # the time of the last :meth:`recount_for_info`
         self._counts = [0, 0, 0]  # sessions of each kind
         self._bytes = [0, 0, 0]  # the sum of their ``ClientAccount.counted``
         # The largest buffers of each of the last seconds, by second modulo PEAK_SECONDS.
         self._input_peaks = [0] * PEAK_SECONDS
         self._output_peaks = [0] * PEAK_SECONDS
         self._second = 0  # the current second
-        # The bytes that remembering the keys in clients' caches takes (CLIENT TRACKING).
+        # The memory of the tracking table (CLIENT TRACKING), in bytes.
         self.tracking_memory = 0
 
     def add(self, session: Session) -> None:

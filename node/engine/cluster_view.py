@@ -1,6 +1,6 @@
 """What a node's components need to know about the cluster that it belongs to.
 
-Cluster mode is built on top of these components, so they cannot be given it when they are made.
+Cluster mode is built on top of these components, so it cannot be passed to their constructors.
 It registers itself as ``Engine.cluster``, which stays None on all other servers.
 """
 
@@ -32,7 +32,7 @@ class ClusterView(Protocol):
         """Return whether the slot of a key does not belong to this node's shard."""
 
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
-        """Return where this node reaches the node that a client knows by this host and port."""
+        """Translate a node's address as the client knows it to the one that this node uses."""
 
     def publish(self, argv: list[bytes]) -> None:
         """Pass a PUBLISH or SPUBLISH on to the other nodes."""

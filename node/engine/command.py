@@ -1,4 +1,4 @@
-"""Declarations of commands. Each stands beside the command's handler.
+"""Declarations of commands. Each one decorates the command's handler.
 
 The same declaration serves the engine (arity, flags), cluster routing (key positions), ACL
 (categories), ``COMMAND INFO`` and ``COMMAND DOCS``, and the generated page of all commands.
@@ -173,8 +173,12 @@ class KeySpec:
     def positions(self, argv: Sequence[bytes]) -> list[int]:
         """Return the indices in ``argv`` of the keys that this specification finds.
 
-        Raises ValueError if the arguments are invalid: a count that is not a number, or a key
-        beyond the end.
+        Raises ValueError if the key count is not a positive integer, or a key is beyond the end.
+
+        >>> key("OW update", last=-1, step=2).positions(b"MSET a 1 b 2".split())
+        [1, 3]
+        >>> keys_counted("RO access").positions(b"ZUNION 2 a b WITHSCORES".split())
+        [2, 3]
         """
         argc = len(argv)
         begin = self.index
@@ -239,12 +243,16 @@ def keys_counted(flags: str, index: int = 1) -> KeySpec:
 
 
 def legacy_range(keys: Sequence[KeySpec]) -> tuple[int, int, int, bool]:
-    """Return the plain range (first, last, step) that describes ``keys`` best, and movablekeys.
+    """Return (first key, last key, step, movablekeys) for clients without key specifications.
 
-    COMMAND INFO reports them for clients that do not know key specifications
-    (``populateCommandLegacyRangeSpec`` in server.c). A negative ``last`` counts from the end. All
-    numbers are 0 if there is no plain range. The flag ``movablekeys`` is set if the range does not
-    cover all keys.
+    COMMAND INFO reports these values (``populateCommandLegacyRangeSpec`` in server.c). A negative
+    last key counts from the end. The numbers are 0 if no key has a fixed position. ``movablekeys``
+    is true if the range does not cover all keys.
+
+    >>> legacy_range([key("RW access delete"), key("OW update", 2)])
+    (1, 2, 1, False)
+    >>> legacy_range([key("OW update"), keys_counted("RO access", 2)])
+    (1, 1, 1, True)
     """
     if len(keys) == 1 and _is_simple_range(keys[0]):
         only = keys[0]
@@ -273,7 +281,10 @@ F = TypeVar("F", bound=Handler)
 
 
 class CommandSpec:
-    """A command's declaration. All engines that install the command share it."""
+    """The static declaration of a command, shared by all engines that install it.
+
+    :meth:`Group.command` describes the fields. ``function`` is None for a container.
+    """
 
     __slots__ = (
         "name",
@@ -336,11 +347,20 @@ class CommandSpec:
 
 
 HISTOGRAM_BUCKETS: Final = 65
-"""The entries of a histogram of durations, each twice as long as the one before."""
+"""The number of buckets in a latency histogram. Their bounds are powers of two."""
 
 
 class Command:
-    """A command that is installed in an engine, with its bound handler and its counters."""
+    """A command as installed in one engine: its declaration, bound handler and statistics.
+
+    name      in lower case; ``b"container|subcommand"`` for a subcommand
+    arity     the length of ``argv``, including the name; -n means at least n
+    flags     a combination of WRITE, READONLY and the other flags of this module
+    handler   called as ``handler(session, argv)``, see :meth:`Group.command`
+
+    ``CommandTable.install`` creates it from a :class:`CommandSpec`. It corresponds to ``struct
+    redisCommand``, and its counters appear in INFO commandstats and latencystats.
+    """
 
     __slots__ = (
         "spec",
@@ -365,8 +385,8 @@ class Command:
         self.handler = handler
         self.container: Command | None = None  # the parent of a subcommand
         self.subcommands: dict[bytes, Command] | None = None  # by lower-case name, for containers
-        # The first word of the last request that called it. The parser gives the same object for
-        # the same name again, so this tells without a search what the next request calls.
+        # ``argv[0]`` of the last request for this command. The parser reuses that object for a
+        # repeated name, so an identity check can replace the table lookup.
         self.word: bytes | None = None
         # Counters, which CONFIG RESETSTAT clears.
         self.nanoseconds = 0  # the duration of all calls
@@ -385,7 +405,7 @@ class Command:
 
     @property
     def is_no_auth(self) -> bool:
-        """True if clients may call it without authentication and whatever their rights are."""
+        """True if the command needs neither authentication nor ACL permissions."""
         return bool(self.flags & NO_AUTH)
 
     @property
@@ -396,12 +416,14 @@ class Command:
         return any("not_key" not in keys.flags for keys in self.spec.keys)
 
     def reset_stats(self) -> None:
+        """Reset the counters (CONFIG RESETSTAT)."""
         self.nanoseconds = 0
         self.histogram = vec[i64]([0] * HISTOGRAM_BUCKETS)
         self.rejected = 0
         self.failed = 0
 
     def accepts(self, argc: int) -> bool:
+        """Return whether the arity allows ``argc`` arguments, including the command name."""
         arity = self.arity
         return argc == arity if arity >= 0 else argc >= -arity
 
@@ -410,7 +432,7 @@ class Command:
         return [index for index, _ in self.keys_with_flags(argv)]
 
     def keys_with_flags(self, argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
-        """Return (index, flags) of all keys in ``argv``. Raises ValueError as above."""
+        """Return (index, flags) of all keys in ``argv``. Raises ValueError if it is malformed."""
         spec = self.spec
         if spec.key_finder is not None:
             return spec.key_finder(argv)
@@ -428,11 +450,21 @@ class Command:
 
 
 class Group:
-    """The commands of one family, in the order of their declaration.
+    """The declarations of a family of commands, in order.
 
-    ``name`` is the group in COMMAND DOCS. Redis's groups imply their ACL category. Another group
-    can put its commands into a ``category``, in lower case, which may be new: a server that
-    installs the group then has that category, too.
+    ``name`` is the group in COMMAND DOCS. The names of Redis's groups imply an ACL category. Any
+    other group can name a ``category``: one word in lower case other than "all", or ValueError is
+    raised. A new category exists on every server that installs the group.
+
+    A group holds no state of a server. ``CommandTable.install`` turns its declarations into the
+    :class:`Command` objects of one engine.
+
+    >>> group = Group("string")
+    >>> @group.command("strlen", 2, "readonly fast", keys=[key("RO")], since="2.2.0",
+    ...                summary="Returns the length of a string.", syntax="key")
+    ... def strlen(ctx, argv): ...
+    >>> sorted(group.specs[0].categories)
+    ['fast', 'read', 'string']
     """
 
     __slots__ = ("name", "category", "specs")
@@ -467,12 +499,23 @@ class Group:
         replaced_by: str = "",
         doc_flags: Sequence[str] = (),
     ) -> Callable[[F], F]:
-        """Declare the decorated function as the handler of ``name``.
+        """Return a decorator that declares its function as the handler of the command ``name``.
 
-        A subcommand is named ``container|subcommand``, and its arity counts both words, as in
-        Redis. ``syntax`` is the list of arguments in the notation of redis.io (see :mod:`.syntax`),
-        without the command's name. ``categories`` adds ACL categories to those that follow from the
-        flags and the group, or removes one ("-keyspace"). Raises ValueError for an unknown one.
+        The handler is called with the session and ``argv``, the whole request, after the arity has
+        been checked. It returns the reply, or raises ReplyError.
+
+        name         in lower case; ``container|subcommand`` for a subcommand
+        arity        the length of ``argv``, including the one or two words of the name; -n means
+                     at least n
+        flags        names from FLAG_NAMES, separated by spaces; KeyError for an unknown one
+        keys         where the keys are, for cluster routing and ACL
+        key_finder   returns (index, flags) of a request's keys if ``keys`` cannot describe them
+        syntax       the arguments without the name, in the notation of :mod:`.syntax`
+        categories   ACL categories to add to those that the flags and the group imply, or to
+                     remove ("-keyspace"); ValueError for an unknown one
+        group        overrides the group's name for this command
+
+        The remaining parameters are only reported by COMMAND DOCS and COMMAND INFO.
         """
 
         def declare(function: F) -> F:
@@ -605,6 +648,7 @@ def _implied_categories(flags: int, group: str, executable: bool) -> set[str]:
 
 
 def wrong_arity(command: Command) -> Error:
+    """Return Redis's error for a request that does not match the command's arity."""
     return Error(b"ERR wrong number of arguments for '%b' command" % command.name)
 
 

@@ -26,7 +26,14 @@ _EXEC = encode_request([b"EXEC"])
 
 
 class CommandLog:
-    """Encodes commands for its readers. Without readers, nothing is encoded."""
+    r"""Encodes commands as RESP and passes them to its readers. Without readers, it does nothing.
+
+    >>> log, chunks = CommandLog(), []
+    >>> log.attach(chunks.append)
+    >>> log.append_one(0, [b"DEL", b"k"])
+    >>> chunks
+    [b'*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n']
+    """
 
     __slots__ = ("readers", "message_readers", "selected", "file_buffers", "backlogs")
 
@@ -35,7 +42,7 @@ class CommandLog:
         self.message_readers: list[Reader] = []  # the subset of `readers` that also gets messages
         # The database that the log has last selected. -1: the next command needs a SELECT.
         self.selected = -1
-        # Readers that keep what they get add a function that measures it, see the methods below.
+        # Readers that buffer the log register functions here that return their sizes in bytes.
         self.file_buffers: list[Callable[[], int]] = []
         self.backlogs: list[Callable[[], tuple[int, int]]] = []
 
@@ -63,7 +70,7 @@ class CommandLog:
         self.selected = -1
 
     def detach(self, reader: Reader) -> None:
-        """Pass nothing more to ``reader``. A server that exits may have dropped it already."""
+        """Remove ``reader`` if it is attached. At shutdown, it may already have been removed."""
         if reader in self.readers:
             self.readers.remove(reader)
         if reader in self.message_readers:
@@ -79,7 +86,7 @@ class CommandLog:
             self.append([(db, argv)])
 
     def append(self, commands: list[tuple[int, list[bytes]]], *, atomic: bool = True) -> None:
-        """Log (database, request) pairs. With ``together``, several are logged as a transaction.
+        """Log (database, request) pairs. With ``atomic``, several are logged as a transaction.
 
         Only ``message_readers``, which are the replicas, get a request whose database is MESSAGE.
         """
@@ -94,7 +101,7 @@ class CommandLog:
             reader(wire)
 
     def _append_per_reader(self, commands: list[tuple[int, list[bytes]]], atomic: bool) -> None:
-        """Log commands of which the file and the replicas get different ones."""
+        """Log commands of which some go only to the append-only file, or only to replicas."""
         to_file = []
         to_replicas = []
         for db, argv in commands:

@@ -1,4 +1,4 @@
-"""The commands that an engine has, by their names."""
+"""The command table: the commands of an engine, by name."""
 
 from __future__ import annotations
 
@@ -116,8 +116,8 @@ class CommandTable:
     def find_logged(self, argv: Sequence[bytes]) -> Command | Error:
         """Like :meth:`find`, for an entry of this server's own command log.
 
-        The log has effects under their original names, such as DEL for a key that has expired, even
-        if `rename-command` has taken that name away from clients.
+        The log uses original command names, such as DEL for an expired key, even if
+        `rename-command` has renamed or disabled the command for clients.
         """
         found = self.find(argv)
         if type(found) is not Error:

@@ -22,13 +22,45 @@ if TYPE_CHECKING:
 
 C = TypeVar("C", bound="Component")
 
-# The longest idle time in seconds. It suits components whose periodic work has a resolution of
-# seconds, or depends only on what requests change.
+# The maximum result of `Component.idle_time`. It suits components whose periodic work has a
+# resolution of seconds, or depends only on what requests change.
 MAX_IDLE_SECONDS: Final = 1.0
 
 
 class Component:
-    """Base of all components. Every hook is optional."""
+    """The base class of a server's features. Every hook is optional.
+
+    A component's life cycle:
+
+    1. The composition constructs it, passing in the components that it depends on. The constructor
+       registers callbacks, for example with ``config.on_change`` or ``engine.observers``.
+    2. The engine installs the commands of :meth:`groups`, bound to the component.
+    3. :meth:`installed` is called once all components have been installed.
+    4. While the server runs, :meth:`run` is a task and :meth:`tick` is called periodically.
+
+    Hooks are called in the order of installation, on the thread that executes commands. All but
+    :meth:`run` are synchronous and block every client while they run.
+
+    Example::
+
+        GROUP = Group("server")
+
+        class Visits(Component):
+            def __init__(self, server: Server) -> None:
+                super().__init__(server.engine)
+                self._count = 0
+
+            def groups(self) -> Sequence[Group]:
+                return (GROUP,)
+
+            def sections(self) -> Sequence[Section]:
+                return (Section("Stats", lambda: [("visits", self._count)]),)
+
+            @GROUP.command("visit", 1, "fast", since="1.0.0", summary="Counts a visit.")
+            def visit(self, ctx: Session, argv: list[bytes]) -> Reply:
+                self._count += 1
+                return self._count
+    """
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -45,9 +77,11 @@ class Component:
         return ()
 
     def tick(self, now_ns: int) -> None:
-        """Do periodic work. Called ``hz`` times a second; must take less than a millisecond.
+        """Do periodic work, as in Redis's ``serverCron``. ``now_ns`` is the monotonic time.
 
-        It is deferred while a script is suspended (:mod:`.suspension`).
+        Called ``hz`` times a second, or less often if :meth:`idle_time` allows. It should return
+        within a millisecond. An exception is logged and does not end the server. While a script is
+        suspended (:mod:`.suspension`), the call is deferred and :meth:`keep_alive` runs instead.
         """
 
     def keep_alive(self, now_ns: int) -> None:
@@ -59,9 +93,9 @@ class Component:
     def idle_time(self) -> float:
         """Return for how many seconds :meth:`tick` may be skipped if no request arrives.
 
-        0 means that it must be called ``hz`` times a second. An idle server spends most of its
-        processor time on being woken. So while there are few requests, it asks all components after
-        each tick and each request.
+        0 means that it must be called ``hz`` times a second. Wake-ups account for most of an idle
+        server's CPU time, so the server sleeps for the minimum over all components that have a
+        :meth:`tick`. While idle, it calls this after each tick and each batch of requests.
         """
         return 0.0
 
@@ -75,7 +109,11 @@ class Component:
         """Restore the client's state to that of a new connection (RESET)."""
 
     async def run(self) -> None:
-        """Run the component's task, if it has one. It is cancelled at shutdown."""
+        """Run the component's background task, if it has one. It is cancelled at shutdown.
+
+        An exception ends the server. After each checkpoint, the task must await ``wait_for_script``
+        before it accesses the data.
+        """
 
 
 def has_periodic_work(component: Component) -> bool:

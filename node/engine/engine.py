@@ -5,7 +5,7 @@
 1. Look up the command and its subcommand. Check the number of arguments.
 2. Check whether the command may run now (:mod:`.admission`). Most requests skip this step.
 3. Call the handler.
-4. Show the command to observers (:mod:`.observers`), and count it (:mod:`.statistics`).
+4. Report the command to observers (:mod:`.observers`), and count it (:mod:`.statistics`).
 5. Log its changes, and serve clients that are blocked on keys it has created (:mod:`.propagation`).
 6. Encode the reply, unless it exceeds the client's limit (:mod:`.output_limits`).
 
@@ -83,7 +83,7 @@ if TYPE_CHECKING:
 
 _BIT_LENGTHS: Final = bytes([n.bit_length() for n in range(256)])
 
-TIME_REFRESH_INTERVAL_NS: Final = 1_000_000  # the greatest age of the time that commands see
+TIME_REFRESH_INTERVAL_NS: Final = 1_000_000  # the maximum age of `Keyspace.now`
 
 
 # The first words of lines in HTTP requests. No commands have these names.
@@ -91,15 +91,37 @@ CROSS_PROTOCOL: Final = frozenset((b"post", b"host:"))
 
 
 class Engine:
-    r"""Executes the commands of all sessions on one keyspace. Everything is synchronous.
+    r"""Executes the commands of all sessions against one keyspace, synchronously and without I/O.
 
-    At most one command runs at a time, except for those that a transaction or a script calls.
+    The engine owns the state that all commands share. It knows no particular feature: components
+    (:class:`~.component.Component`) supply the commands, and hook into these parts:
+
+    table           the installed commands, by name
+    guards          checks that reject or postpone a request before it runs
+    blocking        clients that wait in a blocking command or for a postponed request
+    suspension      the long-running script that has yielded to the event loop, if any
+    observers       callbacks for executed commands (MONITOR, SLOWLOG, client tracking)
+    propagation     collects the changes of commands, and appends them to `command_log`
+    output_limits   enforces client-output-buffer-limit
+
+    Invariants:
+
+    - Commands are atomic. One handler runs at a time, apart from the commands that a transaction or
+      a script calls, and a handler never awaits.
+    - ``keyspace.now`` (Unix milliseconds) is constant during a command or a transaction, so no key
+      expires halfway through.
+    - The changes of a command reach the command log before its reply is queued.
+    - An exception in a handler becomes an error reply. It never ends the server.
+
+    Times whose names end in ``_ns`` are monotonic nanoseconds. :meth:`execute` corresponds to
+    ``processCommand`` in Redis's server.c, and :meth:`call` to ``call``.
 
     Example::
 
         session = engine.open_session()
         engine.execute(session, [b"PING"])
         assert session.out == [b"+PONG\r\n"]
+        engine.close_session(session)
     """
 
     def __init__(self, config: Config, clock: Clock, log: Log, keyspace: Keyspace) -> None:
@@ -109,7 +131,7 @@ class Engine:
         self.log = log
         self.keyspace = keyspace
 
-        # The parts of a request's way, in its order.
+        # The stages that a request passes through, in order.
         self.guards = Guards()
         self.blocking = Blocking(self)
         self.suspension = Suspension(self)
@@ -130,7 +152,7 @@ class Engine:
         self.sessions: dict[int, Session] = {}  # by ID
         self.client_stats = ClientStatistics(self.sessions)
         self._next_session = 1  # 0 is the ID of all sessions that are not in `sessions`
-        self.gated: Session | None = None  # whose command is running, if its `gate` is not 0
+        self.gated: Session | None = None  # the running session, if its `gate` is not 0
 
         # Time, in monotonic nanoseconds.
         self.started_ns = clock.monotonic_ns()  # when the server started
@@ -159,6 +181,10 @@ class Engine:
     # Sessions.
 
     def open_session(self) -> Session:
+        """Register a new client with a unique ID: RESP2, database 0 and the default user.
+
+        The caller must pass the session to :meth:`close_session` when the client disconnects.
+        """
         session = Session(self, self._next_session, self.keyspace.databases[0])
         self._next_session += 1
         session.created = self.clock.wall()
@@ -168,7 +194,7 @@ class Engine:
         return session
 
     def close_session(self, session: Session) -> None:
-        """Remove the session of a client that has disconnected, with all that belongs to it."""
+        """Cancel a disconnected client's wait, notify all components, and unregister it."""
         if session.blocked is not None:
             self.blocking.cancel(session.blocked)
         for component in self.components:
@@ -217,7 +243,16 @@ class Engine:
     # Execution.
 
     def execute(self, session: Session, argv: list[bytes]) -> None:
-        """Execute a request of ``session``. The reply, if any, is appended to ``session.out``."""
+        """Execute one request, and append its encoded reply, if any, to ``session.out``.
+
+        ``argv`` is the command name followed by the arguments, and must not be empty. The engine
+        takes ownership of the list: it may be queued or redacted. A rejected or failed command
+        produces an error reply, not an exception.
+
+        Before passing the next request, the caller must check the session. While ``blocked`` is
+        set, further requests must be held back. After ``closing`` or ``killed`` is set, they must
+        be dropped.
+        """
         command = session.last_command
         if command is None or command.word is not argv[0]:
             command = self.table.lookup.get(argv[0])
@@ -247,7 +282,7 @@ class Engine:
                     self._execute_gated(session, command, argv)
                     return
         reply = self.call(session, command, argv)
-        # The most common kinds of replies are encoded here, for speed.
+        # Fast path: encode the most common reply types inline.
         if session.reply_mode:
             self.reply(session, reply)
         elif type(reply) is Status:
@@ -312,9 +347,11 @@ class Engine:
             session.send_deferred()
 
     def call(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Run a command's handler, count the call and settle its changes. Return the reply.
+        """Run a command's handler, update the statistics, and propagate its changes.
 
-        Exceptions of the handler become error replies.
+        Return the unencoded reply, or NO_REPLY if the client has blocked. An exception in the
+        handler is returned as an Error. Neither arity nor permissions are checked here: EXEC and
+        scripts, which call this directly, do their own checks.
         """
         session.running = command
         try:
@@ -323,7 +360,7 @@ class Engine:
             command.failed += 1
             self.statistics.count_error(error.text)
             reply = Error(error.text)
-        except Exception as bug:  # compiled, `error` could hold nothing but a ReplyError
+        except Exception as bug:  # not `error`: mypyc types that name as ReplyError
             reply = self.report_bug(command, bug)
             command.failed += 1
             self.statistics.count_error(reply.text)
@@ -363,7 +400,8 @@ class Engine:
         if session.gate or self.guards.is_active:
             refusal = admit(session, wait.command, wait.argv)
             if refusal is NO_REPLY:
-                self.blocking.cancel(wait)  # a guard has postponed the request, which starts anew
+                # A guard has postponed the request, which will start over.
+                self.blocking.cancel(wait)
                 return
             if refusal is not None:
                 self.blocking.end(wait, refusal)
@@ -428,7 +466,8 @@ class Engine:
     def _queue(self, session: Session, reply: Reply) -> int:
         """Queue a reply. Return its encoded size.
 
-        It is measured first: a reply may refer to one string many times, which encoding copies.
+        The size is checked first: a reply may refer to one large string many times, and encoding
+        would copy it each time.
         """
         if is_oversized(reply, session.protocol, self.output_limits.find_reply_limit(session)):
             if not is_shared(session):
@@ -449,9 +488,9 @@ class Engine:
         return size
 
     def _disconnect_replica(self, session: Session) -> None:
-        """Disconnect a replica that has sent a command with a reply.
+        """Disconnect a replica that has sent a command that produces a reply.
 
-        The replica would take the reply for a part of the replication stream.
+        The replica would mistake the reply for part of the replication stream.
         """
         session.killed = True
         name = session.last_command.name if session.last_command is not None else b"NULL"

@@ -1,7 +1,8 @@
-"""Guards: checks that components put before all commands, for as long as they need them.
+"""Guards: checks that run before every command, installed by components only while needed.
 
 A guard may refuse or postpone a request: while data is being loaded, memory is full, or the key
-belongs to another node. Most servers have none most of the time, and then pay for none.
+belongs to another node. Without guards, which is the usual case, requests skip these checks
+entirely.
 """
 
 from __future__ import annotations

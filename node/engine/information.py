@@ -14,7 +14,7 @@ from mypy_extensions import i64
 
 Fields = list[tuple[str, object]]
 
-# The greatest age of cached fields, in nanoseconds.
+# The maximum age of cached fields, in nanoseconds.
 INFO_CACHE_NS: Final = 10_000_000
 
 # Redis's order of sections. Others follow these, in the order of installation.
@@ -108,12 +108,12 @@ class Section:
 
 
 class LineGroup:
-    """Consecutive lines of a chapter that come from the same section.
+    """Consecutive lines of a merged section that come from the same :class:`Section`.
 
     Lines are cached together with the pairs that they were made from, because most values stay the
     same between two INFOs.
 
-    section   the section's index in its chapter
+    section   the index of that section in the merged section
     text      all lines
     """
 
@@ -130,7 +130,7 @@ class LineGroup:
         self._lines: list[bytes] = []
 
     def add(self, index: int, pair: object) -> None:
-        """Append a line for ``pair``, which the section collects at index ``place``."""
+        """Append a line for ``pair``, which the section collects at ``index``."""
         field, value = cast("tuple[str, object]", pair)
         self._indexes.append(index)
         self._pairs.append(pair)
@@ -175,7 +175,7 @@ class MergedSection:
         self.default = sections[0].default
         self._sections = sections
         self._title = f"# {self.name}\r\n".encode()
-        self._period = -1  # that of the last INFO, see ``Book.print``
+        self._period = -1  # the cache period of the last INFO, see ``InfoFormatter.print``
         # For each section: the last value of its ``watch``, the collected pairs, and whether they
         # were collected for the current INFO.
         self._watched: list[object] = [None] * len(sections)
@@ -184,7 +184,7 @@ class MergedSection:
         self._groups: list[LineGroup] = []
 
     def print(self, out: BytesWriter, period: int) -> None:
-        """Write the title and a line for each field. See ``Book.print`` for ``moment``."""
+        """Write the title and a line for each field. See ``InfoFormatter.print`` for ``period``."""
         if not self._collect(period) or not self._update():
             self._rebuild()
         out.write(self._title)
@@ -242,7 +242,7 @@ def _make_line(field: str, value: object) -> bytes:
 
 
 class InfoFormatter:
-    """The whole INFO."""
+    """Formats the reply of INFO from the sections of all components."""
 
     __slots__ = ("_sections_by_name",)
 
@@ -256,7 +256,7 @@ class InfoFormatter:
     def print(self, wanted: Sequence[str], period: int) -> bytes:
         """Return the text of the ``wanted`` sections, given in lower case, or of the default ones.
 
-        ``moment`` is the current monotonic time in units of ``INFO_CACHE_NS``.
+        ``period`` is the current monotonic time in units of ``INFO_CACHE_NS``.
         """
         everything = "all" in wanted or "everything" in wanted
         with_default = not wanted or "default" in wanted

@@ -1,17 +1,16 @@
 """Measures requests and replies in bytes, for COMMANDLOG and HOTKEYS.
 
-There are two ways to learn about sizes:
+There are two ways to receive sizes:
 
-- :meth:`SizeMeter.observe` measures every command, which costs each of them some time.
-- ``on_large_request`` and ``on_large_reply`` are called for sizes above a limit. If the limits are
-  at least :data:`MIN_LARGE_REQUEST_BYTES` and :data:`MIN_LARGE_REPLY_BYTES`, small requests and
-  replies cost nothing:
-  the hub marks the sessions whose requests do not arrive at once (GATE_LARGE), and the engine looks
-  only at replies that have to be encoded in full.
+- :meth:`SizeMeter.observe` measures every command, which slows each of them down.
+- ``on_large_request`` and ``on_large_reply`` are called for sizes above a threshold. With
+  thresholds of at least MIN_LARGE_REQUEST_BYTES and MIN_LARGE_REPLY_BYTES, small commands cost
+  nothing: the hub flags the sessions whose requests span several reads (GATE_LARGE), and the engine
+  only checks replies that miss its fast path.
 
-Sizes are those that Redis and Valkey report. They count the bytes on the wire, so a suppressed
-reply has none, and neither has the request of a command that a script calls. A command in a
-transaction has the size of EXEC's request, and the size of EXEC's reply up to its own.
+Sizes are those that Redis and Valkey report: bytes on the wire. So a suppressed reply has size 0,
+as does the request of a command that a script calls. A command in a transaction has the size of
+EXEC's request, and the size of EXEC's reply up to and including its own.
 """
 
 from __future__ import annotations
@@ -32,10 +31,10 @@ if TYPE_CHECKING:
 
 NO_LIMIT: Final = (1 << 62) - 1  # a limit that no size exceeds
 
-# The lowest limits that cost nothing for small requests and replies, in bytes.
+# The minimum thresholds that cost nothing for small requests and replies, in bytes.
 MIN_LARGE_REQUEST_BYTES: Final = 64 * 1024
 MIN_LARGE_REPLY_BYTES: Final = 4096
-# While more than this is waiting to be executed, a large request may be among it.
+# A query buffer of at most this size cannot hold a large request.
 SMALL_QUERY_BYTES: Final = 16 * 1024
 
 EXEC_REQUEST_BYTES: Final = 14  # of the request EXEC
@@ -55,7 +54,7 @@ LargeObserver = Callable[[Session, Command, list[bytes], int], None]
 
 
 class SizeMeter:
-    """The meter of an engine."""
+    """Reports the request and reply sizes of an engine's commands to observers."""
 
     __slots__ = (
         "_engine",
@@ -71,10 +70,8 @@ class SizeMeter:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._observers: list[MeterObserver] = []
-        self.on_exec: list[
-            Callable[[Session], None]
-        ] = []  # called after EXEC while all is measured
-        self.spent_ns = 0  # what the observers have taken
+        self.on_exec: list[Callable[[Session], None]] = []  # called after EXEC, if observing
+        self.spent_ns = 0  # total time spent in the observers
         # The sizes in bytes above which a request or a reply is large.
         self.large_request = NO_LIMIT
         self.large_reply = NO_LIMIT
@@ -130,7 +127,7 @@ class SizeMeter:
     def report(
         self, session: Session, command: Command, argv: list[bytes], request: int, reply: int
     ) -> None:
-        """Tell the observers about a command whose request or reply may be large."""
+        """Notify the observers if ``request`` or ``reply`` (bytes) exceeds its threshold."""
         if session.blocked is None:
             if request > self.large_request:
                 _notify(self.on_large_request, session, command, argv, request)
@@ -138,13 +135,13 @@ class SizeMeter:
                 _notify(self.on_large_reply, session, command, argv, reply)
 
     def report_wait(self, wait: Wait, reply: int) -> None:
-        """Do the same for a client that was blocked."""
+        """Like :meth:`report`, for a blocked command whose wait has ended."""
         self.report(wait.session, wait.command, wait.argv, request_size(wait.argv), reply)
 
     def report_transaction(
         self, session: Session, queue: list[QueuedCommand], replies: list[Reply]
     ) -> None:
-        """Tell the observers about the commands of a transaction whose replies are large."""
+        """Notify the observers of large replies for the commands of a transaction."""
         size = array_head_size(len(queue))
         for queued, reply in zip(queue, replies, strict=True):
             size += reply_size(reply, session.protocol)
@@ -154,14 +151,18 @@ class SizeMeter:
     def report_nested(
         self, session: Session, command: Command, argv: list[bytes], reply: Reply
     ) -> None:
-        """Tell the observers if the reply to a command that a script has called is large."""
+        """Notify the observers if a command called by a script has a large reply."""
         size = reply_size(reply, session.protocol)
         if size > self.large_reply:
             _notify(self.on_large_reply, session, command, argv, size)
 
 
 def request_size(argv: list[bytes]) -> int:
-    """Return the size of a request in RESP."""
+    r"""Return the size of a request in RESP, in bytes.
+
+    >>> request_size([b"GET", b"key"]) == len(b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n")
+    True
+    """
     size: i64 = _count_digits(len(argv)) + 3
     for argument in argv:
         length: i64 = len(argument)
@@ -201,7 +202,7 @@ def _count_digits(number: i64) -> i64:
 
 
 def estimate_size(reply: Any) -> i64:
-    """Return the size of a reply, or somewhat more, without encoding it."""
+    """Return a cheap upper estimate of a reply's encoded size, in bytes."""
     kind = type(reply)
     if kind is Encoded:
         return len(reply.wire)

@@ -1,4 +1,4 @@
-"""Observers: components that are told what the engine executes, and cannot change it."""
+"""Observers: callbacks that see the commands that the engine executes, but cannot change them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SlowObserver = Callable[[Session, Command, list[bytes], int, Reply], None]
 
 
 class EngineObservers:
-    """The observers of an engine. Components add themselves to the lists, and may leave them."""
+    """The observers of an engine. Components add and remove their callbacks in these lists."""
 
     __slots__ = ("commands", "reads", "import_errors", "stalls", "slow_ns", "_slow")
 
@@ -43,7 +43,7 @@ class EngineObservers:
         self.slow_ns = NEVER_NS  # the lowest of these thresholds, minus 1
 
     def announce(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Show a request to the observers of all commands."""
+        """Pass an executed command to the observers in ``commands``."""
         for observer in self.commands:
             observer(session, command, argv)
 
@@ -66,7 +66,7 @@ class EngineObservers:
     def report_slow(
         self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
     ) -> None:
-        """Tell the observers of slow commands that one has taken ``taken`` nanoseconds."""
+        """Pass a command to each observer whose threshold ``duration_ns`` reaches."""
         if session.blocked is not None:
             if reply is NO_REPLY:
                 return  # the command has not ended yet

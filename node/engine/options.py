@@ -1,6 +1,6 @@
 """Options that commands of several families share: expiry, LIMIT, pops, random pairs and scans.
 
-All functions raise ReplyError with Redis's text, for the fault that Redis notices first.
+All functions raise ReplyError with Redis's text, and check for errors in the same order as Redis.
 """
 
 from __future__ import annotations
@@ -35,7 +35,13 @@ EXPIRY_UNITS: Final = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
 
 
 def to_deadline(time: int, unit: int, now: int) -> int:
-    """Return a time in Unix milliseconds. ``unit`` has one bit of EXPIRY, and may have others."""
+    """Convert an expiry argument to Unix milliseconds. ``now`` is in Unix milliseconds, too.
+
+    ``unit`` has exactly one bit of EXPIRY. Other bits are ignored.
+
+    >>> to_deadline(5, EX, 1_000), to_deadline(5, EXAT, 1_000)
+    (6000, 5000)
+    """
     if unit & (EX | EXAT):
         time *= 1000
     return time + now if unit & (EX | PX) else time

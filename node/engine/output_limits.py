@@ -1,7 +1,7 @@
-"""The limits of what waits to be sent to a client (client-output-buffer-limit).
+"""Limits on a client's unsent replies (client-output-buffer-limit).
 
 A client that reaches the hard limit is disconnected, even if it would have read everything:
-replies count from the moment when they are made (``closeClientOnOutputBufferLimitReached`` in
+replies count as soon as they are queued (``closeClientOnOutputBufferLimitReached`` in
 networking.c).
 """
 
@@ -51,7 +51,7 @@ class OutputLimits:
         # By client class: (hard limit in bytes, soft limit in bytes, seconds). 0: no limit.
         self._by_class: list[tuple[int, int, int]] = [(0, 0, 0)] * 3
         self._client_memory = 0  # bytes of all clients' buffers (maxmemory-clients); 0: no limit
-        self._limits_normal = False  # one of the two limits a reply to a client of CLASS_NORMAL
+        self._limits_normal = False  # either limit applies to clients of CLASS_NORMAL
 
     def limit_buffers(self, by_class: list[tuple[int, int, int]]) -> None:
         """Apply client-output-buffer-limit."""
@@ -107,9 +107,10 @@ class OutputLimits:
         session.killed = True
 
     def check_after_reply(self, session: Session) -> None:
-        """Disconnect a client whose replies reach the hard limit with the one that was just made.
+        """Disconnect the client if the reply just queued brings its output to the hard limit.
 
-        It gets none of them, and its further requests are not executed.
+        All its queued replies are discarded, and its further requests are not executed. A proxy is
+        marked as congested instead.
         """
         promises = session.promises
         if is_shared(session):
@@ -140,7 +141,7 @@ class OutputLimits:
         return True
 
     def is_exceeded(self, session: Session) -> bool:
-        """Return whether a client has not read enough: the hard limit, or the soft one too long."""
+        """Return whether unsent output is at the hard limit, or at the soft limit for too long."""
         hard, soft, seconds = self._find(session)
         size = session.out_size
         if is_shared(session):

@@ -1,8 +1,9 @@
-"""Promised replies: the replies of one client in order, although other servers give some later.
+"""Keeps a client's replies in order when some of its requests are forwarded to other servers.
 
-A request that is forwarded to another server leaves a *promise* in ``Session.out``. The requests
-that follow are executed at once, and their replies wait behind it. The hub calls
-:meth:`Promises.settle` before it sends, and finds in ``Session.out`` only what may be sent.
+A forwarded request leaves a *promise* in ``Session.out``: an empty placeholder, which is fulfilled
+when the reply arrives. Later requests are executed at once, but their replies wait behind the
+placeholder. The hub calls :meth:`Promises.settle` before sending, which leaves only the replies in
+``Session.out`` that are ready to be sent.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ SUPPRESSED: Final = -1  # the index of a reply that the client has turned off
 
 @mypyc_attr(acyclic=True)
 class ReplyBatch:
-    """Consecutive replies of a client. ``missing`` of them are promised, and empty until given."""
+    """Consecutive replies of one client, of which ``missing`` are still placeholders."""
 
     __slots__ = ("promises", "replies", "missing", "size")
 
@@ -28,10 +29,10 @@ class ReplyBatch:
         self.promises = promises
         self.replies = replies
         self.missing = 0
-        self.size = 0  # bytes of the replies that have been given
+        self.size = 0  # bytes of the fulfilled replies
 
     def fulfill(self, index: int, wire: bytes) -> None:
-        """Give the promised reply at ``index``, or discard it if that is UNWANTED."""
+        """Store the encoded reply at ``index``, or discard it if the index is SUPPRESSED."""
         promises = self.promises
         session = promises.session
         if index != SUPPRESSED and not session.killed:
@@ -54,7 +55,7 @@ class ReplyBatch:
 
 
 class Promises:
-    """What is promised to one client. ``Session.promises`` refers to it."""
+    """The outstanding replies of one client (``Session.promises``)."""
 
     __slots__ = (
         "session",
@@ -69,21 +70,21 @@ class Promises:
 
     def __init__(self, session: Session) -> None:
         self.session = session
-        self.count = 0  # the promises that have not been kept
+        self.count = 0  # unfulfilled promises
         self.request_size = 0  # bytes that the hub has read since `count` was last 0
-        self.reply_size = 0  # bytes of the given replies in all portions
-        self.received = 0  # bytes of all replies that have ever been given
+        self.reply_size = 0  # bytes of the fulfilled replies in all batches
+        self.received = 0  # total bytes of all replies ever fulfilled
         self.on_all_fulfilled: Callable[[], None] | None = None  # called when `count` has become 0
-        # Portions that wait for a promise in them, or in one before.
+        # Batches that have an unfulfilled promise, or follow a batch that has one.
         self.batches: deque[ReplyBatch] = deque()
-        # The portion whose replies are ``session.out``, if anything was promised in it.
+        # The batch whose list of replies is ``session.out``, if that contains a promise.
         self._current: ReplyBatch | None = None
 
     def add(self) -> tuple[ReplyBatch, int]:
-        """Promise the next reply. Return its portion, and its index there.
+        """Reserve a place for the next reply. Return its batch and its index in the batch.
 
-        A reply that the client has turned off (CLIENT REPLY) has the index UNWANTED. Later ones
-        wait for it all the same, since they tell the client that its requests have been executed.
+        A reply that the client has turned off (CLIENT REPLY) has the index SUPPRESSED. Later
+        replies still wait for it, because they imply that all earlier requests have been executed.
         """
         session = self.session
         out = session.out

@@ -1,4 +1,4 @@
-"""What follows a change of the data: it is logged, and clients that wait for it are served.
+"""Propagates changes: appends them to the command log, and serves clients blocked on the keys.
 
 The command log (:mod:`.command_log`) gets each command that has changed the data, or the effects
 that the command names in its place (``Session.propagate``). Deletions of expired and evicted keys
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 
 class Propagation(KeyspaceObserver):
-    """The changes of one keyspace on their way to the command log.
+    """Collects the changes of one keyspace and appends them to the command log.
 
-    Whoever changes the data calls :meth:`settle` or :meth:`settle_background` before anything else
-    runs. ``Keyspace.pending`` is set for as long as that call is due.
+    Code that changes the data must call :meth:`settle` or :meth:`settle_background` before anything
+    else runs. ``Keyspace.pending`` is set until then.
     """
 
     __slots__ = (
@@ -187,7 +187,7 @@ class Propagation(KeyspaceObserver):
         while self._after_unit:
             self._after_unit.pop(0)()
         if self._keyspace.ready:
-            # The time has stood still since the beginning. Keys that have expired end no wait.
+            # The time was frozen during the unit. Update it, so that expired keys serve no client.
             self._engine.refresh()
             self._engine.blocking.serve()
 

@@ -1,11 +1,11 @@
 """Connections of proxies, which carry the pipelined requests of many clients.
 
 A proxy repeats a request that was refused for the moment, with LOADING or CLUSTERDOWN for example.
-But the obstacle may end in the middle of its pipeline, and the requests behind the refused one
+But that condition may clear in the middle of its pipeline, and the requests behind the refused one
 would overtake it. So after such a refusal the connection is *stopped*: all requests with keys are
-refused, until the proxy has seen the refusal and says so.
+refused, until the proxy acknowledges the refusal.
 
-To disconnect a proxy would fail the requests of all its clients. So `client-output-buffer-limit`
+Disconnecting a proxy would fail the requests of all its clients. So `client-output-buffer-limit`
 applies to each reply alone, which is replaced by an error, and the hub executes no further requests
 while many replies are unsent.
 

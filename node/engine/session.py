@@ -39,7 +39,7 @@ GATE_NO_KEYSPACE: Final = 1 << 5  # no access to the keyspace (MONITOR, replicas
 GATE_LARGE: Final = 1 << 6  # a request may be large, see :mod:`.meter`
 # The client may be sent invalidations, which follow its replies. Stays set until it disconnects.
 GATE_PUSHED: Final = 1 << 7
-GATE_READS: Final = 1 << 8  # the keys that the client reads are noted for client-side caching
+GATE_READS: Final = 1 << 8  # the keys that the client reads are tracked for client-side caching
 GATE_CACHING: Final = 1 << 9  # CLIENT CACHING has changed GATE_READS for one command
 GATE_RESTRICTED: Final = 1 << 10  # the user does not have all rights
 GATE_IMPORT: Final = 1 << 11  # the client is another node that moves its slots to this one
@@ -54,7 +54,7 @@ REPLY_ON: Final = 0
 REPLY_OFF: Final = 1
 REPLY_SKIP: Final = 2  # suppress the next reply
 REPLY_SKIP_NEXT: Final = 3  # suppress the next two: CLIENT REPLY SKIP itself has no reply either
-REPLY_NEVER: Final = 4  # for replicas, which would take a reply for a part of the stream
+REPLY_NEVER: Final = 4  # for replicas, which would mistake a reply for stream data
 REPLY_ERRORS_OBSERVED: Final = 5  # replies are not sent, but observers get the errors
 
 # Up to this size, in bytes, replies do not count towards the output limits
@@ -63,15 +63,39 @@ LARGE_REPLY: Final = 16 * 1024
 
 # The fixed memory of a client in bytes: session, connection, parser and socket objects.
 SESSION_MEMORY: Final = 4096
-# What encryption adds: OpenSSL's state, and a buffer of about one record in each direction.
+# The additional memory of a TLS client: OpenSSL's state, and a buffer of about one record in each
+# direction.
 TLS_MEMORY: Final = 64 * 1024
 
 
 class Session:
-    """A client's state. Handlers get it as ``ctx``.
+    """The state of one client, like ``struct client`` in Redis. Handlers receive it as ``ctx``.
 
-    What the engine or the hub reads for each request is a field of the session itself. The rest is
-    in parts (:mod:`.session_parts`), or in objects that exist only while they are needed.
+    A handler typically uses ``db`` (the selected database), :attr:`now`, ``protocol`` and
+    :meth:`propagate`. It returns its reply instead of writing to ``out``.
+
+    Most sessions belong to a connection, and come from ``Engine.open_session``. Internal sessions,
+    which run the commands of scripts or of the append-only file, have the ID 0 and are not in
+    ``Engine.sessions``. A session whose ``wake`` is None cannot block.
+
+    Invariants:
+
+    - ``gate`` has a GATE_... bit for each reason to take the slow path through :mod:`.admission`.
+      It is 0 for an ordinary client. Code that changes the underlying state must update the bit.
+    - ``out`` holds encoded replies and messages in the order in which they must be sent.
+    - While ``blocked`` is set, no further request of this client is executed.
+
+    Fields that are read for every request are attributes of the session itself. The rest is grouped
+    by subject (:mod:`.session_parts`), or allocated on demand.
+
+    Example::
+
+        def expire(ctx: Session, argv: list[bytes]) -> Reply:
+            deadline = ctx.now + 1000 * integer(argv[2])
+            ...
+            # Log an absolute time, so that a replay has the same result.
+            ctx.propagate(b"PEXPIREAT", argv[1], b"%d" % deadline)
+            return 1
     """
 
     __slots__ = (
@@ -128,11 +152,11 @@ class Session:
         # Execution. The hub must hold back further requests while `blocked` is set.
         self.engine = engine
         self.db = db  # the selected database
-        self.id = id  # never used again for another session
+        self.id = id  # unique; 0 for internal sessions
         self.protocol = 2  # version of RESP, 2 or 3
         self.gate = 0  # a set of GATE_... bits; 0 for nearly all clients
         self.running: Command | None = None  # the command whose handler is running
-        self.last_command: Command | None = None  # the last one requested that exists
+        self.last_command: Command | None = None  # the last known command requested
         self.blocked: Wait | None = None  # what the client is blocked on
         self.resumed = False  # the running command is being run again, after a wait
         # What is logged instead of the running command (see :meth:`propagate`). None: the command
@@ -141,8 +165,9 @@ class Session:
 
         # Replies.
         self.out: list[bytes] = []  # encoded replies that the connection has not taken yet
-        self.has_large_parts = False  # large strings are parts of their own in `out`
-        # Replies that other servers will give. None: all requests are executed here.
+        self.has_large_parts = False  # `out` has large strings as separate items
+        # Replies to requests that were forwarded to other servers. None: all requests are executed
+        # here.
         self.promises: Promises | None = None
         # Messages that the running command has caused for this client. They follow its reply.
         self.deferred: list[bytes] = []
@@ -151,7 +176,7 @@ class Session:
         # The connection. The hub sets these fields when a client connects. The link to a master
         # sets only `close` and `socket`.
         self.socket = ClientSocket()
-        # Makes the hub attend to the client, after a message was queued or a wait has ended.
+        # Schedules the client in the hub, after a message was queued or a wait has ended.
         self.wake: Callable[[], None] | None = None
         self.close: Callable[[], None] | None = None  # disconnects the client at once
         # Executes a postponed request once no command is running, before the client's later ones.
@@ -166,8 +191,8 @@ class Session:
         self.transaction: Transaction | None = None
         self.in_exec = False  # EXEC is running the queued commands
         self.exec_length = 0  # the number of commands of the last transaction
-        self.exec_size = 0  # bytes of their replies so far, kept by the meter while it measures all
-        # The client whose script is running, if this is the one that scripts call commands with.
+        self.exec_size = 0  # bytes of their replies so far, while the meter observes every command
+        # In the internal session of scripts: the client whose script is running.
         self.caller: Session | None = None
         self.watched = WatchedKeys()
 
@@ -184,9 +209,9 @@ class Session:
         self.authenticated = True  # if not, GATE_UNAUTHENTICATED is set
         self.info = ClientInfo()
 
-        # What the client has chosen.
+        # Connection modes.
         self.modes = ClientModes()
-        self.asking = False  # ASKING: holds for the next command or transaction
+        self.asking = False  # ASKING: applies to the next command or transaction
         self.is_proxy = False  # HELLO with PROXY, see :mod:`.proxies`
         self.is_congested = False  # a proxy's next requests wait until its replies are sent
 
@@ -215,14 +240,17 @@ class Session:
 
     @property
     def is_replaying(self) -> bool:
-        """True if the session repeats what a master or the append-only file tells it."""
+        """True if the commands come from a master or the append-only file.
+
+        Such commands have already been accepted once, so local limits must not reject them.
+        """
         if self.caller is not None:
             return self.caller.is_replaying
         return self.from_master or self.id == 0
 
     @property
     def no_pending_replies(self) -> bool:
-        """True if no promised reply is missing."""
+        """True if no forwarded request is still waiting for its reply (:mod:`.promises`)."""
         return self.promises is None or not self.promises.count
 
     def propagate(self, *argv: bytes) -> None:
@@ -290,13 +318,14 @@ class Session:
         self.watched.reset()
 
     def end_caching(self, command: Command | None) -> None:
-        """End what CLIENT CACHING has chosen for one command or transaction, if this was it."""
+        """Reset CLIENT CACHING after the one command or transaction that it applies to."""
         if self.transaction is None:
             container = None if command is None else command.container
             if container is None or container.name != b"client":
                 self.gate ^= GATE_CACHING | GATE_READS
 
     def set_gate(self, bit: int, on: bool) -> None:
+        """Set or clear one or more GATE_... bits."""
         if on:
             self.gate |= bit
         else:

@@ -17,7 +17,7 @@ class ClientSocket:
 
 
 class ClientInfo:
-    """What a client says about itself. It has no effect on its commands."""
+    """The name and library that a client reports. They do not affect its commands."""
 
     __slots__ = ("name", "library_name", "library_version")
 
@@ -61,7 +61,7 @@ class ClientSubscriptions:
 
 
 class ClientAccount:
-    """What the periodic checks of a client's memory remember between their runs."""
+    """The state that the periodic memory checks keep for a client."""
 
     __slots__ = ("counted", "counted_as", "soft_limit_since")
 

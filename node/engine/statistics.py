@@ -31,7 +31,7 @@ class EngineStatistics:
     def count_error(self, text: bytes) -> None:
         """Count an error reply by its code (INFO errorstats)."""
         self.errors += 1
-        # Without a space soon, there is no code.
+        # The code is the first word, if it ends within 32 bytes.
         end = text.find(b" ", 0, 32)
         code = b"ERR" if end < 0 else text[:end]
         counts = self.error_counts

@@ -1,13 +1,13 @@
-"""Suspends a handler that takes long, so that the server can do other work meanwhile.
+"""Suspends a long-running handler, so that the server can do other work meanwhile.
 
 Scripts may run for seconds, as may a transaction that calls them. Their handlers run in a greenlet:
 a function with a stack of its own, which :meth:`Suspension.pause` leaves in the middle of its work,
 and :meth:`Suspension.resume` enters again.
 
 A suspended handler has changed a part of the data, and none of its changes is logged yet. The rule:
-**to everything else, the handler is one indivisible step.** Until it ends, the server only shows
-that it is alive. Whatever reads or changes the data, the command log, the role or the pauses takes
-place after the handler, by one of these means:
+**to everything else, the handler is one indivisible step.** Until it ends, the server only keeps
+its connections alive. Anything that reads or changes the data, the command log, the role or the
+pauses takes place after the handler, by one of these means:
 
 - A request is postponed by :meth:`Suspension.guard`, and refused once ``is_refusing`` is set,
   except for those that Redis allows while a script is busy.
@@ -78,7 +78,7 @@ class Suspension:
         # The functions to call when the handler has ended, with their arguments, in order.
         self._deferred: dict[tuple[Callable[..., object], tuple[object, ...]], None] = {}
         self._inside = False  # the greenlet is running
-        self._wait: Wait | None = None  # the suspended client's
+        self._wait: Wait | None = None  # the wait of the suspended client
         self._running: Command | None = None  # the command that its session was running
         # Messages that the handler has caused for its own client, until it continues. They must not
         # precede the reply.
@@ -89,7 +89,7 @@ class Suspension:
 
     @property
     def is_active(self) -> bool:
-        """Return whether a handler is suspended. For the handler itself, it never is."""
+        """True while a handler is suspended. Always False when read by the handler itself."""
         return self._wait is not None and not self._inside
 
     def defer_if_active(self, function: Callable[..., object], *arguments: object) -> bool:
@@ -105,13 +105,13 @@ class Suspension:
         return True
 
     def drop_deferred(self) -> None:
-        """Call none of the deferred functions, because the handler will not be completed."""
+        """Discard the deferred calls, because the handler will never complete."""
         self._deferred = {}
 
     def run(self, session: Session, argv: list[bytes], handler: Callable[[], Reply]) -> Reply:
         """Return the reply of ``handler``, or NO_REPLY if it is suspended and will reply later.
 
-        A client without a connection has to wait: its handler is never suspended.
+        The handler of a session without a connection is never suspended.
         """
         if self._inside or session.wake is None:
             return handler()

@@ -182,9 +182,15 @@ def _same(first: list[_Node], second: list[_Node]) -> bool:
 
 
 def parse(syntax: str, key_specs: int = 0) -> list[Argument]:
-    """Parse the arguments of a command that has ``key_specs`` key specifications.
+    """Parse the argument syntax of a command that has ``key_specs`` key specifications.
 
     Raises ValueError if the notation is malformed.
+
+    >>> arguments = parse("key [NX | XX] [COUNT count]", 1)
+    >>> [(argument.name, argument.kind) for argument in arguments]
+    [('key', 'key'), ('condition', 'oneof'), ('count', 'integer')]
+    >>> render(arguments)
+    'key [NX | XX] [COUNT count]'
     """
     reader = _Reader(_WORDS.findall(syntax), syntax)
     nodes = reader.read_sequence(("",))

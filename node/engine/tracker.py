@@ -1,7 +1,6 @@
-"""A client's part in client-side caching: what it has chosen with CLIENT TRACKING.
+"""A client's settings for client-side caching (CLIENT TRACKING).
 
-The services find the keys that clients may have in their caches, and tell them when these change
-(:mod:`sentrio.node.services.tracking.invalidations`).
+The invalidation messages are sent by :mod:`sentrio.node.services.tracking.invalidations`.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
-# Which keys a client is told about (``Tracker.mode``).
+# The keys for which a client receives invalidations (``Tracker.mode``).
 TRACK_NOTHING: Final = 0
 TRACK_READ: Final = 1  # keys that it has read
 TRACK_OPTIN: Final = 2  # keys that it has read by the commands after CLIENT CACHING YES
@@ -25,8 +24,8 @@ class TrackingClient:
     session    None once the client has disconnected
     number     a small number, which no other tracker has at the same time
     mode       one of TRACK_...
-    noloop     the client is not told about keys that it has changed itself
-    redirect   the ID of the client that is told instead, or 0
+    noloop     the client receives no invalidations for its own changes
+    redirect   the ID of the client that receives the invalidations instead, or 0
     broken     a message was lost because that client had disconnected
     prefixes   the prefixes of TRACK_PREFIXES
     """

@@ -1,7 +1,7 @@
 """Barriers: the work that must be done before the replies of a batch are sent.
 
 A barrier does once for a whole batch what would be too slow for each request, such as syncing the
-append-only file. Barriers run in the order of their stages, whenever they were added.
+append-only file. Barriers run in the order of their stages, regardless of when they were added.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ BARRIER_STATE_FILE: Final = 30  # nodes.conf, or a sentinel's config file, is sa
 BARRIER_ROUTER: Final = 40  # a router sends the batch's requests to the nodes
 BARRIER_AOF: Final = 50  # the append-only file is written, and synced if its policy says so
 BARRIER_SLOT_MIGRATION: Final = 60  # changes of migrating slots are queued for their targets
-BARRIER_INVALIDATIONS: Final = 70  # clients that track prefixes are told of changed keys
+BARRIER_INVALIDATIONS: Final = 70  # BCAST tracking clients are sent invalidations
 
 
 class Barriers:

@@ -60,17 +60,17 @@ class Connection:
         self.is_pending = False  # the connection is in `Hub.pending`
         self.is_runnable = False  # the connection is in `Hub.runnable`
         self.is_throttled = False  # nothing is read from it, see `Hub._is_saturated`
-        # What has arrived behind a login that another server is still checking.
+        # Data received after a login that another server is still checking.
         self.unparsed = b""
         self.input_ended = False  # the client has closed its side, or the connection is broken
         self.output_lost = False  # the connection is broken: discard all replies
         self.watched = 0  # the events that the poller reports; 0: the socket is not registered
         self.closed = False  # the hub has dropped the connection
-        # Ends the encryption, before the socket is closed. None: the connection is not encrypted.
+        # Sends TLS close_notify before the socket is closed. None: the connection is not encrypted.
         self.shutdown_tls: Callable[[], None] | None = None
 
     def wake(self) -> None:
-        """Make the hub attend to the client, after a message was queued or a wait has ended."""
+        """Schedule the connection in the hub, after a message was queued or a wait has ended."""
         if not self.is_pending and not self.closed:
             self.is_pending = True
             self.session.active = self.hub.engine.keyspace.now
@@ -78,6 +78,7 @@ class Connection:
             self.hub.wake()
 
     def close(self) -> None:
+        """Disconnect the client at once, discarding its requests and replies."""
         self.hub.drop(self)
 
     def close_socket(self) -> None:
@@ -117,7 +118,7 @@ class Connection:
         self.update_query_size()
 
     def update_query_size(self) -> None:
-        """Update the session's account of incomplete requests and of the backlog."""
+        """Update the session's query buffer sizes from the parser and the backlog."""
         argument = self.parser.argument
         self.session.query_reserved = 0 if argument is None else argument.missing
         self.session.query_size = self.parser.size + self.backlog_size

@@ -1,8 +1,8 @@
 """TLS handshakes of clients, before the hub serves them.
 
-A connection whose handshake is not complete is no client yet: it has no session, and the hub only
-passes on its events. So a client that is slow in its handshake, sends plain text or has the wrong
-certificate costs the others nothing but the time of its own messages.
+Until its handshake completes, a connection has no session, and the hub only forwards its events.
+Handshakes never block, so a peer that is slow, sends plain text or has the wrong certificate does
+not hold up other clients.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class TlsHandshakes:
         hub = self._hub
         if not hub.has_room() or len(self._open) >= hub.limits.max_clients:
             hub.statistics.refused += 1
-            sock.close()  # without encryption there is no way to say why
+            sock.close()  # an error cannot be sent before the handshake
             return
         assert self._tls.clients is not None
         with contextlib.suppress(OSError):  # the client may already have left
@@ -74,7 +74,7 @@ class TlsHandshakes:
         sock.close()
 
     def finish(self, handshake: TlsHandshake) -> None:
-        """Let the hub serve a client."""
+        """Hand a client whose handshake is complete over to the hub."""
         self._remove(handshake)
         hub = self._hub
         wire = handshake.wire
@@ -92,7 +92,7 @@ class TlsHandshakes:
         self._hub.poller.unregister(fd)
 
     def close(self) -> None:
-        """Disconnect all."""
+        """Close all connections whose handshakes are in progress."""
         for handshake in list(self._open.values()):
             self._remove(handshake)
             handshake.sock.close()

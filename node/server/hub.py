@@ -47,35 +47,62 @@ from sentrio.node.system.poller import READABLE, WRITABLE
 from sentrio.node.system.wire import SocketWire, Wire
 
 READ_SIZE: Final = 16 * 1024  # PROTO_IOBUF_LEN
-# What is read of a request that is probably large: its rest is read into the place where it stays.
+# The first read of a request that is probably large. The rest goes directly into its final buffer.
 FIRST_READ_SIZE: Final = 1024
-LARGE_READ_SIZE: Final = 1024 * 1024  # the most that is read at once of a large argument
+LARGE_READ_SIZE: Final = 1024 * 1024  # the maximum read for a large argument
 UNAUTHENTICATED_READ_SIZE: Final = 1024
-# With more bytes of requests that other servers have yet to answer, a client is not read from.
+# Reading from a client pauses while more bytes of its forwarded requests are unanswered.
 MAX_FORWARDED_BYTES: Final = 1024 * 1024
 MAX_WRITE_BYTES: Final = 64 * 1024  # NET_MAX_WRITES_PER_EVENT: then other clients are served
-MAX_SEPARATE_PARTS: Final = 6  # of replies, which are sent separately if the socket is full
+MAX_SEPARATE_PARTS: Final = 6  # unsent reply parts beyond this number are joined
 MAX_ACCEPTS_PER_EVENT: Final = 1000
-# The most reads that discard unread requests before a connection is closed.
+# The maximum number of reads that discard unread requests before a connection is closed.
 MAX_DISCARD_READS: Final = 64
 # How long the poller waits for clients before other tasks run, in milliseconds. The short time
 # applies if the other tasks had work in the last pause. A timeout that is shorter than the kernel's
 # tick, which is up to 4 ms, costs each request about 3 µs.
 POLL_TIMEOUT_MS: Final = 4
 SHORT_POLL_TIMEOUT_MS: Final = 1
-# After a pause of this length, the hub returns to trio without waiting for another request.
+# After this long without a command, the hub returns to trio without waiting for another request.
 IDLE_GAP_NS: Final = 10_000_000
 # If a pause takes longer than this, the other tasks had work.
 BUSY_PAUSE_NS: Final = 200_000
-# The length of a turn, and the least time that a client gets, however little of the turn is left.
+# The length of a turn, and the minimum time that a client gets even at the end of a turn.
 TURN_NS: Final = 2_000_000
 MIN_SHARE_NS: Final = 250_000
-# After so many requests the clock is read, because requests that are refused do not read it.
+# Rejected requests do not update the engine's time, so the hub reads the clock periodically.
 REQUESTS_PER_CLOCK_READ: Final = 64
 
 
 class Hub:
-    """Serves all clients of a server."""
+    """The event loop for a server's client sockets: accepts, reads, executes and replies.
+
+    The hub owns the listeners and one :class:`~.connection.Connection` per client. It passes parsed
+    requests to the engine and sends what appears in ``Session.out``. It corresponds to ae.c and the
+    I/O half of networking.c in Redis. The module's docstring describes batches and turns.
+
+    Invariants:
+
+    - A client's requests are executed in order, and its replies are sent in that order.
+    - The barriers run before the replies of a batch are sent. With `appendfsync always`, a write is
+      therefore on disk before it is acknowledged.
+    - One client cannot starve the others: requests that exceed its share of a turn go to its
+      backlog, and are executed in later turns.
+    - An unexpected exception while serving a client disconnects only that client.
+
+    Components extend the hub through ``barriers``, ``accept_checks`` and ``on_accept``, and have
+    their own sockets polled through ``read_handlers`` and ``event_handlers``. No method awaits, and
+    none is thread-safe.
+
+    Example::
+
+        hub.add_listener(listener)
+        while True:
+            if hub.serve():
+                await network.wait_ready(hub.poller)
+            else:
+                await trio.lowlevel.checkpoint()
+    """
 
     def __init__(self, engine: Engine, network: Network) -> None:
         self.engine = engine
@@ -94,13 +121,13 @@ class Hub:
         # appended to ``session.out``, and closes the connection.
         self.accept_checks: list[Callable[[Connection], bool]] = []
         self._listeners: dict[int, socket.socket] = {}  # by descriptor
-        # What to do with the clients of a listener, if they cannot send requests at once.
+        # For each listener, the function that takes accepted sockets: `adopt`, or a TLS handshake.
         self._accept_handlers: dict[int, Callable[[socket.socket, object], object]] = {}
         # Other sockets, by descriptor: functions to call with the events that are reported.
         self.event_handlers: dict[int, Callable[[int], None]] = {}
 
         # Work of the current turn.
-        self._serving = False  # a batch is running, so that `pending` will be attended to
+        self._serving = False  # a batch is running, and will flush `pending`
         self._turn_end = 0  # monotonic nanoseconds
         # (descriptor, events) that the poller has reported, and that have not been handled yet.
         self._ready: list[tuple[int, int]] = []
@@ -111,7 +138,7 @@ class Hub:
 
         # What runs once per batch, before its replies are sent.
         self.barriers = Barriers()
-        # The barriers are slow, because they wait for a disk. So larger batches are worth a delay.
+        # Set while a barrier waits for the disk. The hub then waits briefly for larger batches.
         self.group_commit = False
         self._last_batch_size = 0  # the number of clients in the last such batch
 
@@ -157,6 +184,7 @@ class Hub:
         return taken
 
     def remove_listeners(self) -> None:
+        """Close all listening sockets. Connected clients are not affected."""
         for fd, listener in self._listeners.items():
             self.poller.unregister(fd)
             listener.close()
@@ -182,7 +210,7 @@ class Hub:
                 return  # the poller will report the remaining ones again
 
     def has_room(self) -> bool:
-        """Return whether another client may connect, if necessary in place of a departed one."""
+        """Return whether maxclients allows another client. May close a half-closed one for it."""
         if len(self.connections) - self._socketless >= self.limits.max_clients:
             self._close_half_closed()
         return len(self.connections) - self._socketless < self.limits.max_clients
@@ -195,9 +223,12 @@ class Hub:
         *,
         outbound: bool = False,
     ) -> Connection | None:
-        """Serve a client from now on. Return its connection, or None if there is no room.
+        """Take ownership of a connected, non-blocking socket, and serve it as a client.
 
-        ``outbound``: this server has connected to another one, which may now send requests.
+        Return the connection, which is already closed if an accept check has rejected it. At
+        maxclients, send an error, close the socket and return None. ``wire`` replaces plain socket
+        I/O, for TLS. ``outbound`` means that this server opened the connection, which skips
+        ``on_accept`` and ``accept_checks``.
         """
         if not self.has_room():
             self.statistics.refused += 1
@@ -248,9 +279,9 @@ class Hub:
         self._watch(connection, READABLE)
 
     def _close_half_closed(self) -> None:
-        """Close the socket of the client that closed its side first, to accept a new client.
+        """Close the socket of the oldest half-closed client, to make room for a new client.
 
-        The requests of the closed one are still executed.
+        Its remaining requests are still executed.
         """
         for connection in self._half_closed:
             del self._half_closed[connection]
@@ -264,7 +295,7 @@ class Hub:
             return
 
     def read_now(self, connection: Connection) -> None:
-        """Read from a connection that may have sent a request already."""
+        """Read from a connection without waiting for the poller."""
         self._handle(connection.fd, READABLE)
 
     def prefer(self, session: Session, preferred: bool) -> None:
@@ -280,7 +311,11 @@ class Hub:
     # The loop.
 
     def serve(self) -> bool:
-        """Serve clients until other tasks should run. Return whether no work is left."""
+        """Run batches until the other tasks should get a turn.
+
+        Return True if no work is left, so that the caller can wait for the poller. After False, the
+        caller must call this again as soon as the other tasks have run.
+        """
         engine = self.engine
         read_handlers = self.read_handlers
         # A task that has woken the hub may have more to send, such as the rest of a snapshot.
@@ -289,10 +324,10 @@ class Hub:
             timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
         started = engine.clock.monotonic_ns()
         if self.idling or started - engine.ended_ns > IDLE_GAP_NS:
-            timeout_ms = 0  # the next request will hardly come at once
+            timeout_ms = 0  # the next request is unlikely to arrive soon
         self._begin_turn()
         # Without work, the other tasks wait for a second turn, unless the first one takes as long
-        # as both. So they wait for PATIENCE, or for one slow request.
+        # as both. So they wait for POLL_TIMEOUT_MS, or for one slow request.
         pause_ns = self._turn_end + (TURN_NS if timeout_ms == POLL_TIMEOUT_MS else 0)
         while True:
             if not self._ready:
@@ -327,7 +362,7 @@ class Hub:
         self._turn_end = self.engine.clock.monotonic_ns() + TURN_NS
 
     def _handle_preferred(self) -> None:
-        """Read from preferred connections and inlets, before sockets left over from the last turn.
+        """Read preferred connections and read handlers before the last turn's leftover sockets.
 
         The poller has not reported them, so a read may find no data. Each connection gets a small
         share of time in addition to the turn.
@@ -386,10 +421,7 @@ class Hub:
         self._last_batch_size = len(self.pending)
 
     def _handle_other(self, fileno: int, events: int) -> None:
-        """Handle a ready descriptor that is no client's, but an inlet's, a listener's or a guest's.
-
-        It may also be the one by which :meth:`wake` wakes the task.
-        """
+        """Handle a descriptor that is not a client: a listener, a handler or the wake-up socket."""
         if self.read_handlers.handle(fileno, self.engine.ended_ns):
             return
         listener = self._listeners.get(fileno)
@@ -426,8 +458,8 @@ class Hub:
         if parser.unauthenticated:
             size = UNAUTHENTICATED_READ_SIZE
         elif parser.argument is not None or parser.size >= READ_SIZE:
-            # Do not read beyond the large argument, or the requests after it would be parsed in one
-            # piece with it.
+            # Do not read beyond the large argument, or the requests after it would share its
+            # buffer.
             size = max(READ_SIZE, min(parser.missing_bytes, LARGE_READ_SIZE))
             if parser.size + size > self.engine.meter.large_request:
                 session.set_gate(GATE_LARGE, True)
@@ -462,7 +494,7 @@ class Hub:
         session.active = session.last_read_ms = self.engine.keyspace.now
         promises = session.promises
         if promises is not None:
-            # Only now, after a read, so that the end of the input behind one request is noticed.
+            # Checked after the read, so that an EOF right after a request is still detected.
             if self._is_saturated(connection):
                 self._throttle(connection)
                 if parser.unauthenticated:
@@ -497,10 +529,10 @@ class Hub:
                 self._receive(connection)  # the rest has probably arrived with the beginning
 
     def _is_saturated(self, connection: Connection) -> bool:
-        """Return whether a client must wait before more is read from it.
+        """Return whether reading from a client must pause, to apply backpressure.
 
-        None of the reasons lasts until the client reads: it may send a whole pipeline first. The
-        exception is a proxy, which always reads.
+        No condition depends on the client reading its replies, because it may send a whole pipeline
+        first. The exception is a proxy, which always reads.
         """
         session = connection.session
         promises = session.promises
@@ -516,7 +548,7 @@ class Hub:
         return promises.count > 0
 
     def _throttle(self, connection: Connection) -> None:
-        """Stop reading from a client, which then cannot send more than the sockets hold."""
+        """Stop reading from a client. TCP flow control then stops it from sending."""
         connection.is_throttled = True
         self._watch(connection, connection.watched)
         self._add_pending(connection)
@@ -533,7 +565,7 @@ class Hub:
             self._add_pending(connection)
 
     def _add_pending(self, connection: Connection) -> None:
-        """Add the connection to ``pending``, so that this batch attends to it."""
+        """Add the connection to ``pending``, so that the current batch flushes it."""
         if not connection.is_pending and not connection.closed:
             connection.is_pending = True
             self.pending.append(connection)
@@ -558,9 +590,9 @@ class Hub:
         self._add_pending(connection)
 
     def _drop_paused(self, connection: Connection) -> None:
-        """Drop a departed client's request that a pause holds, and all that follow it.
+        """Drop a half-closed client's paused request, and all requests after it.
 
-        The client has probably timed out, and sends them again on another connection.
+        The client has probably timed out, and will resend them on another connection.
         """
         wait = connection.session.blocked
         if wait is not None and wait.is_paused:
@@ -752,12 +784,13 @@ class Hub:
                 except Exception:
                     self._drop_after_bug(connection)
                 self._add_pending(connection)
-            # Behind a suspended script the others only queue up, ahead of new requests.
+            # While a script is suspended, continue: backlogs are only postponed, and so stay ahead
+            # of new requests.
             if self.engine.ended_ns > self._turn_end and not self.engine.suspension.is_active:
                 return
 
     def _drop_after_bug(self, connection: Connection) -> None:
-        """Disconnect only the client concerned after a bug outside of command handlers."""
+        """Log the current exception, raised outside of a handler, and disconnect the client."""
         self.engine.statistics.unexpected += 1
         self.engine.log.warning(
             f"Closing client id={connection.session.id} after an unexpected error:\n"
@@ -803,7 +836,7 @@ class Hub:
         self.check_output_limit(connection)
 
     def _send_parts(self, connection: Connection) -> None:
-        """Send replies with large strings from where these lie, instead of joining them."""
+        """Send replies that contain large strings with a vectored write, to avoid copying them."""
         session = connection.session
         parts = session.out
         session.out = []
@@ -817,8 +850,8 @@ class Hub:
             try:
                 sent = connection.wire.gather(parts)
             except (BlockingIOError, InterruptedError):
-                # An encrypted wire may hold the beginning of all parts together, and counts it as
-                # sent later.
+                # A TLS wire may have encrypted a prefix of the joined parts, and expects the same
+                # data in the next call.
                 parts = [b"".join(parts)]
             except OSError:
                 self._discard_output(connection)

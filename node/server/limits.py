@@ -1,4 +1,4 @@
-"""What the hub counts, and the limits that it keeps."""
+"""The hub's connection limits and network statistics."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ MIN_SCORE, MAX_SCORE = -1000, 1000
 class OomScore:
     """The process's OOM score. It follows changes of the configuration and of the server's role.
 
-    ``place`` returns the role's index in `oom-score-adj-values`. If the score cannot be set at the
+    ``role`` returns the role's index in `oom-score-adj-values`. If the score cannot be set at the
     start, that is logged, and the server runs anyway.
     """
 
@@ -54,7 +54,7 @@ class OomScore:
         self.set(self._role())
 
     def set(self, role: int) -> bool:
-        """Set the score at index ``place``. Log an error and return False if the system refuses."""
+        """Set the score at index ``role``. Log an error and return False if the system refuses."""
         mode = self._config.text("oom-score-adj")
         if mode == "no" and not self._changed:
             return True

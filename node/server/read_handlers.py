@@ -1,10 +1,10 @@
-"""Inlets: sockets that the hub reads although they are not clients', such as a master's stream.
+"""Read handlers for sockets that are not clients, such as the stream from a master.
 
-Because the hub reads an inlet like a client's socket, no task has to be woken for its data.
+The hub polls these sockets together with its clients, so no task has to be woken for their data.
 
-If data arrive continuously, but little at a time, the owner can *delay* the inlet. The poller then
-ignores it, and the hub reads it again after its next wait for clients, at most about a millisecond
-later. So one wake-up suffices for all data that has arrived until then.
+If data arrives continuously in small amounts, a handler can ask to be *delayed*. The poller then
+ignores its socket, and the hub calls the handler after its next wait for clients, about a
+millisecond later at most. One wake-up then covers all the data that has arrived meanwhile.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ DELAY_NS: Final = 1_000_000
 
 
 class ReadHandlers:
-    """The inlets of one hub, by descriptor. They share the hub's poller.
+    """The read handlers of one hub, by descriptor. They share the hub's poller.
 
-    delayed     the descriptors of delayed inlets
+    delayed     the descriptors whose handlers are delayed
     delay_end   when their delay ends, in monotonic nanoseconds
     """
 
@@ -31,19 +31,19 @@ class ReadHandlers:
         self.delay_end = 0
         self._poller = poller
         self._handlers: dict[int, Callable[[], bool]] = {}
-        self._muted: dict[int, None] = {}  # inlets that the poller ignores at the moment
+        self._muted: dict[int, None] = {}  # descriptors that the poller currently ignores
 
     def add(self, fd: int, handler: Callable[[], bool]) -> None:
-        """Call ``attend`` whenever the descriptor is readable.
+        """Call ``handler`` whenever the descriptor is readable.
 
-        ``attend`` may be called although there are no data, and must not raise. If it returns True,
-        the inlet is delayed: the next call follows in about a millisecond.
+        ``handler`` may be called when there is no data, and must not raise. If it returns True, it
+        is delayed: the next call follows in about a millisecond.
         """
         self._handlers[fd] = handler
         self._poller.register(fd, READABLE)
 
     def remove(self, fd: int) -> None:
-        """Remove an inlet. This must be called before the descriptor is closed."""
+        """Remove a handler. This must be called before the descriptor is closed."""
         del self._handlers[fd]
         self._muted.pop(fd, None)
         if fd in self.delayed:
@@ -51,7 +51,7 @@ class ReadHandlers:
         self._poller.unregister(fd)
 
     def handle(self, fd: int, now_ns: int) -> bool:
-        """Call the inlet's function. Return False if the descriptor is not an inlet's."""
+        """Call the descriptor's handler. Return False if it has none."""
         handler = self._handlers.get(fd)
         if handler is None:
             return False
@@ -67,16 +67,16 @@ class ReadHandlers:
         return True
 
     def take_all(self) -> list[int]:
-        """End all delays, and return the descriptors of all inlets."""
+        """End all delays, and return all registered descriptors."""
         self.delayed = []
         return list(self._handlers)
 
     def end_delay(self) -> list[tuple[int, int]]:
-        """End all delays, and return the delayed inlets as ready descriptors: (fd, events)."""
+        """End all delays, and return the delayed descriptors as poller results: (fd, events)."""
         ready = [(fd, READABLE) for fd in self.delayed]
         self.delayed = []
         return ready
 
     def descriptors(self) -> list[int]:
-        """Return the descriptors of all inlets."""
+        """Return all registered descriptors."""
         return list(self._handlers)

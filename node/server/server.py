@@ -57,7 +57,7 @@ class ShutdownRequest:
     save      save the data or not; None: as configured
     now       do not wait for replicas
     force     exit even if the data cannot be saved
-    safe      in a cluster, stay as long as the node is a master with slots
+    safe      in a cluster, refuse while the node is a master with slots
     failover  in a cluster, hand the master's role over to a replica first
     """
 
@@ -90,11 +90,35 @@ class CannotListen(Exception):
 
 
 class Server:
-    """A server process: composes the engine, the components and the hub, and runs them.
+    """One server: an engine, its components and the hub, with their life cycle.
 
-    ``build`` returns the components, which are installed in that order. It gets the server, from
-    which a component takes the engine, the hub, the clock and the network. With a ``seed``, all its
-    random choices are repeatable, including its IDs. ``types`` are the data types that it stores.
+    Data nodes, routers and sentinels are all instances of this class, and differ only in the
+    components that ``build`` returns. ``build`` receives the server, from which the components take
+    the engine, the hub and the configuration. They are installed in the order returned.
+
+    ``clock``, ``network`` and ``files`` are the interfaces to the operating system, which tests and
+    the simulator replace. ``seed`` makes all random choices reproducible, including IDs. ``types``
+    are the data types that the keyspace can store.
+
+    The life cycle, and the lists in which components register for each step:
+
+    1. The constructor builds and installs the components. It raises ConfigFileError if the
+       configuration is invalid.
+    2. :meth:`run` opens the listeners (``listen_hooks``) and starts the tasks: the hub, the
+       periodic work, the timeouts of blocked clients, and ``Component.run`` of each component.
+    3. The data is loaded (``loaders``, then ``loaded_hooks``). Clients can already connect.
+    4. :meth:`shut_down` runs ``shutdown_checks``, ``shutdown_delays`` and ``shutdown_hooks``, and
+       makes :meth:`run` return. :meth:`stop` skips these steps, so it saves nothing.
+
+    A server runs once. All its tasks share one trio thread, so its state needs no locks.
+
+    Example::
+
+        server = compose(config, log, SystemClock(), SystemNetwork())
+        async with trio.open_nursery() as nursery:
+            await nursery.start(watch_signals, server)
+            await server.run()
+            nursery.cancel_scope.cancel()
     """
 
     def __init__(
@@ -129,8 +153,8 @@ class Server:
         self.listen_hooks: list[Callable[[], None]] = []
 
         # Loading.
-        # They load the data from disk at the start, while clients can already connect. Each may
-        # raise LoadFailed.
+        # Functions that load the data from disk at startup, while clients can already connect. Each
+        # may raise LoadFailed.
         self.loaders: list[Callable[[], Awaitable[None]]] = []
         # Called in order when the data has been loaded, before clients can access it.
         self.loaded_hooks: list[Callable[[], None]] = []
@@ -478,14 +502,14 @@ class Server:
                 if self.quiet:
                     idle = self.idle_time()
                     hub.idling = idle > 1.0 / self.config.integer("hz")
-                    # Idle servers of one machine wake together: a processor that is awake already
-                    # needs much less time.
+                    # Align the wake-ups of a machine's idle servers: running on a CPU that is
+                    # already awake is much cheaper.
                     wait = min(idle, until_whole_second(self.clock.wall())) if hub.idling else 0.0
         finally:
             timer.close()
 
     def reconsider_idling(self) -> None:
-        """Return to periodic work ``hz`` times a second if requests were many, or left work."""
+        """Leave idle mode if there were many requests, or a component now has periodic work."""
         many = self.hub.statistics.cycles - self._ticked_cycles > MAX_IDLE_BATCHES
         if many or self.idle_time() * self.config.integer("hz") <= 1.0:
             self.end_idling()
@@ -561,7 +585,7 @@ class Server:
 
 
 def until_whole_second(wall: float) -> float:
-    """Return the seconds until the next whole second, or until the one after a very close one."""
+    """Return the seconds until the next whole second that is MIN_IDLE_WAIT_SECONDS away or more."""
     return 1.0 - (wall + MIN_IDLE_WAIT_SECONDS) % 1.0 + MIN_IDLE_WAIT_SECONDS
 
 
@@ -620,7 +644,7 @@ async def shut_down_when_possible(server: Server, request: ShutdownRequest) -> N
     """Shut the server down as soon as it may exit. Raises ShutdownRefused.
 
     Redis refuses a signal that comes too early. The program that has sent it, such as `docker stop`
-    or systemd, would then wait in vain and kill the server.
+    or systemd, would then time out and kill the server.
     """
     while True:
         try:

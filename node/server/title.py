@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from sentrio.node.config import Config
 
 NAME: Final = "sentrio"
-# The least length of a command line, in bytes, that a title can replace.
+# The minimum length of a command line, in bytes, that a title can replace.
 MIN_COMMAND_LINE_BYTES: Final = 64
 
 

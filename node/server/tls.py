@@ -1,4 +1,4 @@
-"""The server's TLS: its certificates and rules, made of the `tls-…` directives."""
+"""The server's TLS contexts, built from the `tls-…` directives."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Tls:
         self.clients: SSLContext | None = None  # accepts clients
         self.nodes: SSLContext | None = None  # accepts other nodes of the cluster
         self.servers: SSLContext | None = None  # connects to other servers
-        # Connect to masters, and to what a sentinel watches; and to nodes of the cluster.
+        # Connectors for masters and a sentinel's monitored servers, and for cluster nodes.
         self.to_masters = SecureConnector(network, self._for_replication)
         self.to_nodes = SecureConnector(network, self._for_cluster)
         # Called with the common name in a client's certificate, if `tls-auth-clients-user` is CN.
@@ -142,8 +142,8 @@ class Tls:
                         config.integer("tls-session-cache-timeout"),
                     )
                 except tls.TlsConfigError:
-                    # Some builds of Python hide OpenSSL. Its own limits will do, unless others were
-                    # asked for.
+                    # Some builds of Python hide OpenSSL. Its defaults are acceptable unless the
+                    # configuration changes them.
                     for directive in config.directives():
                         value = config.value(directive.name)
                         if directive.name.startswith("tls-session-") and value != directive.default:

@@ -1,4 +1,4 @@
-"""How a task keeps to the rule for suspended scripts (:mod:`sentrio.node.engine.suspension`)."""
+"""Lets a task wait for a suspended script to end (:mod:`sentrio.node.engine.suspension`)."""
 
 from __future__ import annotations
 

@@ -184,7 +184,7 @@ class PubSub(Component):
         return count
 
     def publish_to_each(self, channel: bytes, make_message: Callable[[Session], bytes]) -> None:
-        """Send to each subscriber of ``channel`` the message that ``tell`` returns for it."""
+        """Send each subscriber of ``channel`` the message that ``make_message`` returns for it."""
         for session in self.channels.get(channel, ()):
             send_all({session: None}, b"3\r\n$7\r\nmessage\r\n", [channel, make_message(session)])
         for pattern in self.patterns.values():
@@ -523,7 +523,7 @@ class PubSub(Component):
 
 
 def send_all(subscribers: Subscribers, head: bytes, texts: list[bytes]) -> None:
-    """Send an array (RESP2) or a push (RESP3) to all subscribers in ``listeners``.
+    """Send an array (RESP2) or a push (RESP3) to all ``subscribers``.
 
     ``head`` is the message's encoding after its first byte, up to where the bulk strings ``texts``
     follow.

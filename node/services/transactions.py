@@ -192,9 +192,9 @@ class Transactions(Component):
         return Error(text)
 
     def _run_scripts(self, ctx: Session, queue: list[QueuedCommand]) -> Reply:
-        """Do the same for commands that may be suspended."""
+        """Like :meth:`_run`, for a transaction with scripts, which may be suspended."""
         replies = self._run(ctx, queue)
-        # If they were, the engine does not see all replies together.
+        # After a suspension, the reply bypasses the engine's check for large replies.
         if ctx.blocked is not None and replies is not OVERSIZED:
             self.engine.meter.report_transaction(ctx, queue, replies)
         return replies

@@ -1,4 +1,4 @@
-"""Tuning of Python's cyclic garbage collector, which need not examine data: they have no cycles."""
+"""Tunes the cyclic garbage collector to skip the dataset, which has no reference cycles."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-# The collector examines new container objects when so many have been created and not freed.
+# The collector examines new container objects after this many net allocations.
 YOUNG_THRESHOLD: Final = 250
 NEVER: Final = 1_000_000_000
 CLI_THRESHOLD: Final = 100_000  # more than all imports of a command create
@@ -27,10 +27,10 @@ def tune_collector() -> None:
 
 
 def relax_collector() -> None:
-    """Set up the process's collector for a command, which mostly ends soon.
+    """Set up the collector for a short-lived command-line tool.
 
-    Its imports create many objects, and hardly any garbage. A third of its processor time would go
-    into the search for some, also at the end of the process.
+    Imports create many objects and hardly any garbage. With the default settings, collections would
+    take a third of the tool's CPU time, including the one at exit.
     """
     gc.set_threshold(CLI_THRESHOLD)
     atexit.register(gc.freeze)

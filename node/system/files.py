@@ -92,7 +92,7 @@ class Files:
         return os.write(descriptor, data)
 
     def overwrite(self, descriptor: int, data: bytes, offset: int) -> None:
-        """Write all of ``data`` at the offset ``place``, over the existing content."""
+        """Write all of ``data`` at ``offset``, over the existing content."""
         while data:
             done = os.pwrite(descriptor, data, offset)
             offset += done
@@ -212,10 +212,10 @@ FULL_VARIABLE: Final = "SENTRIO_DISK_FULL"
 
 
 class DiskFullFiles(Files):
-    """The machine's files, on a disk that is full while another file exists.
+    """The real file system, except that writes fail with ENOSPC while a marker file exists.
 
-    Tests use it, since only Linux can limit a running process. Unlike with a limit, the log is
-    written.
+    Tests use it because only Linux can set a file size limit on a running process. Unlike such a
+    limit, it does not affect the log.
     """
 
     __slots__ = ("_marker",)
@@ -265,10 +265,10 @@ def explain(error: OSError) -> str:
 
 
 class FileWriter:
-    """Writes a file sequentially, and flushes it to disk after every ``portion`` bytes.
+    """Writes a file sequentially, and syncs it to disk after every ``sync_bytes`` bytes.
 
-    Flushing in portions spreads the disk's work, instead of one long flush at the end. If
-    ``portion`` is 0, only :meth:`finish` flushes. Methods raise OSError, except :meth:`abandon`.
+    Incremental syncs spread the disk's work and avoid one long sync at the end. If ``sync_bytes``
+    is 0, only :meth:`finish` syncs. All methods but :meth:`abandon` raise OSError.
     """
 
     __slots__ = ("size", "_files", "_descriptor", "_sync_bytes", "_unsynced")

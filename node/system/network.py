@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 # The timeout of a connection attempt that will be repeated. The kernel resends a lost SYN after one
 # second, then at growing intervals. A new attempt reaches a server that is back sooner.
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
-# A socket option of Linux 6.15, which Python has no name for: the longest time, in milliseconds,
-# before lost data is sent again. The least value is 1000.
+# A socket option of Linux 6.15, which Python has no name for: the maximum retransmission timeout in
+# milliseconds, which must be at least 1000.
 TCP_RTO_MAX_MS: Final = 44
 MIN_RTO_LIMIT_MS: Final = 1_000
 # How long Linux resends data by default before it closes a connection.
@@ -42,7 +42,7 @@ class Connector(Protocol):
     ) -> trio.abc.Stream:
         """Connect to a TCP server, from the local address ``source`` if one is given.
 
-        ``patience`` is the timeout in seconds for each address of the host. It does not limit the
+        ``timeout_seconds`` applies to each address of the host. It does not limit the
         resolution of its name. Raises OSError, including TimeoutError.
         """
         ...
@@ -117,7 +117,7 @@ class SystemNetwork:
         else:
             try:
                 found = socket.getaddrinfo(
-                    # Python loads the codec of international names for every text.
+                    # For a str, Python would import the IDNA codec.
                     host.encode() if host.isascii() else host,
                     port,
                     type=socket.SOCK_STREAM,
@@ -243,7 +243,7 @@ class SecureConnector:
     async def connect(
         self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
-        """Connect and shake hands, each within ``patience``. Raises OSError."""
+        """Connect and do the handshake, each within ``timeout_seconds``. Raises OSError."""
         context = self._get_context()
         stream = await self._network.connect(host, port, source, timeout_seconds)
         if context is None:

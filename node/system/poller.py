@@ -38,10 +38,10 @@ class Poller(Protocol):
         ...
 
     def set_busy_poll(self, microseconds: int) -> None:
-        """Let :meth:`poll` try for so long before it sleeps, while sockets are ready that soon.
+        """Let :meth:`poll` spin this long before it sleeps, as long as spinning finds events.
 
         Sleeping and waking take longer than a fast client. If the caller works more than it waits,
-        and has a processor to itself, the poller may try six times as long, but at most 1 ms.
+        and has a processor to itself, the poller may spin six times as long, but at most 1 ms.
         Pollers may ignore this.
         """
         ...

@@ -16,7 +16,17 @@ Message = TypeVar("Message")
 class SaveBarrier(Generic[Message]):
     """Passes messages to ``post`` in order, each once the saves that it depends on are complete.
 
-    Saves have increasing numbers, from 1, and complete in that order.
+    Saves are numbered from 1, and complete in that order.
+
+    >>> sent = []
+    >>> barrier = SaveBarrier(sent.append)
+    >>> barrier.close(1)
+    >>> barrier.send("vote")
+    >>> sent
+    []
+    >>> barrier.open(1)
+    >>> sent
+    ['vote']
     """
 
     def __init__(self, post: Callable[[Message], None]) -> None:

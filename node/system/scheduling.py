@@ -3,10 +3,10 @@
 On a machine with more busy processes than cores, a server waits for a core before it can answer.
 Linux lets the running process finish its time slice of a few milliseconds first, unless the waking
 one has asked for shorter slices (Linux 6.12 and later). Servers ask for the shortest, 0.1 ms. They
-get the same share of processor time, but in smaller portions, and sooner after a request.
+get the same share of processor time, but in shorter slices, and sooner after a request.
 
 A host that runs masters and replicas side by side may have fewer cores than servers. The kernel
-favours processes that have just woken. So a replica that receives a piece of its master's stream
+favours processes that have just woken. So a replica that receives data from its master
 would preempt a master or a client that is working, although no client waits for the stream. The
 policy ``SCHED_BATCH`` (see sched(7)) prevents that: the replica gets the same share of processor
 time, but does not preempt other processes.
@@ -30,7 +30,7 @@ _SET, _GET = _NUMBERS.get(os.uname().machine, (0, 0)) if _IS_KNOWN else (0, 0)
 _LIBC: Final[Any] = ctypes.CDLL(None) if _SET else None
 _ORDINARY: Final = 0  # SCHED_OTHER
 _BATCH: Final = 3  # SCHED_BATCH
-_SHORT_NS: Final = 100_000  # the least that Linux allows
+_SHORT_NS: Final = 100_000  # the minimum that Linux allows
 
 
 class _Attributes(NamedTuple):
@@ -53,9 +53,8 @@ class Scheduling:
     """The scheduling policy of the calling thread, which is the one that executes requests.
 
     Threads and child processes inherit the policy that is set when they start, and keep it. A
-    policy that the operator has chosen (chrt) is not changed.
-
-    has_batch_policy   True while the policy is ``SCHED_BATCH``, set by this object
+    policy that the operator has chosen (chrt) is not changed. ``has_batch_policy`` is true while
+    this object has set ``SCHED_BATCH``.
     """
 
     __slots__ = ("has_batch_policy", "_is_permitted", "_slice_ns")
@@ -74,7 +73,7 @@ class Scheduling:
         if now is None or now.policy != before:
             self._is_permitted = False
         else:
-            # A process that gives way has slices of the system's length.
+            # SCHED_BATCH uses the system's default slice length.
             slice_ns = 0 if on else self._slice_ns
             self._is_permitted = _write(now._replace(policy=after, slice_ns=slice_ns))
             self._slice_ns = now.slice_ns
@@ -89,7 +88,7 @@ def take_short_slices() -> None:
 
 
 def _read() -> _Attributes | None:
-    """Return the calling thread's attributes, or None if the system does not tell."""
+    """Return the calling thread's attributes, or None if they are unavailable."""
     if _LIBC is None:
         return None
     buffer = ctypes.create_string_buffer(_FORMAT.size)

@@ -153,7 +153,7 @@ def load_parameters(context: ssl.SSLContext, path: str) -> None:
 def configure_session_cache(
     context: ssl.SSLContext, enabled: bool, size: int, seconds: int
 ) -> None:
-    """Let clients resume sessions, of which a cache holds ``size``. 0: any number."""
+    """Enable or disable the session cache, with ``size`` entries (0: no limit) for ``seconds``."""
     library = _Library(context)
     mode = CACHE_SERVER if enabled else CACHE_OFF
     library.control(CTRL_SET_SESSION_CACHE_MODE, mode)
@@ -163,9 +163,9 @@ def configure_session_cache(
 
 
 class _Library:
-    """The OpenSSL that Python's `ssl` uses, for what Python has no names for.
+    """Direct calls into Python's OpenSSL, for settings that `ssl` does not expose.
 
-    Raises TlsConfigError if it is hidden within Python.
+    Raises TlsConfigError if this build of Python does not export the symbols.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
@@ -257,7 +257,7 @@ def _explain(sock: trio.socket.SocketType, error: OSError) -> Exception:
 async def encrypt(
     stream: trio.SocketStream, context: ssl.SSLContext, *, is_server: bool = False, name: str = ""
 ) -> TlsStream:
-    """Shake hands over a new connection. Raises OSError, and closes the connection then.
+    """Do the TLS handshake on a new connection. On failure, close it and raise OSError.
 
     A client may name the server that it expects.
     """

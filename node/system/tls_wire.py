@@ -1,11 +1,11 @@
-"""Encryption of a socket by TLS, below everything that reads and writes.
+"""TLS over a non-blocking socket, behind the :class:`.wire.Wire` interface.
 
-A wire decrypts all that it has read, so nothing waits in it that the poller does not know of:
-:meth:`TlsWire.receive` returns more than it was asked for rather than keep a rest. Reads and writes
-take one system call each, however many records TLS makes of them.
+The wire decrypts everything that it reads, so it never buffers data that the poller cannot report:
+:meth:`TlsWire.receive` may return more bytes than requested. Each read or write is one system call,
+however many TLS records it covers.
 
-OpenSSL's buffers in memory never shrink. So they get one record's worth at a time, and an idle
-connection keeps no more than that, however large its requests and replies were.
+OpenSSL's memory buffers never shrink, so they are fed one record at a time. An idle connection then
+holds no more than that, however large its requests and replies were.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from sentrio.node.system.wire import Wire
 if TYPE_CHECKING:
     from typing_extensions import Buffer
 
-MAX_RECORD_BYTES: Final = 16 * 1024  # the most that TLS encrypts in one piece
+MAX_RECORD_BYTES: Final = 16 * 1024  # the maximum plaintext of a TLS record
 HANDSHAKE_SIZE: Final = 16 * 1024
-# The most that is encrypted before the socket has taken it.
+# The maximum plaintext that one `send` encrypts.
 MAX_SEND_BYTES: Final = 256 * 1024
-# The most that TLS itself may want to say between two replies, such as that keys have changed.
+# The limit for pending TLS control messages, such as key updates, between two replies.
 MAX_CONTROL_BYTES: Final = 16 * 1024
 
 
@@ -64,7 +64,7 @@ class TlsWire:
     ) -> None:
         """``raw`` reads and writes the socket. ``name`` is the server's, for a client."""
         self.can_fill = False
-        # During the handshake: the socket must take more before the other side can go on.
+        # During the handshake: output is pending, so wait until the socket is writable.
         self.wants_write = False
         self._sock = sock
         self._raw_receive = raw.receive
@@ -74,15 +74,13 @@ class TlsWire:
         self.tls = context.wrap_bio(
             self._incoming, self._outgoing, server_side=is_server, server_hostname=name or None
         )
-        # Methods that each request needs. It takes long to look them up, and so does Python's own
-        # layer above OpenSSL.
+        # Bind the methods on the hot path once, bypassing the Python layer of `ssl`.
         core: Any = getattr(self.tls, "_sslobj", self.tls)
         self._put: Callable[[bytes], int] = self._incoming.write
         self._decrypt: Callable[[int], bytes] = core.read
         self._encrypt: Callable[[bytes | memoryview], int] = core.write
         self._take: Callable[[], bytes] = self._outgoing.read
-        # Encrypted data that the socket has not taken yet, and how much of the caller's data that
-        # is.
+        # Encrypted data that the socket has not taken yet, and the size of its plaintext.
         self._unsent = b""
         self._unsent_plain_bytes = 0
         # The last data ended within a record.
@@ -108,13 +106,13 @@ class TlsWire:
             complete = False
         except ssl.SSLError:
             with contextlib.suppress(OSError):
-                self._flush()  # tells the other side why
+                self._flush()  # sends the TLS alert
             raise
         self._flush()
         return complete and not self.wants_write
 
     def _flush(self) -> None:
-        """Send what TLS has to say during the handshake."""
+        """Send pending handshake messages."""
         self._unsent += self._take()
         self.wants_write = False
         if self._unsent:
@@ -153,7 +151,7 @@ class TlsWire:
         return plain
 
     def _no_data_error(self) -> OSError:
-        """Return what to raise if the data that have arrived complete no request's record."""
+        """Return the exception to raise when the received data yields no plaintext."""
         if self._outgoing.pending > MAX_CONTROL_BYTES:
             return ConnectionAbortedError("the client changes keys without end")
         return BlockingIOError()
@@ -225,13 +223,13 @@ class TlsWire:
         raise NotImplementedError  # `receive` may return more than fits
 
     def gather(self, parts: list[bytes], /) -> int:
-        """Write several pieces of data, see :class:`.wire.Wire`."""
+        """Write several buffers, see :class:`.wire.Wire`."""
         return self.send(b"".join(parts))
 
     def close(self) -> None:
-        """Tell the other side that nothing follows, unless it has yet to read other data.
+        """Send close_notify, unless other output is still pending.
 
-        Without this, it could not tell the end from an attack that cuts the connection.
+        Without it, the peer cannot distinguish the end of the stream from a truncation attack.
         """
         if self._unsent:
             return
@@ -254,7 +252,7 @@ def describe_tls_error(error: OSError) -> str:
     """Return OpenSSL's reason without Python's additions, or the system's."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"certificate verify failed: {error.verify_message}"
-    # Either may be None, against what typeshed says.
+    # `reason` and `strerror` may be None, contrary to typeshed.
     fault: Any = error
     if isinstance(error, ssl.SSLError) and fault.reason:
         return str(fault.reason).replace("_", " ").lower()

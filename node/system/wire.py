@@ -31,7 +31,7 @@ class Wire(Protocol):
         ...
 
     def fill(self, buffer: Buffer, size: int, /) -> int:
-        """Read up to ``most`` bytes into a buffer, and return how many, like :meth:`receive`."""
+        """Read up to ``size`` bytes into a buffer, and return how many, like :meth:`receive`."""
         ...
 
     def send(self, data: bytes | memoryview, /) -> int:
@@ -42,7 +42,7 @@ class Wire(Protocol):
         ...
 
     def gather(self, parts: list[bytes], /) -> int:
-        """Write several pieces of data, one after the other, like :meth:`send`."""
+        """Write several buffers in order, like :meth:`send`."""
         ...
 
 

@@ -95,7 +95,7 @@ HELP: Final = (
 
 
 class AccessControl(Component):
-    """The users' commands, files and log."""
+    """The ACL command, the ACL file, and the log of denials."""
 
     def __init__(self, server: Server, connections: Connections) -> None:
         super().__init__(server.engine)
@@ -187,7 +187,7 @@ class AccessControl(Component):
         return (GROUP,)
 
     def sections(self) -> Sequence[Section]:
-        """Return the counters of what was denied."""
+        """Return the denial counters for INFO stats."""
         return (Section("Stats", self._collect),)
 
     def _collect(self) -> Fields:
@@ -204,7 +204,7 @@ class AccessControl(Component):
         self._denied = dict.fromkeys(self._denied, 0)
 
     def idle_time(self) -> float:
-        """Return the longest time, because there is no periodic work."""
+        """Return the maximum, because there is no periodic work."""
         return MAX_IDLE_SECONDS
 
     # The log.
@@ -289,7 +289,7 @@ class AccessControl(Component):
         syntax="[category]",
     )
     def cat(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return names."""
+        """Return the names of all categories, or of the commands in one category."""
         if len(argv) > 3:
             raise subcommand_error(argv)
         categories = list_categories(self.users.commands)
@@ -337,7 +337,7 @@ class AccessControl(Component):
         syntax="username command [arg [arg ...]]",
     )
     def dry_run(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK, or what the user lacks."""
+        """Return OK, or the reason why the user may not run the command."""
         user = self.users.find(argv[2])
         if user is None:
             raise ReplyError(b"ERR User '%b' not found" % cut_at_nul(argv[2]))

@@ -1,6 +1,6 @@
-"""What was denied lately, for ACL LOG.
+"""The log of recent access denials (ACL LOG).
 
-Equal events within a minute are one entry, as in ``addACLLogEntry`` (acl.c) of Redis 7.2.
+Identical events within a minute share one entry, as in ``addACLLogEntry`` (acl.c) of Redis 7.2.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from typing import Final
 
 from sentrio.node.protocol.resp import Map, Reply
 
-# How long equal events are added to an entry, in milliseconds, and among how many entries it is
-# looked for.
+# An event is merged into an identical entry that is this recent, and among this many newest
+# entries.
 MERGE_WINDOW_MS: Final = 60_000
 MAX_MERGE_CANDIDATES: Final = 10
 
 
 class AclLogEntry:
-    """Events that are equal but for their time and client."""
+    """One or more denials that differ only in time and client."""
 
     __slots__ = ("id", "identity", "count", "created", "updated", "client")
 
@@ -55,7 +55,7 @@ class AclLog:
         self._next = 0  # the ID of the next entry
 
     def add(self, identity: tuple[bytes, ...], now: int, client: bytes, max_entries: int) -> None:
-        """Add an event, and keep at most ``most`` entries."""
+        """Add an event, and keep at most ``max_entries`` entries."""
         for index, entry in enumerate(self.entries[:MAX_MERGE_CANDIDATES]):
             if entry.identity == identity and now - entry.updated <= MERGE_WINDOW_MS:
                 entry.count += 1

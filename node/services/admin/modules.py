@@ -1,4 +1,4 @@
-"""MODULE, which clients and tools call to learn what a server can do. No module can be loaded."""
+"""The MODULE command, which clients use to detect features. Loading modules is not supported."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 CHUNK_OVERHEAD_BYTES: Final = 48
-"""The overhead in bytes of a piece of a reply that waits, or of an argument."""
+"""The overhead in bytes of an unsent chunk of output, or of an argument."""
 
 
 def client_class_of(session: Session) -> int:
@@ -43,7 +43,7 @@ def describe(session: Session, hub: Hub, argv: list[bytes] | None = None) -> byt
 
 
 def describe_all(sessions: list[Session], hub: Hub, caller: Session, argv: list[bytes]) -> bytes:
-    """Return lines of CLIENT LIST. ``argv`` is the running command of ``asker``."""
+    """Return lines of CLIENT LIST. ``argv`` is the running command of ``caller``."""
     out = BytesWriter()
     for session in sessions:
         _write(out, session, hub, argv if session is caller else None)
@@ -57,7 +57,7 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     No buffer is larger than its content, and there are no fixed ones: ``rbs``, ``rbp`` and
     ``qbuf-free`` are always 0. ``argv-mem`` includes the complete arguments of an incomplete
     request, and ``qbuf`` the rest of it. ``obl`` counts the bytes of replies not yet passed to the
-    socket. ``oll`` and ``omem`` count what the socket did not accept, in pieces that stay in memory
+    socket. ``oll`` and ``omem`` count what the socket did not accept, in chunks that stay in memory
     until they are sent completely.
     """
     now: i64 = session.engine.keyspace.now // 1000
@@ -69,7 +69,7 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     query: i64 = 0
     parsed: i64 = 0
     chunks: i64 = 0
-    overhead: i64 = 0  # what the pieces take beyond the bytes that are still to be sent
+    overhead: i64 = 0  # memory of the chunks beyond their unsent bytes
     memory: i64 = 0
     events = b" events="
     if connection is not None and connection.session is session:

@@ -80,7 +80,7 @@ class ClientFilter:
     ) -> None:
         """Read the options from ``argv[2]`` on, in the request of ``session``.
 
-        CLIENT KILL, which ``kills``, spares its own client unless SKIPME is "no".
+        With ``is_kill`` (CLIENT KILL), the calling client is skipped unless SKIPME is "no".
         """
         self._filters: dict[bytes, Filter] = {}
         self._session = session
@@ -237,7 +237,7 @@ def _has_ip(wanted: bytes, session: Session) -> bool:
     return ip == wanted and not session.socket.is_unix
 
 
-# An empty name is none, and no filter finds it.
+# An empty name means that none is set, so it matches no filter.
 
 
 def _has_name(wanted: bytes, session: Session) -> bool:

@@ -1,10 +1,10 @@
 """Client limits: disconnects idle clients, slow readers, and the largest when memory is short.
 
 Every client is checked once a second, a few in each tick (``clientsCron`` in Redis's server.c): for
-`timeout`, for the soft limits of `client-output-buffer-limit`, and for the census. With
-`maxmemory-clients`, the memory of a batch's clients is also measured after every batch of requests.
-If all clients together exceed the limit, the largest are disconnected first (``evictClients`` in
-networking.c).
+`timeout`, for the soft limits of `client-output-buffer-limit`, and to update the client statistics.
+With `maxmemory-clients`, the memory of a batch's clients is also measured after every batch of
+requests. If all clients together exceed the limit, the largest are disconnected first
+(``evictClients`` in networking.c).
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 # The lowest effective `maxmemory-clients` in bytes. Less would leave no room for any client.
 MIN_LIMIT_BYTES: Final = 128 * 1024
-# With more connections than this, the server is not considered idle, and none is searched for
-# unsent output.
+# With more connections than this, the server never idles, which avoids scanning them all for unsent
+# output.
 MAX_IDLE_CONNECTIONS: Final = 100
-# The least number of clients checked in a tick.
+# The minimum number of clients checked in a tick.
 MIN_CLIENTS_PER_TICK: Final = 5
 
 

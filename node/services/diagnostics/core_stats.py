@@ -58,7 +58,7 @@ ALLOCATOR_RESIDENT: Final[Fields] = [
 
 
 class ScriptUsage:
-    """What scripts and functions occupy: bytes of Lua and of source texts, and numbers."""
+    """The number of scripts and functions, and the bytes of their sources and Lua states."""
 
     __slots__ = ("scripts", "texts", "functions", "libraries", "script_lua", "function_lua")
 
@@ -72,7 +72,7 @@ class ScriptUsage:
 
     @property
     def stamp(self) -> tuple[int, ...]:
-        """All numbers together."""
+        """A value that changes whenever any of the numbers does."""
         lua = self.script_lua + self.function_lua
         return self.scripts, self.texts, self.functions, *self.libraries, lua
 
@@ -152,7 +152,7 @@ class CoreStats:
     # Sampling.
 
     def begin_rates(self) -> None:
-        """Discard all samples and start measuring rates anew."""
+        """Discard all samples and restart the measurement of rates."""
         # Commands, bytes read, bytes written, replication bytes read and written, event loop
         # cycles, and the loop's busy time in nanoseconds.
         self._rates = [Rate() for _ in range(7)]
@@ -289,7 +289,7 @@ class CoreStats:
         ]
 
     def collect_rates(self) -> Fields:
-        """Return what is sampled all the time or seldom changes."""
+        """Return the sampled rates, and the counters that may be slightly out of date."""
         statistics = self._engine.statistics
         traffic = self._hub.statistics
         keys = self._engine.keyspace.statistics
@@ -447,8 +447,8 @@ class MemoryStats:
         self.measure_scripts = measure_scripts
         self.used = self.peak = self.resident = self.overhead = self.dataset = 0
         self.clients = self.replicas = self.links = 0
-        # The command log: bytes not yet written to the AOF, kept for replicas, and missing at a
-        # slow replica.
+        # The command log: bytes not yet written to the AOF, in the replication backlog, and kept
+        # beyond the backlog for slow replicas.
         self.aof_buffer = self.backlog = self.backlog_excess = 0
         self.total = total_memory()  # of the machine
         self._sizes = [

@@ -1,7 +1,7 @@
 """The DEBUG command, for tests and for troubleshooting.
 
 It has the subcommands that make sense for this server. Replies and errors are those of
-``debugCommand`` in Redis's debug.c. ``enable-debug-command`` says who may use it.
+``debugCommand`` in Redis's debug.c. ``enable-debug-command`` controls access.
 """
 
 from __future__ import annotations
@@ -173,7 +173,8 @@ class Debugging(Component):
             server.engine.guards.protective.append(self._protect)
         self._help_lines = list(HELP)
         self._leaked: list[bytes] = []
-        # By name: the least and most arguments (including DEBUG and the name), and the handler.
+        # By name: the minimum and maximum number of arguments (including DEBUG and the name), and
+        # the handler.
         self._subcommands: dict[bytes, tuple[int, int, Subcommand]] = {
             b"assert": (2, 2, self._crash),
             b"client-eviction": (2, 2, self._client_eviction),
@@ -219,7 +220,7 @@ class Debugging(Component):
         handler: Subcommand,
         lines: Sequence[str] = (),
     ) -> None:
-        """Add another component's subcommand. ``least`` and ``most`` include DEBUG and the name.
+        """Add another component's subcommand. Argument counts include DEBUG and the name.
 
         ``lines`` are added to HELP.
         """

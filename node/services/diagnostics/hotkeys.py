@@ -71,7 +71,7 @@ class HotKeys(Component):
         self._started = 0  # Unix milliseconds
         self._duration = 0  # milliseconds from start to stop, once it is stopped
         self._end_ns = 0  # when to stop, in monotonic nanoseconds; 0: never
-        # The time that the meter had taken at the start; once it is stopped, what it took since.
+        # While active, the meter's `spent_ns` at the start. Afterwards, its increase since then.
         self._spent_ns = 0
         self._times = (0.0, 0.0)  # the processor time at the start, see process_times()
 

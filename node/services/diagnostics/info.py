@@ -134,7 +134,7 @@ class Information(Component):
         return Verbatim(text) if self.offered is None else text
 
     def _state(self) -> object:
-        """Return a value that changes with anything that a client can see happen, besides calls."""
+        """Return a value that changes with every event visible to clients, except command calls."""
         engine = self.engine
         blocking = engine.blocking
         return (

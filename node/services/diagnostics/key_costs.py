@@ -12,11 +12,10 @@ from typing import Final
 from sentrio.node.engine.command import BLOCKING, MOVABLEKEYS, Command
 from sentrio.node.engine.session import Session
 
-# A tally distinguishes at least so many keys, and so many times the wanted number.
+# `TopKeys` tracks CAPACITY_FACTOR times the requested number of keys, and at least MIN_CAPACITY.
 MIN_CAPACITY: Final = 1000
 CAPACITY_FACTOR: Final = 50
-# Its keys may take this many bytes. Then it keeps fewer, but always this many times the wanted
-# number.
+# If the key names exceed MAX_NAMES_BYTES, it is pruned to KEPT_FACTOR times the requested number.
 MAX_NAMES_BYTES: Final = 16 * 1024 * 1024
 KEPT_FACTOR: Final = 10
 
@@ -27,13 +26,19 @@ ANY_KEYS: Final = -1
 
 
 class TopKeys:
-    """Finds the heaviest of any number of keys, in bounded memory.
+    """Finds the keys with the highest total weight in an unbounded stream, in bounded memory.
 
-    Weights are exact until there are more keys than ``capacity``. Then the lighter half is
-    forgotten. Since a new key may be one of those, it is ranked as if it already had the weight of
-    the heaviest key forgotten, so that a key that becomes heavy late is not forgotten again. This
-    is a variant of the algorithm Space-Saving: a key with more than 2/``capacity`` of the total
-    weight is always found.
+    Weights are exact until there are more keys than the capacity. Then the lighter half is pruned.
+    A new key may have been pruned before, so it is ranked as if it already had the weight of the
+    heaviest pruned key. This keeps a key that becomes hot late from being pruned repeatedly. It is
+    a variant of the Space-Saving algorithm: a key with more than 2/capacity of the total weight is
+    always found.
+
+    >>> top = TopKeys(2)
+    >>> for key, weight in [(b"a", 1), (b"b", 5), (b"c", 2), (b"a", 3)]:
+    ...     top.add(key, weight)
+    >>> top.list_heaviest()
+    [(b'b', 5), (b'a', 4)]
     """
 
     __slots__ = (
@@ -53,7 +58,7 @@ class TopKeys:
         self._weights: dict[bytes, int] = {}
         # The weight that a key may have had before, by key. Missing: 0.
         self._errors: dict[bytes, int] = {}
-        self._max_error = 0  # that of new keys
+        self._max_error = 0  # the possible earlier weight of a new key
         self._names_bytes = 0  # bytes of all keys
 
     def add(self, key: bytes, weight: int) -> None:
@@ -112,8 +117,8 @@ class KeyCosts:
 
     time    microseconds by key, or None
     bytes   bytes by key, or None
-    ratio   one of so many commands is sampled: its keys are considered
-    slots   those whose keys are considered, or None
+    ratio   one in this many commands is sampled
+    slots   the slots to measure, or None for all
     """
 
     __slots__ = (
@@ -135,8 +140,8 @@ class KeyCosts:
         self.ratio = ratio
         self.slots = slots
         self.everything = CostTotal()  # commands with keys
-        self.selected = CostTotal()  # those with keys in the selected slots
-        self.sampled = CostTotal()  # those of them that were sampled
+        self.selected = CostTotal()  # commands with keys in the selected slots
+        self.sampled = CostTotal()  # the sampled subset of `selected`
         self._random = random
         self._find_slot = find_slot
         self._layouts: dict[Command, int] = {}  # cache of find_key_layout()
@@ -150,7 +155,7 @@ class KeyCosts:
         request: int,
         reply: int,
     ) -> None:
-        """Add a command that took ``taken`` nanoseconds to the costs of its keys.
+        """Add a command that took ``duration_ns`` to the costs of its keys.
 
         Like Redis, ignore commands that have blocked, and those that scripts call, unless the
         script is part of a transaction.

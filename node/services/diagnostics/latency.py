@@ -116,7 +116,7 @@ class Latency(Component):
         self.add(b"fast-command" if command.flags & FAST else b"command", duration_ns)
 
     def add(self, name: bytes, duration_ns: int) -> None:
-        """Record a spike of the class ``name`` if ``taken`` nanoseconds reach the threshold."""
+        """Record a spike of the class ``name`` if ``duration_ns`` reaches the threshold."""
         milliseconds = duration_ns // 1_000_000
         if self._threshold and milliseconds >= self._threshold:
             event = self.events.setdefault(name, LatencyEvent())

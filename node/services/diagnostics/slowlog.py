@@ -92,7 +92,7 @@ class ThresholdLog:
     def add(self, session: Session, argv: list[bytes], value: int, now: float) -> None:
         """Log a command if ``value`` is large enough, and delete the oldest entries.
 
-        Too many entries stay until then, as in Redis.
+        As in Redis, lowering the maximum length takes effect only here.
         """
         if self.threshold < 0 or not self.max_entries:
             return
@@ -151,7 +151,7 @@ class SlowLog(Component):
         engine.observers.observe_slow(
             self._add_slow, None if self.slow.threshold < 0 else self.slow.threshold * 1000
         )
-        # Only low limits require to measure every command.
+        # Only low thresholds require measuring every command.
         measures_requests = 0 <= self.requests.threshold < MIN_LARGE_REQUEST_BYTES
         measures_replies = 0 <= self.replies.threshold < MIN_LARGE_REPLY_BYTES
         meter.observe(self._add_request, measures_requests)
@@ -337,7 +337,7 @@ class SlowLog(Component):
 
 
 def shorten(argv: list[bytes], max_arguments: int, max_bytes: int) -> list[bytes]:
-    """Return what the log stores of a request: so many arguments, and so many bytes of each."""
+    """Truncate a request for the log to ``max_arguments`` arguments of ``max_bytes`` each."""
     kept = argv
     if len(argv) > max_arguments:
         kept = argv[: max_arguments - 1]

@@ -3,7 +3,7 @@
 As in Redis's ``expire.c``, the work is bounded and adapts to the share of expired keys. A cycle
 runs ``hz`` times a second. It examines keys in order, from where the last cycle stopped, and as
 many keys at random. While more than a tenth of the random ones are expired, it continues, up to a
-quarter of the processor's time (``active-expire-effort`` changes both figures). A cycle that ran
+quarter of the processor's time (``active-expire-effort`` changes both limits). A cycle that ran
 out of time is followed by fast cycles, single slices at short intervals, until the next regular
 one. All work is done in slices of under a millisecond, and clients are served between slices.
 """
@@ -77,7 +77,7 @@ class Expiration(Component):
         self.stale = 0.0
 
     def tick(self, now_ns: int) -> None:
-        # Do not wake the task without need: on an idle node it would cost more than all else.
+        # Avoid needless wake-ups, which would dominate the CPU time of an idle node.
         if self._may_work() and self._is_wanted():
             self._due.set()
 

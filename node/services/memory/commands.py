@@ -1,4 +1,4 @@
-"""The MEMORY command: what keys and the server occupy, and the allocator's statistics.
+"""The MEMORY command: the memory usage of keys and of the server, and the allocator's statistics.
 
 Sizes are those that :mod:`sentrio.node.keyspace.database` accounts: bytes in this process, which
 for small keys are more than in Redis. The replies have the shape of those of ``memoryCommand`` in
@@ -113,7 +113,7 @@ class Memory(Component):
         tips=TIPS,
     )
     def stats(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a map of figures, which has a nested map for each database with keys."""
+        """Return a map of statistics, with a nested map for each database with keys."""
         engine = self.engine
         source = engine.ended_ns // INFO_CACHE_NS, engine.keyspace.count, self.memory_stats.watch()
         return self._cached_stats.get(source, ctx.protocol)

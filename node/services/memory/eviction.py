@@ -36,8 +36,8 @@ if TYPE_CHECKING:
 POOL_SIZE: Final = 16
 # The limit for `maxmemory-samples`. More samples would take longer without a better choice.
 MAX_SAMPLES: Final = 1000
-# Samples in a row without a candidate, after which there is taken to be none. All keys that the
-# policy may evict can be in slots that are being imported.
+# Eviction gives up after this many consecutive samples without a candidate. That happens if all
+# evictable keys are in slots that are being imported.
 MAX_MISSES: Final = 1000
 # Clients measured in each tick, and when the limit is set.
 CLIENTS_PER_TICK: Final = 1000
@@ -51,7 +51,7 @@ NOTHING_EVICTABLE: Final = 2  # usage exceeds the limit, and the policy finds no
 
 
 def buffers_memory(engine: Engine) -> int:
-    """Return the bytes besides the data that count towards maxmemory, after a partial census."""
+    """Recount some clients, and return the buffer bytes that count towards maxmemory."""
     engine.client_stats.recount_some(CLIENTS_PER_TICK)
     return engine.client_stats.clients_memory + engine.command_log.measure_backlog()[0]
 
@@ -71,8 +71,8 @@ class Eviction(Component):
     """Evicts keys to keep usage within maxmemory.
 
     ``limit`` is in bytes, 0 for none. ``exceeded_since`` is when usage last began to exceed the
-    limit, in monotonic nanoseconds, or 0 if it does not. ``exceeded_ns`` is the duration of earlier
-    excesses.
+    limit, in monotonic nanoseconds, or 0 if it does not. ``exceeded_ns`` is the total duration of
+    earlier periods above the limit.
     """
 
     def __init__(self, server: Server) -> None:
@@ -178,7 +178,7 @@ class Eviction(Component):
         return MAX_IDLE_SECONDS
 
     async def run(self) -> None:
-        """Continue evictions that commands had no time to finish, in portions."""
+        """Continue evictions that commands had no time to finish, in time slices."""
         while True:
             await self._work.wait()
             self._work = trio.Event()

@@ -1,8 +1,7 @@
 """CLIENT TRACKING and the commands around it: client-side caching.
 
-:mod:`.invalidations` notes what clients read and tells them when it changes. All of it is switched
-on by the first client that tracks keys, and off when no such client is left. Behaviour follows
-Redis's tracking.c.
+:mod:`.invalidations` tracks reads and sends the invalidations. It observes the keyspace only while
+a client that has used tracking is connected. Behaviour follows Redis's tracking.c.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("connection")
 
-# Periodic work takes this long at most, and looks at the clock after so many keys.
+# The time limit of the periodic work, and the number of keys between two checks of it.
 SLICE_NS: Final = 500_000
 KEYS_PER_CLOCK_READ: Final = 256
 
@@ -156,7 +155,7 @@ class Tracking(Component):
         self.invalidations.keys.leave(tracker)
         self._trackers -= 1
         if not self._trackers:
-            # No client is left that could want to know of a change.
+            # No remaining client can receive invalidations.
             self.invalidations.keys.clear()
             self.engine.keyspace.unobserve(self.invalidations)
 
@@ -193,8 +192,8 @@ class Tracking(Component):
     def _stop(self, session: Session, tracker: TrackingClient) -> None:
         """End tracking.
 
-        What the client has read is remembered as long as it is connected, in case that it tracks
-        keys again.
+        The keys that the client has read stay in the table until it disconnects, in case it turns
+        tracking on again.
         """
         for text in tracker.prefixes:
             self.invalidations.prefixes.unfollow(text, tracker)

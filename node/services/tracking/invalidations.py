@@ -1,11 +1,11 @@
-"""Client-side caching: notes what clients read, and tells them when it changes.
+"""Client-side caching: tracks the keys that clients read, and sends invalidation messages.
 
-The engine reports what clients read (``observers.reads``), and the keyspace reports each change
-(`KeyspaceObserver`), as long as any client tracks keys. A client is told once about a key, and
-again only after it has read the key again. Clients that follow prefixes are told about each change,
-but in one message for all commands of a batch.
+While any client has tracking on, the engine reports reads (``observers.reads``) and the keyspace
+reports changes (`KeyspaceObserver`). A client receives one invalidation for a key, and another only
+after reading the key again. A BCAST client receives every changed key that matches its prefixes, in
+one message per prefix and batch.
 
-A message that a client's own command causes follows the command's reply (``Session.send``).
+An invalidation caused by the client's own command follows that command's reply (``Session.send``).
 Behaviour follows Redis's tracking.c.
 """
 
@@ -29,7 +29,7 @@ NONE: Final = 0
 FIRST: Final = 1  # the first argument is the only key
 SPECIFIED: Final = 2  # by the command's key specifications
 
-# The most keys that are removed at once because there are too many.
+# The maximum number of keys evicted from the tracking table in one call.
 MAX_EVICTED_KEYS: Final = 100
 
 PUSH: Final = b">2\r\n$10\r\ninvalidate\r\n"
@@ -41,8 +41,8 @@ class Invalidations(KeyspaceObserver):
     """The keys and prefixes that clients track, and the messages about them.
 
     active       the clients that track keys now
-    limit        the most keys that are remembered; 0: no limit
-    rounds       how often :meth:`review` has still to pass all keys
+    limit        the maximum number of tracked keys; 0: no limit
+    rounds       the remaining passes of :meth:`review` over all keys
     """
 
     __slots__ = (
@@ -85,7 +85,7 @@ class Invalidations(KeyspaceObserver):
             self.evict()
 
     def evict(self) -> None:
-        """Forget random keys if there are too many, and tell their readers, as if they changed."""
+        """Invalidate random keys while the table exceeds tracking-table-max-keys."""
         for _ in range(MAX_EVICTED_KEYS):
             if not self.limit or len(self.keys) <= self.limit:
                 return
@@ -100,13 +100,13 @@ class Invalidations(KeyspaceObserver):
         self.invalidate_all()  # Redis does not do this, so its clients keep stale values
 
     def invalidate_all(self) -> None:
-        """Tell all clients that any key may have changed."""
+        """Send every tracking client a null invalidation, which flushes its cache."""
         self.keys.clear()
         for tracker in list(self.active):
             self._send(tracker, None)
 
     def key_changed(self, db: Database, key: bytes) -> None:
-        """Tell the clients concerned that a key has changed."""
+        """Invalidate a key for its readers, and queue it for the matching BCAST prefixes."""
         if len(self.prefixes):
             writer = self._engine.gated
             first = self.prefixes.note(key, None if writer is None else writer.tracker)
@@ -116,16 +116,16 @@ class Invalidations(KeyspaceObserver):
             self._invalidate(key, False)
 
     def note_lost_slots(self) -> None:
-        """Let :meth:`review` find the keys in slots that have moved to another shard.
+        """Schedule :meth:`review` for keys in slots that have moved to another shard.
 
-        The deletion of their keys is told anyway. But clients may also remember that a key does not
-        exist, and only the other shard will know when it does.
+        Existing keys are invalidated when they are deleted here. But a client may also have cached
+        that a key does not exist, and only the other shard will see it being created.
         """
         if len(self.keys):
             self.rounds = 2 if self.rounds and self._cursor else 1
 
     def review(self, count: int) -> None:
-        """Tell the readers of about ``count`` keys if these belong to another shard now."""
+        """Scan about ``count`` tracked keys, and invalidate those that another shard now owns."""
         self._cursor, keys = self.keys.scan(self._cursor, count)
         cluster = self._engine.cluster
         for key in keys:
@@ -135,7 +135,7 @@ class Invalidations(KeyspaceObserver):
             self.rounds -= 1
 
     def _invalidate(self, key: bytes, always: bool) -> None:
-        """Tell the clients that have read ``key``. ``always``: even one that changes it itself."""
+        """Send an invalidation to the readers of ``key``. ``always`` overrides NOLOOP."""
         readers = self.keys.take(key)
         if readers is None:
             return
@@ -148,7 +148,7 @@ class Invalidations(KeyspaceObserver):
                 self._send(tracker, content)
 
     def broadcast(self) -> None:
-        """Tell the followers of prefixes which keys have changed in this batch."""
+        """Send BCAST clients the keys that have changed in this batch."""
         for prefix in self.prefixes.take_changed():
             changed = prefix.changed
             prefix.changed = {}

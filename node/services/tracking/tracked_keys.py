@@ -1,11 +1,11 @@
-"""Which clients may have which keys in their caches, as plain data.
+"""The tracking table: for each key, the clients that may have it cached.
 
-Most keys are read by one client or a few, popular ones by nearly all. So a key's readers are stored
-as one tracker, then as a tuple, and finally as a bitmap of the trackers' numbers: a key that a
-thousand clients have read takes 125 bytes for them.
+Most keys have one reader or a few, and popular keys nearly all clients. So a key's readers are
+stored as a single tracker, then as a tuple, and finally as a bitmap of tracker numbers, in which a
+thousand readers take 125 bytes.
 
-A client that disconnects stays in the table until :meth:`TrackedKeys.sweep` has passed all keys, or
-the key changes.
+A disconnected client stays in the table until the key changes or :meth:`TrackedKeys.sweep` reaches
+it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from sentrio.node.engine.session import Session
 
-# The most readers that are stored as a tuple.
+# A key with more readers uses a bitmap.
 MAX_TUPLE_READERS: Final = 8
 # The memory of a key besides its text, and of a reader, in bytes.
 KEY_MEMORY: Final = 40
@@ -44,9 +44,9 @@ class TrackedKeys:
         self._trackers: list[TrackingClient] = []  # by number
         self._free: list[int] = []  # numbers that can be used again
         self._disconnected: list[TrackingClient] = []  # disconnected since the current sweep began
-        self._sweeping: list[TrackingClient] = []  # those that the current sweep removes
+        self._sweeping: list[TrackingClient] = []  # removed by the current sweep
         self._cursor = 0  # where the sweep continues; 0: there is none
-        self._discarded: list[Table[Readers]] = []  # discarded tables, which are freed in portions
+        self._discarded: list[Table[Readers]] = []  # discarded tables, freed incrementally
 
     def __len__(self) -> int:
         """Return the number of keys."""
@@ -175,7 +175,7 @@ class TrackedKeys:
             self._sweeping = []
 
     def _strip(self, key: bytes) -> None:
-        """Remove the clients that the sweep is about from a key's readers."""
+        """Remove disconnected clients from a key's readers."""
         found = self._table[key]
         before = self._list(found)
         readers = [tracker for tracker in before if tracker.session is not None]

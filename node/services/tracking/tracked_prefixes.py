@@ -1,4 +1,4 @@
-"""Prefixes of keys that clients are told about (BCAST), and the keys that have changed, as data.
+"""The key prefixes that BCAST clients subscribe to, with the changed keys of each.
 
 A key's prefixes are found by their lengths: one look-up for each length that any prefix has. So the
 cost of a change does not grow with the number of clients, nor with the number of prefixes.
@@ -12,7 +12,7 @@ from sentrio.node.engine.tracker import TrackingClient
 class Prefix:
     """A prefix that clients follow.
 
-    changed   the keys that have changed since the clients were told, each with the follower that
+    changed   the keys that have changed since the last broadcast, each with the follower that
               has changed it last, or None
     """
 
@@ -33,7 +33,7 @@ class TrackedPrefixes:
         self._prefixes: dict[bytes, Prefix] = {}
         self._lengths: list[int] = []  # the different lengths of prefixes, in ascending order
         self._counts: dict[int, int] = {}  # how many prefixes have each of these lengths
-        self._changed: list[Prefix] = []  # those with changed keys
+        self._changed: list[Prefix] = []  # prefixes with changed keys
 
     def __len__(self) -> int:
         """Return the number of prefixes."""
