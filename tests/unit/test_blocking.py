@@ -504,17 +504,17 @@ def wait_fail(ctx: Session, argv: list[bytes]) -> HandlerReply:
 
 def test_in_vain(server: LocalServer, pusher: LocalClient) -> None:
     server.engine.table.install(GROUP)
-    patient = wait(server, "WAITLONG", "k", 3)
+    waiter = wait(server, "WAITLONG", "k", 3)
     other = wait(server, "WAITLONG", "k", 2)
     pusher("RPUSH", "k", "a")
-    assert is_waiting(patient)
+    assert is_waiting(waiter)
     server.advance(0.6)
     run_transaction(pusher, ["DEL", "k"], ["RPUSH", "k", "a", "b"])
-    assert is_waiting(patient)
+    assert is_waiting(waiter)
     assert other.read() == 2
     # The timeout counts from the first attempt.
     server.advance(0.5)
-    assert patient.read() == Error(b"ERR too late")
+    assert waiter.read() == Error(b"ERR too late")
 
 
 def test_in_vain_keeps_its_place(server: LocalServer, pusher: LocalClient) -> None:

@@ -22,7 +22,7 @@ from tests.served import receive, serving
 
 CROWD = 300
 # How many requests of the crowd may be executed first: more than in a turn of two milliseconds.
-MOST_BEFORE = 10
+MAX_COMMANDS_BEFORE = 10
 
 PIPELINES = pytest.mark.parametrize(
     ("count", "seconds"), [(1, 0.001), (50, 0.0005)], ids=["a request each", "a pipeline each"]
@@ -88,14 +88,14 @@ async def test_a_sentinel_is_answered_first(
             await gather_crowd(stack, server, port, count, seconds)
             watch = Watch(server)
             for _ in range(5):
-                assert await watch.count(sentinel, first) < MOST_BEFORE * (first + 1)
+                assert await watch.count(sentinel, first) < MAX_COMMANDS_BEFORE * (first + 1)
 
 
 @PIPELINES
 async def test_the_stream_of_a_master_is_read_first(
     tmp_path: Path, count: int, seconds: float
 ) -> None:
-    """Also while the hub delays the next read between two pieces."""
+    """Also while the hub delays the next read between two chunks."""
     with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log", b"--enable-debug-command", b"yes") as (server, port),
@@ -119,14 +119,14 @@ async def test_the_stream_of_a_master_is_read_first(
                 end.send(b"!")
                 while len(came) < n:
                     await trio.lowlevel.checkpoint()
-                assert came[-1] - before < MOST_BEFORE
+                assert came[-1] - before < MAX_COMMANDS_BEFORE
             server.hub.read_handlers.remove(source.fileno())
             for sock in (end, source):
                 sock.close()
 
 
 async def test_a_master_that_never_stops_leaves_the_crowd_its_time(tmp_path: Path) -> None:
-    """Each piece of its stream takes longer than a turn."""
+    """Each chunk of its stream takes longer than a turn."""
     with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log") as (server, port),
@@ -134,11 +134,11 @@ async def test_a_master_that_never_stops_leaves_the_crowd_its_time(tmp_path: Pat
         ):
             end, source = server.network.pair()
             end.send(b"!")
-            pieces = 0
+            chunks = 0
 
             def attend() -> bool:
-                nonlocal pieces
-                pieces += 1
+                nonlocal chunks
+                chunks += 1
                 time.sleep(0.003)
                 server.engine.begin_batch()
                 return False
@@ -149,14 +149,14 @@ async def test_a_master_that_never_stops_leaves_the_crowd_its_time(tmp_path: Pat
                 client.sendall(b"PING\r\n")
             while server.engine.statistics.executed < CROWD:
                 await trio.lowlevel.checkpoint()
-            assert pieces < CROWD / 3
+            assert chunks < CROWD / 3
             server.hub.read_handlers.remove(source.fileno())
             for sock in (end, source):
                 sock.close()
 
 
 # Far more than a server executes in a turn of two milliseconds, which is 5,000 on a fast machine.
-MOST_AT_ONCE = 40_000
+MAX_BATCH_REQUESTS = 40_000
 MANY = 200_000
 
 
@@ -166,7 +166,7 @@ MANY = 200_000
     ids=["executed", "refused", "queued"],
 )
 async def test_one_client_holds_up_no_other(tmp_path: Path, behind: bytes) -> None:
-    """Large arguments are read in large pieces, but the requests behind them are not.
+    """Large arguments are read in large chunks, but the requests behind them are not.
 
     Requests that are refused, or queued by MULTI, do not count as executed.
     """
@@ -195,7 +195,7 @@ async def test_one_client_holds_up_no_other(tmp_path: Path, behind: bytes) -> No
                     assert await receive(other, 7) == b"+PONG\r\n"
                     most = max(most, count() - before)
                 nursery.cancel_scope.cancel()
-            assert most < MOST_AT_ONCE
+            assert most < MAX_BATCH_REQUESTS
 
 
 async def _send(stream: trio.SocketStream, data: bytes) -> None:

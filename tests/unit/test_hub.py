@@ -96,12 +96,12 @@ def test_pauses_while_other_tasks_are_idle(
     with LocalServer("--enable-debug-command", "yes") as local:
         hub = local.server.hub
 
-        def hurry(session: Session, command: Command, argv: list[bytes]) -> Reply:
+        def make_urgent(session: Session, command: Command, argv: list[bytes]) -> Reply:
             if is_urgent:
                 hub.urgent.add(local)
             return None
 
-        local.engine.guards.add(STAGE_ACL, hurry)
+        local.engine.guards.add(STAGE_ACL, make_urgent)
         client, served = socket.socketpair()
         served.setblocking(False)
         hub.adopt(served, b"")
@@ -134,9 +134,9 @@ def test_output_of_a_task_is_not_followed_by_a_wait() -> None:
         assert connection is not None
         with client:
             local.engine.begin_batch()
-            connection.session.send(b"portion")
+            connection.session.send(b"message")
             hub.serve()
-            assert (client.recv(100), max(timeouts)) == (b"portion", 0)
+            assert (client.recv(100), max(timeouts)) == (b"message", 0)
             client.sendall(b"PING\r\n")
             hub.serve()
             assert (client.recv(100), timeouts[-1]) == (b"+PONG\r\n", POLL_TIMEOUT_MS)
@@ -154,7 +154,7 @@ async def test_a_half_closed_connection_gets_its_replies(tmp_path: Path) -> None
 
 
 async def test_what_others_read_comes_among_the_requests(tmp_path: Path) -> None:
-    """An inlet is read at once, also while its next read is delayed, but not after its removal."""
+    """A read handler is called at once, even while it is delayed, but not after its removal."""
     came: list[bytes] = []
     rested = trio.Event()
     with trio.fail_after(scale_timeout(30)):

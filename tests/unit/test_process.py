@@ -70,7 +70,7 @@ def test_nobody_supervises(log: Log, mode: str, complaint: str | None) -> None:
     assert logged(log) == ([complaint] if complaint else [])
 
 
-def test_a_deaf_supervisor_is_logged(log: Log, tmp_path: Path) -> None:
+def test_an_unresponsive_supervisor_is_logged(log: Log, tmp_path: Path) -> None:
     supervisor = process.ServiceManager("systemd", {"NOTIFY_SOCKET": str(tmp_path / "none")}, log)
     supervisor.ready()
     assert logged(log) == ["# Could not notify systemd: No such file or directory"]

@@ -91,7 +91,7 @@ def test_disconnected_clients_are_swept_out(gone: int) -> None:
         assert set(keys.take(key) or ()) == readers
 
 
-def test_clearing_frees_in_portions() -> None:
+def test_clearing_frees_in_steps() -> None:
     keys = TrackedKeys()
     (tracker,) = make_trackers(keys, 1)
     for number in range(1000):
