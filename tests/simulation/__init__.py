@@ -8,6 +8,8 @@ The world :mod:`.everything` has whole nodes, routers and sentinels under the wo
 :mod:`tests.workload`, and :mod:`.replication` whole nodes, checked after each step. The others have
 the state machines of the cluster and the sentinels, in larger numbers and for longer.
 
+- :mod:`.machine_world`: what the worlds of state machines share. :mod:`.bus_world` adds the nodes
+  of a cluster, :mod:`.monitoring_world` sentinels;
 - :mod:`.timeline`: virtual time and the actions planned in it;
 - :mod:`.clockwork`: trio in that time, and processes that stall;
 - :mod:`.trace`: what has happened;

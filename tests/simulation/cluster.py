@@ -22,16 +22,16 @@ What must hold within a few minutes after the last fault:
 
 from __future__ import annotations
 
-import random
-from typing import Final, TextIO
+from typing import Final
 
 from sentrio.cluster.machine.state import MASTER, REPLICA, ClusterNode, slot_bits
 from sentrio.cluster.mode.contacts import ENDPOINT_IP
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.slots import SLOTS
-from tests.simulation.network import Network, Route, both_ways
+from tests.simulation.bus_world import BusWorld
+from tests.simulation.network import Route, both_ways
 from tests.simulation.peer import FIRST_BUS_PORT, Peer, SimulatedLink
-from tests.simulation.schedule import Deed, Schedule
+from tests.simulation.schedule import Deed
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
 from tests.topologies import check_topology
@@ -41,22 +41,16 @@ FORMATION: Final = 40.0
 TURBULENCE: Final = 45.0
 CONVERGENCE: Final = 240.0
 CHECK_EVERY: Final = 200
-LIMIT: Final = 5_000_000
 
 
-class ClusterWorld:
+class ClusterWorld(BusWorld):
     """One run, from one seed."""
 
     def __init__(self, seed: int, trace: Trace, timeline: Timeline) -> None:
-        self.seed = seed
-        self.trace = trace
-        self.timeline = timeline
-        self.draw = random.Random(seed)
-        self.network = Network(timeline, random.Random(seed + 1))
+        super().__init__(seed, trace, timeline)
         self.network.latency = self.draw.choice([0.001, 0.01, 0.05])
         self.duplication = self.draw.choice([0.0, 0.0, 0.02])
         self.disk_slowness = self.draw.choice([0.0005, 0.01, 0.1])
-        self.peers: list[Peer] = []
         self.timeout = self.draw.choice([1000, 2000, 5000])
         # How many slots are moved. If there are few, they move again and again.
         self.movable = self.draw.choice([SLOTS, 6])
@@ -68,13 +62,7 @@ class ClusterWorld:
         self.winners: dict[int, str] = {}
         # epoch -> master -> bits of all slots that it has claimed in that epoch.
         self.claims: dict[int, dict[str, int]] = {}
-        self.moves: dict[int, str] = {}  # slot -> its owner, by acknowledged moves
-        self.pending: dict[int, str] = {}  # slot -> target of a move that was not acknowledged
-        # node -> replicas that have ever been promoted in its place.
-        self.successors: dict[str, set[str]] = {}
-        self.counts: dict[str, int] = {}
         self.check_every = CHECK_EVERY
-        self._steps = 0
 
     # Building.
 
@@ -93,41 +81,13 @@ class ClusterWorld:
             peer.settings.replica_validity_factor = draw.choice([0, 10])
             self.peers.append(peer)
             peer.start()
-        masters = self.peers[:shards]
-        for i, peer in enumerate(masters):
-            state = peer.machine.state
-            state.myself.config_epoch = state.current_epoch = i + 1
-            begin, end = SLOTS * i // shards, SLOTS * (i + 1) // shards
-            state.move((1 << end) - (1 << begin), state.myself)
-            peer.machine.save()
-        first = self.peers[0]
-        for peer in self.peers[1:]:
-            peer.machine.meet(first.ip, first.port - 10_000, first.port, peer.now())
-        self.run_until(25.0)
-        for i, peer in enumerate(self.peers[shards:]):
-            master = peer.machine.state.find(masters[i % shards].name)
-            if master is None:
-                raise Broken("a replica does not know its master after 25 s")
-            peer.machine.replicate(master, peer.now())
-            peer.settle()
+        self._form_cluster(shards)
         self.run_until(FORMATION)
         self.trace.note("world", f"{shards} masters, {replicas} replicas each")
 
-    # Queries.
-
-    def find(self, name: str) -> Peer | None:
-        """Return the peer with this name, or None."""
-        for peer in self.peers:
-            if peer.name == name:
-                return peer
-        return None
-
-    def living(self) -> list[Peer]:
-        return [peer for peer in self.peers if peer.alive]
-
     # Invariants.
 
-    def note_vote(self, peer: Peer, link: SimulatedLink) -> None:
+    def note_peer_vote(self, peer: Peer, link: SimulatedLink) -> None:
         """Check a vote that a peer sends: it has one vote in each epoch."""
         epoch = peer.machine.state.current_epoch
         candidate = link.node
@@ -139,17 +99,14 @@ class ClusterWorld:
 
     def note_promotion(self, peer: Peer, old: str) -> None:
         """Check a promotion: each epoch is won by one node at most."""
-        self._count("promotions")
+        super().note_promotion(peer, old)
         epoch = peer.machine.myself.config_epoch
         if self.winners.setdefault(epoch, peer.name) != peer.name:
             raise Broken(f"{peer.port} wins epoch {epoch} after {self.winners[epoch][:8]}")
-        self.successors.setdefault(old, set()).add(peer.name)
 
-    def check(self, peer: Peer) -> None:
+    def check_peer(self, peer: Peer) -> None:
         """Check what must hold after each step of a node."""
-        self._steps += 1
-        if self._steps > LIMIT:
-            raise Broken("too many steps")
+        self._step()
         state = peer.machine.state
         myself = state.myself
         if self._steps % self.check_every == 0:
@@ -179,7 +136,7 @@ class ClusterWorld:
         if not peer.alive:
             return None
         peer.crash(lose_disk=False)
-        self.timeline.after(self.draw.expovariate(1 / 10), lambda: self._revive(peer))
+        self._later(10.0, lambda: self._revive(peer))
         return f"{peer.port}"
 
     def _revive(self, peer: Peer) -> None:
@@ -196,7 +153,7 @@ class ClusterWorld:
         for slot in [slot for slot, where in self.moves.items() if where == name]:
             del self.moves[slot]
         peer.crash(lose_disk=True)
-        self.timeline.after(self.draw.expovariate(1 / 10), lambda: self._rejoin(peer))
+        self._later(10.0, lambda: self._rejoin(peer))
         return f"{peer.port}"
 
     def _rejoin(self, peer: Peer) -> None:
@@ -228,10 +185,6 @@ class ClusterWorld:
         one, other = self.draw.sample(self.peers, 2)
         self.network.block(both_ways([one.ip], [other.ip]), self.draw.expovariate(1 / 8))
         return f"{one.port} {other.port}"
-
-    def _reset(self) -> str | None:
-        end = self.network.reset_one()
-        return None if end is None else f"{end.host} - {end.peer.host}"
 
     def _jump(self) -> str | None:
         """Let a node's clock leap forward. It is monotonic, so it never goes back."""
@@ -269,62 +222,11 @@ class ClusterWorld:
         return f"{peer.port} {peer.client_addresses.text}"
 
     def _move_slot(self) -> str | None:
-        """Move a slot as the operator's tool does.
-
-        The source learns that the slot is migrating, then the target that it has the slot, and then
-        the source, too, unless the tool is interrupted.
-        """
         slot = self.draw.randrange(self.movable) * (SLOTS // self.movable)
-        living = self.living()
-        sources = [
-            peer for peer in living if peer.machine.state.owners[slot] is peer.machine.myself
-        ]
-        targets = [
-            peer
-            for peer in living
-            if peer.machine.myself.is_master
-            and peer.machine.myself.slot_count
-            and peer.machine.state.up
-        ]
-        if len(sources) != 1 or not targets:
-            return None
-        source = sources[0]
-        target = self.draw.choice(targets)
-        owner = target.machine.state.owners[slot]
-        if target is source or owner is None or owner.name != source.name:
-            return None
-        node = source.machine.state.find(target.name)
-        if node is None or not node.is_master or not source.machine.state.up:
-            return None
-        self.moves.pop(slot, None)
-        self.pending[slot] = target.name
-        source.machine.state.migrating[slot] = node
-        source.save()
-        self._take(target, slot)
-        name, epoch = target.name, target.machine.myself.config_epoch
-        self.timeline.after(0.5, lambda: self._acknowledge(slot, name, epoch, 20))
-        if self.draw.random() < 0.9:
-            source.machine.ownership.set_slot(slot, node, source.now())
-            source.save()
-            source.settle()
-        return f"{slot} from {source.port} to {target.port}"
+        return self._move_to_any(slot, [peer for peer in self._masters() if peer.machine.state.up])
 
-    def _acknowledge(self, slot: int, name: str, epoch: int, tries: int) -> None:
-        """Record the move of a slot as acknowledged when all running nodes know of it."""
-        living = self.living()
-        if 2 * len(living) <= len(self.peers) or not tries:
-            return
-        for peer in living:
-            owner = peer.machine.state.owners[slot]
-            if owner is None or owner.name != name or owner.config_epoch < epoch:
-                self.timeline.after(0.5, lambda: self._acknowledge(slot, name, epoch, tries - 1))
-                return
-        self.moves[slot] = name
-        self.pending.pop(slot, None)
-        self._count("moves acknowledged")
-
-    def _count(self, what: str) -> None:
-        self.counts[what] = self.counts.get(what, 0) + 1
+    def _can_acknowledge(self) -> bool:
+        return 2 * len(self.living()) > len(self.peers)
 
     # Running.
 
@@ -342,74 +244,30 @@ class ClusterWorld:
             ("move", self.draw.choice([6, 30]), self._move_slot),
         ]
 
-    def run_until(self, when: float) -> None:
-        """Advance virtual time to ``when``."""
-        timeline = self.timeline
-        while timeline.next_time <= when:
-            timeline.advance(timeline.next_time)
-        timeline.advance(when)
-
     def run(self) -> None:
         """Build the cluster, cause faults, and wait until the nodes agree."""
         self.build()
-        deeds = self.list_deeds()
-        pause = self.draw.choice([0.5, 2.0, 6.0])
-        schedule = Schedule(
-            self.timeline, self.draw, deeds, pause, lambda told: self.trace.note("world", told)
-        )
-        self.run_until(FORMATION + TURBULENCE)
-        schedule.stop()
-        for name, count in schedule.counts.items():
-            self.counts[name] = self.counts.get(name, 0) + count
+        self._inject_faults(self.list_deeds(), self.draw.choice([0.5, 2.0, 6.0]), TURBULENCE)
         self.network.heal()
         self.run_until(self.timeline.now + 20.0)
         for peer in self.peers:
             self._revive(peer)
-        began = self.timeline.now
         self.trace.note("world", "nothing fails any more")
-        reason = "not checked yet"
-        while self.timeline.now - began < CONVERGENCE:
-            self.run_until(self.timeline.now + 5.0)
-            reason = self.find_disagreement()
-            if not reason:
-                break
-            self._help()
-        if reason:
-            raise Broken(f"after {CONVERGENCE:.0f} s: {reason}")
+        self.counts["seconds to agree"] = self._await_agreement(CONVERGENCE, 5.0)
         self.counts["packets"] = self.network.delivered
-        self.counts["seconds to agree"] = int(self.timeline.now - began)
 
     def _help(self) -> None:
         """Do what an operator has to do where the nodes cannot recover by themselves.
 
-        A node is introduced again if another one does not know it, as after the loss of its disk. A
-        slot that no node claims since its move was interrupted is moved again, to the master that
-        has replaced the target if there is one.
+        A node is introduced again if another one does not know it, as after the loss of its disk.
         """
         for peer in self.peers:
             if any(peer.name not in other.machine.state.nodes for other in self.peers):
                 self._introduce(peer)
-        claimed = 0
-        for peer in self.peers:
-            claimed |= slot_bits(peer.machine.myself.slots)
-        for slot, name in self.pending.items():
-            target = self.find(name)
-            if target is not None and target.machine.myself.master is not None:
-                target = self.find(target.machine.myself.master.name)
-            if not claimed & 1 << slot and target is not None and target.machine.myself.is_master:
-                self._take(target, slot)
-
-    def _take(self, target: Peer, slot: int) -> None:
-        """Assign a slot to a node, as an operator does at the target of a move."""
-        state = target.machine.state
-        state.importing[slot] = state.owners[slot] or state.myself
-        target.machine.ownership.set_slot(slot, state.myself, target.now())
-        target.save()  # before the operator receives the reply
-        target.settle()
+        super()._help()
 
     def find_disagreement(self) -> str:
         """Return why the nodes do not agree yet, or an empty string if they do."""
-        views: dict[str, int] = {}
         names = {peer.name for peer in self.peers}
         for peer in self.peers:
             state = peer.machine.state
@@ -438,7 +296,6 @@ class ClusterWorld:
             if owners != reference:
                 slot = next(i for i in range(SLOTS) if owners[i] != reference[i])
                 return f"{peer.port} and {self.peers[0].port} disagree on slot {slot}"
-            views[peer.name] = 1
         epochs: dict[int, str] = {}
         for name in set(reference):
             peer_of_name = self.find(name)
@@ -449,30 +306,8 @@ class ClusterWorld:
                 return f"{peer_of_name.port}, which is not a master, has slots"
             if epochs.setdefault(myself.config_epoch, name) != name:
                 return f"two masters have epoch {myself.config_epoch}"
-        return self._find_lost_move(reference)
-
-    def _find_lost_move(self, owners: list[str]) -> str:
-        """Describe an acknowledged move that was lost; return an empty string if there is none."""
-        for slot, name in self.moves.items():
-            heirs = {name}
-            fresh = [name]
-            while fresh:
-                found = self.successors.get(fresh.pop(), set()) - heirs
-                heirs |= found
-                fresh += found
-            if owners[slot] not in heirs:
-                return f"slot {slot} was moved to {name[:8]}, but {owners[slot][:8]} has it"
-        return ""
+        return self._find_lost_move()
 
 
 def _name(owner: ClusterNode | None) -> str:
     return "" if owner is None else owner.name
-
-
-def run_cluster(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Run one seed, and return the trace and the counts of events. Raises Broken."""
-    timeline = Timeline()
-    trace = Trace(timeline, echo)
-    world = ClusterWorld(seed, trace, timeline)
-    world.run()
-    return trace, world.counts

@@ -25,9 +25,8 @@ replaced, and the cluster works again without them.
 
 from __future__ import annotations
 
-import random
 from functools import partial
-from typing import Final, TextIO
+from typing import Final
 
 from sentrio.cluster.machine.state import slot_bits
 from sentrio.cluster.mode.description import describe_nodes
@@ -43,10 +42,12 @@ from sentrio.sentinel.machine.state import (
     MonitoredCluster,
     Replica,
 )
+from tests.simulation.bus_world import BusWorld
 from tests.simulation.hosts import Host, Wire
-from tests.simulation.network import Network, both_ways
+from tests.simulation.monitoring_world import MonitoringWorld
+from tests.simulation.network import both_ways
 from tests.simulation.peer import FIRST_BUS_PORT, Peer, SimulatedLink
-from tests.simulation.schedule import Deed, Schedule
+from tests.simulation.schedule import Deed
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
 from tests.simulation.watching import Sentinel
@@ -56,7 +57,6 @@ TURBULENCE: Final = 60.0
 CONVERGENCE: Final = 240.0
 RECOVERY: Final = 120.0
 BUS_DISTANCE: Final = 10_000
-LIMIT: Final = 5_000_000
 NAME: Final = "shop"
 
 
@@ -185,46 +185,11 @@ class Member(Host):
         return ("\r\n".join(lines) + "\r\n").encode()
 
 
-class Below:
-    """The part of :class:`.cluster.ClusterWorld` that the nodes use."""
-
-    def __init__(self, world: GuardedWorld) -> None:
-        self._world = world
-        self.seed = world.seed
-        self.timeline = world.timeline
-        self.trace = world.trace
-        self.network = world.network
-        self.duplication = 0.0
-        self.disk_slowness = world.disk_slowness
-
-    def find(self, name: str) -> Peer | None:
-        """Return the node with this name, or None."""
-        return next((m.peer for m in self._world.members if m.peer.name == name), None)
-
-    def check(self, peer: Peer) -> None:
-        """Check a node's state after some of its steps."""
-        self._world.step()
-        if self._world.steps % 200 == 0:
-            peer.machine.state.check()
-
-    def note_vote(self, peer: Peer, link: SimulatedLink) -> None:
-        """Ignore the nodes' own votes, which are only for manual failovers."""
-
-    def note_promotion(self, peer: Peer, old: str) -> None:
-        """Record that a replica has been promoted in its master's place."""
-        self._world.count("promotions")
-        self._world.successors.setdefault(old, set()).add(peer.name)
-
-
-class GuardedWorld:
+class GuardedWorld(BusWorld, MonitoringWorld):
     """One run, from one seed."""
 
     def __init__(self, seed: int, trace: Trace, timeline: Timeline) -> None:
-        self.seed = seed
-        self.trace = trace
-        self.timeline = timeline
-        self.draw = random.Random(seed)
-        self.network = Network(timeline, random.Random(seed + 1))
+        super().__init__(seed, trace, timeline)
         self.network.latency = self.draw.choice([0.001, 0.01, 0.03])
         self.disk_slowness = self.draw.choice([0.0005, 0.01, 0.05])
         self.down_after = self.draw.choice([1000, 1000, 3000])
@@ -232,16 +197,8 @@ class GuardedWorld:
         self.node_timeout = self.draw.choice([1000, 2000, 5000])
         self.has_shard_ids = self.draw.random() < 0.5
         self.members: list[Member] = []
-        self.sentinels: list[Sentinel] = []
-        self.quorum = 2
-        self.counts: dict[str, int] = {}
-        self.steps = 0
-        self.votes: dict[tuple[str, str, int], str] = {}
-        self.leaders: dict[tuple[str, int], str] = {}
+        self._lost_for_good: list[Member] = []
         self.chosen: dict[tuple[str, int], str] = {}
-        self.moves: dict[int, str] = {}  # slot -> its owner, by acknowledged moves
-        self.pending: dict[int, str] = {}
-        self.successors: dict[str, set[str]] = {}
 
     # Building.
 
@@ -260,36 +217,20 @@ class GuardedWorld:
         """Form a cluster, and wait until the sentinels know it."""
         draw = self.draw
         shards, replicas = draw.choice([(1, 1), (1, 2), (2, 1), (3, 1), (3, 1), (3, 2), (4, 1)])
-        below = Below(self)
         for i in range(shards * (replicas + 1)):
-            peer = Peer(below, FIRST_BUS_PORT + i)  # type: ignore[arg-type]
+            peer = Peer(self, FIRST_BUS_PORT + i)
             peer.settings.node_timeout = self.node_timeout
             peer.settings.replica_no_failover = True
             member = Member(self, peer)
+            self.peers.append(peer)
             self.members.append(member)
             member.start()
-        for i, member in enumerate(self.members[:shards]):
-            state = member.peer.machine.state
-            state.myself.config_epoch = state.current_epoch = i + 1
-            begin, end = SLOTS * i // shards, SLOTS * (i + 1) // shards
-            state.move((1 << end) - (1 << begin), state.myself)
-            member.peer.machine.save()
-        first = self.members[0].peer
-        for member in self.members[1:]:
-            peer = member.peer
-            peer.machine.meet(first.ip, first.port - BUS_DISTANCE, first.port, peer.now())
-        self.run_until(25.0)
-        for i, member in enumerate(self.members[shards:]):
-            peer = member.peer
-            master = peer.machine.state.find(self.members[i % shards].peer.name)
-            assert master is not None
-            peer.machine.replicate(master, peer.now())
-            peer.settle()
+        self._form_cluster(shards)
         self.run_until(35.0)
         number = draw.choice([3, 3, 3, 5])
         self.quorum = draw.choice([2, number // 2 + 1])
         for i in range(number):
-            sentinel = Sentinel(self, f"10.0.9.{i + 1}")  # type: ignore[arg-type]
+            sentinel = Sentinel(self, f"10.0.9.{i + 1}")
             self.sentinels.append(sentinel)
         for sentinel in self.sentinels:
             sentinel.start()
@@ -298,23 +239,6 @@ class GuardedWorld:
         if reason:
             raise Broken(f"before the first fault: {reason}")
         self.trace.note("world", f"{shards} masters, {replicas} replicas each, {number} sentinels")
-
-    def run_until(self, when: float) -> None:
-        """Advance virtual time to ``when``."""
-        timeline = self.timeline
-        while timeline.next_time <= when:
-            timeline.advance(timeline.next_time)
-        timeline.advance(when)
-
-    def count(self, what: str) -> None:
-        """Count an event."""
-        self.counts[what] = self.counts.get(what, 0) + 1
-
-    def step(self) -> None:
-        """Count a step, and end a run that has too many."""
-        self.steps += 1
-        if self.steps > LIMIT:
-            raise Broken("too many steps")
 
     def publish(self, member: Member, message: tuple[bytes, bytes]) -> None:
         """Deliver a message at all nodes that the bus reaches."""
@@ -327,12 +251,13 @@ class GuardedWorld:
 
     # Invariants.
 
-    def check(self, sentinel: Sentinel) -> None:
-        """Check what must hold after each step of a sentinel."""
-        self.step()
-        machine = sentinel.machine
-        if machine.deadline > machine.now + machine.settings.ping_period:
-            raise Broken(f"{sentinel.ip} plans its next step too late")
+    def check_peer(self, peer: Peer) -> None:
+        self._step()
+        if self._steps % 200 == 0:
+            peer.machine.state.check()
+
+    def note_peer_vote(self, peer: Peer, link: SimulatedLink) -> None:
+        """Ignore the nodes' own votes, which are only for manual failovers."""
 
     def note_vote(self, sentinel: Sentinel, argv: list[bytes], reply: list[object]) -> None:
         """Check a sentinel's reply to another one. It is a vote if it names a leader."""
@@ -346,12 +271,7 @@ class GuardedWorld:
                     leader.decode(),
                     epoch,
                 ):
-                    self._vote(sentinel, master, epoch, leader.decode())
-
-    def _vote(self, sentinel: Sentinel, master: Master, epoch: int, leader: str) -> None:
-        before = self.votes.setdefault((sentinel.my_id, master.node_id, epoch), leader)
-        if before != leader:
-            raise Broken(f"{sentinel.ip} votes twice for {master.name} in epoch {epoch}")
+                    self._vote(sentinel, master.node_id, epoch, leader.decode())
 
     def note_request(self, sentinel: Sentinel, request: InstanceRequest) -> None:
         """Check a sentinel's request if it asks for votes or promotes a replica."""
@@ -360,7 +280,7 @@ class GuardedWorld:
             replica = request.instance
             assert isinstance(replica, Replica)
             master = replica.master
-            self.count("told to take over")
+            self._count("told to take over")
             if request.argv[-1].upper() == b"TAKEOVER":
                 self._judge_takeover(sentinel, replica)
             if master.has(FORCE_FAILOVER):
@@ -372,7 +292,7 @@ class GuardedWorld:
         elif words[0] == b"SENTINEL" and request.argv[5] != b"*":
             master = getattr(request.instance, "master", None)  # type: ignore[assignment]
             assert isinstance(master, Master)
-            self._vote(sentinel, master, int(request.argv[4]), sentinel.my_id)
+            self._vote(sentinel, master.node_id, int(request.argv[4]), sentinel.my_id)
 
     def _judge_takeover(self, sentinel: Sentinel, replica: Replica) -> None:
         """Check that the replica would take no slots that now belong to another master.
@@ -396,24 +316,12 @@ class GuardedWorld:
         self, sentinel: Sentinel, event: str, subject: Instance | MonitoredCluster | None, text: str
     ) -> None:
         """Record an event that a sentinel reports, and check that an epoch has one leader."""
-        self.trace.note(sentinel.ip, f"{event} {text}")
-        self.count(event)
+        super().note_event(sentinel, event, subject, text)
         if event == "+elected-leader" and isinstance(subject, Master):
             if not subject.has(FORCE_FAILOVER):
-                key = (subject.node_id, subject.failover_epoch)
-                if self.leaders.setdefault(key, sentinel.my_id) != sentinel.my_id:
-                    raise Broken(f"two leaders for {subject.name} in epoch {key[1]}")
+                self._elect(sentinel, subject.node_id, subject.failover_epoch)
 
     # Faults.
-
-    def _later(self, mean: float, action: object) -> None:
-        assert callable(action)
-        self.timeline.after(self.draw.expovariate(1 / mean), action)
-
-    def _revive(self, host: Member | Sentinel) -> None:
-        if not host.alive:
-            self.trace.note(host.ip, "comes back")
-            host.start()
 
     def _owners(self) -> list[Member]:
         return [m for m in self.members if m.alive and m.peer.machine.myself.slot_count]
@@ -436,43 +344,14 @@ class GuardedWorld:
             self._later(15.0, partial(self._revive, member))
         return ", ".join(str(member.port) for member in fallen) or None
 
-    def _crash_sentinel(self) -> str | None:
-        sentinel = self.draw.choice(self.sentinels)
-        if not sentinel.alive:
-            return None
-        sentinel.crash(power=self.draw.random() < 0.3)
-        self._later(8.0, lambda: self._revive(sentinel))
-        return sentinel.ip
-
     def _crash_at_save(self) -> str | None:
         sentinel = self.draw.choice(self.sentinels)
         if not sentinel.alive:
             return None
-        sentinel.crash_at = self.draw.choice(["before", "after"])
-        life = sentinel.life
-
-        def revive() -> None:
-            if not sentinel.alive and sentinel.life == life:
-                self._revive(sentinel)
-            elif sentinel.alive and sentinel.life == life and sentinel.crash_at:
-                self._later(3.0, revive)
-
-        self._later(3.0, revive)
-        return f"{sentinel.ip} {sentinel.crash_at}"
+        return self._plan_crash(sentinel, self.draw.choice(["before", "after"]), 3.0)
 
     def _pause(self) -> str | None:
-        sentinel = self.draw.choice(self.sentinels)
-        if not sentinel.alive or sentinel.paused:
-            return None
-        sentinel.paused = True
-        life = sentinel.life
-
-        def go_on() -> None:
-            if sentinel.life == life:
-                sentinel.paused = False
-
-        self._later(self.draw.choice([0.3, 1.5, 6.0]), go_on)
-        return sentinel.ip
+        return self._pause_host(self.draw.choice(self.sentinels))
 
     def _cut(self) -> str | None:
         """Cut a group of hosts off from the others, in both directions."""
@@ -490,10 +369,6 @@ class GuardedWorld:
         routes = both_ways([member.ip], [other.ip for other in missed])
         self.network.block(routes, self.draw.expovariate(1 / self.draw.choice([1.0, 5.0])))
         return f"{member.port} from {', '.join(str(other.port) for other in missed)}"
-
-    def _reset(self) -> str | None:
-        end = self.network.reset_one()
-        return None if end is None else f"{end.host} - {end.peer.host}"
 
     # Operators.
 
@@ -542,36 +417,10 @@ class GuardedWorld:
         return f"{sentinel.ip} {name}"
 
     def _move_slot(self) -> str | None:
-        """Move a slot as the operator's tool does.
+        return self._move_to_any(self.draw.randrange(SLOTS), self._masters())
 
-        The source learns that the slot is migrating, then the target that it has the slot, and then
-        the source, too, unless the tool is interrupted.
-        """
-        slot = self.draw.randrange(SLOTS)
-        living = [member.peer for member in self.members if member.alive]
-        sources = [p for p in living if p.machine.state.owners[slot] is p.machine.myself]
-        targets = [p for p in living if p.machine.myself.is_master and p.machine.myself.slot_count]
-        if len(sources) != 1 or not targets:
-            return None
-        source, target = sources[0], self.draw.choice(targets)
-        owner = target.machine.state.owners[slot]
-        node = source.machine.state.find(target.name)
-        if target is source or owner is None or owner.name != source.name or node is None:
-            return None
-        if not source.machine.state.up or not target.machine.state.up or not node.is_master:
-            return None
-        self.moves.pop(slot, None)
-        self.pending[slot] = target.name
-        source.machine.state.migrating[slot] = node
-        source.save()
-        self._give(target, slot)
-        name, epoch = target.name, target.machine.myself.config_epoch
-        self.timeline.after(0.5, lambda: self._acknowledge(slot, name, epoch, 20))
-        if self.draw.random() < 0.9:
-            source.machine.ownership.set_slot(slot, node, source.now())
-            source.save()
-            source.settle()
-        return f"{slot} from {source.port} to {target.port}"
+    def _can_acknowledge(self) -> bool:
+        return all(peer.alive for peer in self.peers)
 
     def _surprise(self) -> str | None:
         """Move a slot from or to a master while its replica is cut off, then kill the master."""
@@ -602,7 +451,7 @@ class GuardedWorld:
         self.network.block(routes, self.draw.expovariate(1 / 4.0))
         self.moves.pop(slot, None)
         source.peer.machine.state.migrating[slot] = node
-        self._give(target.peer, slot)
+        self._assign_slot(target.peer, slot)
         source.peer.machine.ownership.set_slot(slot, node, source.peer.now())
         source.peer.save()
         source.peer.settle()
@@ -613,26 +462,6 @@ class GuardedWorld:
         if member.alive:
             member.crash(power=False)
             self._later(10.0, partial(self._revive, member))
-
-    def _give(self, target: Peer, slot: int) -> None:
-        state = target.machine.state
-        state.importing[slot] = state.owners[slot] or state.myself
-        target.machine.ownership.set_slot(slot, state.myself, target.now())
-        target.save()
-        target.settle()
-
-    def _acknowledge(self, slot: int, name: str, epoch: int, tries: int) -> None:
-        """Record the move of a slot as acknowledged when all nodes know of it."""
-        if not tries or not all(member.alive for member in self.members):
-            return
-        for member in self.members:
-            owner = member.peer.machine.state.owners[slot]
-            if owner is None or owner.name != name or owner.config_epoch < epoch:
-                self.timeline.after(0.5, lambda: self._acknowledge(slot, name, epoch, tries - 1))
-                return
-        self.moves[slot] = name
-        self.pending.pop(slot, None)
-        self.count("moves acknowledged")
 
     # Running.
 
@@ -654,22 +483,16 @@ class GuardedWorld:
             ("move", 12.0, self._move_slot),
             ("surprise", draw.choice([2.0, 8.0]), self._surprise),
         ]
-        note = self.trace.note
-        pause = draw.choice([1.0, 3.0, 8.0])
-        schedule = Schedule(self.timeline, draw, deeds, pause, lambda what: note("world", what))
-        self.run_until(self.timeline.now + TURBULENCE)
-        schedule.stop()
-        for name, count in schedule.counts.items():
-            self.counts[name] = self.counts.get(name, 0) + count
-        self._calm()
-        self.counts["seconds to agree"] = self._await_agreement(self.members, CONVERGENCE)
+        self._inject_faults(deeds, draw.choice([1.0, 3.0, 8.0]), TURBULENCE)
+        self._end_faults()
+        self.counts["seconds to agree"] = self._await_agreement(CONVERGENCE, 1.0)
         reason = self._find_lost_move()
         if reason:
             raise Broken(reason)
         self._lose_majority()
         self.counts["messages"] = self.network.delivered
 
-    def _calm(self) -> None:
+    def _end_faults(self) -> None:
         for _ in range(2):
             self.network.heal()
             for member in self.members:
@@ -681,34 +504,6 @@ class GuardedWorld:
             # By then, all that was planned during the turbulence is over, too.
             self.run_until(self.timeline.now + 15.0)
         self.trace.note("world", "nothing fails any more")
-
-    def _await_agreement(self, expected: list[Member], limit: float) -> int:
-        """Let time pass until all agree, and return the seconds that this took."""
-        began = self.timeline.now
-        reason = "not checked yet"
-        while self.timeline.now - began < limit:
-            self.run_until(self.timeline.now + 1.0)
-            reason = self.find_disagreement(expected)
-            if not reason:
-                return int(self.timeline.now - began)
-            self._help()
-        raise Broken(f"after {limit:.0f} s: {reason}")
-
-    def _help(self) -> None:
-        """Move a slot again if no node claims it since its move was interrupted.
-
-        If the target has been replaced, the slot is moved to its new master.
-        """
-        claimed = 0
-        for member in self.members:
-            if member.alive:
-                claimed |= slot_bits(member.peer.machine.myself.slots)
-        for slot, name in self.pending.items():
-            target = self._peer(name)
-            if target.machine.myself.master is not None:
-                target = self._peer(target.machine.myself.master.name)
-            if not claimed >> slot & 1 and target.alive and target.machine.myself.is_master:
-                self._give(target, slot)
 
     def _lose_majority(self) -> None:
         """Kill more than half of the masters for good, and wait until they are replaced.
@@ -727,15 +522,12 @@ class GuardedWorld:
         self.trace.note("world", f"{', '.join(str(m.port) for m in fallen)} go for good")
         for member in fallen:
             member.crash(power=self.draw.random() < 0.5)
-        left = [member for member in self.members if member.alive]
-        self.counts["seconds without a majority"] = self._await_agreement(left, RECOVERY)
+        self._lost_for_good = fallen
+        self.counts["seconds without a majority"] = self._await_agreement(RECOVERY, 1.0)
 
-    def find_disagreement(self, expected: list[Member] | None = None) -> str:
-        """Return why the cluster does not work yet, or an empty string if it does.
-
-        ``expected`` are the nodes that must work.
-        """
-        members = self.members if expected is None else expected
+    def find_disagreement(self) -> str:
+        """Return why the cluster does not work yet, or an empty string if it does."""
+        members = [member for member in self.members if member not in self._lost_for_good]
         names = {member.peer.name: member for member in members}
         reference: list[str] | None = None
         for member in members:
@@ -792,28 +584,3 @@ class GuardedWorld:
                 if belongs and member.port not in known:
                     return f"{sentinel.ip} does not know {member.port}"
         return ""
-
-    def _find_lost_move(self) -> str:
-        """Describe an acknowledged move that was lost; return an empty string if there is none."""
-        owners = self.members[0].peer.machine.state.owners
-        for slot, name in self.moves.items():
-            heirs = {name}
-            fresh = [name]
-            while fresh:
-                found = self.successors.get(fresh.pop(), set()) - heirs
-                heirs |= found
-                fresh += found
-            owner = owners[slot]
-            if owner is None or owner.name not in heirs:
-                where = "no node" if owner is None else owner.name[:8]
-                return f"slot {slot} was moved to {name[:8]}, but {where} has it"
-        return ""
-
-
-def run_guarded(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Run one seed, and return the trace and the counts of events. Raises Broken."""
-    timeline = Timeline()
-    trace = Trace(timeline, echo)
-    world = GuardedWorld(seed, trace, timeline)
-    world.run()
-    return trace, world.counts

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from functools import partial
-from typing import Final, TextIO
+from typing import Final
 
 from sentrio.cluster.machine.slot_moves import SlotMove
 from sentrio.cluster.machine.state import slot_bits
@@ -277,12 +277,3 @@ class MovesWorld(ClusterWorld):
             if home.count(slot) < count:
                 raise Broken(f"slot {slot}: {home.count(slot)} at {home.port}, not {count}")
         return ""
-
-
-def run_moves(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Run one seed, and return the trace and the counts of events. Raises Broken."""
-    timeline = Timeline()
-    trace = Trace(timeline, echo)
-    world = MovesWorld(seed, trace, timeline)
-    world.run()
-    return trace, world.counts

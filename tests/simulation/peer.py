@@ -28,7 +28,7 @@ from tests.simulation.hosts import Host, Wire
 from tests.simulation.timeline import Planned
 
 if TYPE_CHECKING:
-    from tests.simulation.cluster import ClusterWorld
+    from tests.simulation.bus_world import BusWorld
 
 TICK: Final = 0.1
 EPOCH_MS: Final = 1_700_000_000_000
@@ -50,7 +50,7 @@ class SimulatedLink(ClusterLink):
 class Peer(Host, Driver):
     """One node. ``port`` identifies it in the world, even if it restarts."""
 
-    def __init__(self, world: ClusterWorld, port: int) -> None:
+    def __init__(self, world: BusWorld, port: int) -> None:
         super().__init__(world.network, f"10.0.0.{port % 250 + 1}", port)
         self.world = world
         self.draw = random.Random(f"{world.seed} {port}")
@@ -167,7 +167,7 @@ class Peer(Host, Driver):
         if self._idling and self.machine.idle_time(self.now()) < TICK * 1000:
             self._idling = False
             self._plan_tick(TICK)
-        self.world.check(self)
+        self.world.check_peer(self)
 
     def _hold_unsaved(self) -> None:
         """Begin to save. Nothing is sent until the save is complete."""
@@ -234,7 +234,7 @@ class Peer(Host, Driver):
         assert isinstance(link, SimulatedLink)
         self._hold_unsaved()
         if data[12:14] == bytes((0, FAILOVER_AUTH_ACK)):
-            self.world.note_vote(self, link)
+            self.world.note_peer_vote(self, link)
         if self._unsaved:
             self._held.append((self._unsaved, link, data))
         else:

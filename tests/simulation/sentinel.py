@@ -19,10 +19,8 @@ master.
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable
 from functools import partial
-from typing import Final, TextIO
+from typing import Final
 
 from sentrio.sentinel.machine.machine import CommandRefused, InstanceRequest
 from sentrio.sentinel.machine.state import (
@@ -37,8 +35,9 @@ from sentrio.sentinel.machine.state import (
     MonitoredCluster,
     Replica,
 )
-from tests.simulation.network import Network, Route
-from tests.simulation.schedule import Deed, Schedule
+from tests.simulation.monitoring_world import MonitoringWorld, Restartable
+from tests.simulation.network import Route
+from tests.simulation.schedule import Deed
 from tests.simulation.served import PORT, Server
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
@@ -47,20 +46,17 @@ from tests.workload.platform import Broken
 
 TURBULENCE: Final = 60.0
 CONVERGENCE: Final = 180.0
-LIMIT: Final = 3_000_000
 FRESHNESS: Final = 0.5
 VALID: Final = 5.0
 
 
-class SentinelWorld:
+class SentinelWorld(MonitoringWorld):
     """One run, from one seed."""
 
+    max_steps = 3_000_000
+
     def __init__(self, seed: int, trace: Trace, timeline: Timeline) -> None:
-        self.seed = seed
-        self.trace = trace
-        self.timeline = timeline
-        self.draw = random.Random(seed)
-        self.network = Network(timeline, random.Random(seed + 1))
+        super().__init__(seed, trace, timeline)
         self.network.latency = self.draw.choice([0.0005, 0.002, 0.02])
         self.disk_slowness = self.draw.choice([0.0005, 0.01, 0.05])
         self.down_after = self.draw.choice([1000, 1000, 3000, 5000])
@@ -68,19 +64,11 @@ class SentinelWorld:
         self.parallel_syncs = self.draw.choice([1, 1, 3])
         self.servers: dict[str, Server] = {}
         self.groups: dict[str, list[Server]] = {}
-        self.sentinels: list[Sentinel] = []
-        self.quorum = 2
-        self.counts: dict[str, int] = {}
-        self._steps = 0
         self._moves = 0  # of sentinels to another address
         # By master and epoch.
-        self.leaders: dict[tuple[str, int], str] = {}
         self.configurations: dict[tuple[str, int], str] = {}
-        self.elected: set[tuple[str, int]] = set()
         # Failovers without votes: another leader may have been elected in the same epoch.
         self.forced: set[tuple[str, int]] = set()
-        # By sentinel, master and epoch.
-        self.votes: dict[tuple[str, str, int], str] = {}
         # By sentinel and master: the epochs that it last published, its own and the
         # configuration's.
         self.epochs: dict[tuple[str, str], tuple[int, int]] = {}
@@ -136,16 +124,6 @@ class SentinelWorld:
                     raise Broken(f"{sentinel.ip} does not know all replicas after 15 s")
         self.trace.note("world", f"{number} sentinels, quorum {self.quorum}")
 
-    def run_until(self, when: float) -> None:
-        """Advance virtual time to ``when``."""
-        timeline = self.timeline
-        while timeline.next_time <= when:
-            timeline.advance(timeline.next_time)
-        timeline.advance(when)
-
-    def _count(self, what: str) -> None:
-        self.counts[what] = self.counts.get(what, 0) + 1
-
     # Invariants.
 
     def note_vote(self, sentinel: Sentinel, argv: list[bytes], reply: list[object]) -> None:
@@ -158,13 +136,6 @@ class SentinelWorld:
                 if master.leader == leader.decode() and master.leader_epoch == epoch:
                     if master.address.ip == argv[2].decode():
                         self._vote(sentinel, name, epoch, leader.decode())
-
-    def _vote(self, sentinel: Sentinel, name: str, epoch: int, leader: str) -> None:
-        before = self.votes.setdefault((sentinel.my_id, name, epoch), leader)
-        if before != leader:
-            raise Broken(
-                f"{sentinel.ip} votes for {leader[:8]} and {before[:8]} of {name} in epoch {epoch}"
-            )
 
     def note_request(self, sentinel: Sentinel, request: InstanceRequest) -> None:
         """Check a sentinel's request if it publishes epochs or asks for votes."""
@@ -186,7 +157,7 @@ class SentinelWorld:
             raise Broken(f"{sentinel.ip} publishes {epoch}, {config_epoch} after {before}")
         self.epochs[key] = (epoch, config_epoch)
         failover = (name, config_epoch)
-        if failover in self.elected and failover not in self.forced:
+        if failover in self.leaders and failover not in self.forced:
             known = self.configurations.setdefault(failover, master)
             if known != master:
                 raise Broken(
@@ -197,26 +168,16 @@ class SentinelWorld:
         self, sentinel: Sentinel, event: str, subject: Instance | MonitoredCluster | None, text: str
     ) -> None:
         """Record an event that a sentinel reports, and check elections and selected replicas."""
-        self.trace.note(sentinel.ip, f"{event} {text}")
-        self._count(event)
+        super().note_event(sentinel, event, subject, text)
         if event == "+elected-leader":
             assert isinstance(subject, Master)
             if subject.has(FORCE_FAILOVER):
                 self.forced.add((subject.name, subject.failover_epoch))
             else:
-                self._elect(sentinel, subject)
+                self._elect(sentinel, subject.name, subject.failover_epoch)
         elif event == "+selected-slave":
             assert isinstance(subject, Replica)
             self._judge_choice(sentinel, subject)
-
-    def _elect(self, sentinel: Sentinel, master: Master) -> None:
-        key = (master.name, master.failover_epoch)
-        self.elected.add(key)
-        before = self.leaders.setdefault(key, sentinel.my_id)
-        if before != sentinel.my_id:
-            raise Broken(
-                f"{sentinel.my_id[:8]} and {before[:8]} lead {master.name} in epoch {key[1]}"
-            )
 
     def _judge_choice(self, sentinel: Sentinel, chosen: Replica) -> None:
         master = chosen.master
@@ -288,12 +249,8 @@ class SentinelWorld:
 
     def check(self, sentinel: Sentinel) -> None:
         """Check what must hold after each step of a sentinel."""
-        self._steps += 1
-        if self._steps > LIMIT:
-            raise Broken("too many steps")
+        super().check(sentinel)
         machine = sentinel.machine
-        if machine.deadline > machine.now + machine.settings.ping_period:
-            raise Broken(f"{sentinel.ip} plans its next step too late")
         if self._steps % 20:
             return
         for link, users in sentinel.links().items():
@@ -336,15 +293,10 @@ class SentinelWorld:
         self._later(self.draw.choice([0.5, 5.0, 15.0]), lambda: self._revive(server))
         return f"{server.ip}{' without power' if power else ''}"
 
-    def _later(self, mean: float, action: Callable[[], None]) -> None:
-        self.timeline.after(self.draw.expovariate(1 / mean), action)
-
-    def _revive(self, host: Server | Sentinel) -> None:
-        if not host.alive:
-            if isinstance(host, Sentinel) and self.draw.random() < 0.1:
-                self._move(host)
-            self.trace.note(host.ip, "comes back")
-            host.start()
+    def _revive(self, host: Restartable) -> None:
+        if not host.alive and isinstance(host, Sentinel) and self.draw.random() < 0.1:
+            self._move(host)
+        super()._revive(host)
 
     def _move(self, sentinel: Sentinel) -> None:
         """Give a sentinel that restarts another address, as a new container has."""
@@ -361,45 +313,16 @@ class SentinelWorld:
             self._later(8.0, partial(self._revive, server))
         return ", ".join(server.ip for server in fallen) or None
 
-    def _crash_sentinel(self) -> str | None:
-        sentinel = self.draw.choice(self.sentinels)
-        if not sentinel.alive:
-            return None
-        sentinel.crash(power=self.draw.random() < 0.3)
-        self._later(8.0, lambda: self._revive(sentinel))
-        return sentinel.ip
-
     def _crash_at_change(self) -> str | None:
         """Crash a sentinel before or after its next save, or after its next vote."""
         sentinel = self.draw.choice(self.sentinels)
         if not sentinel.alive:
             return None
-        sentinel.crash_at = self.draw.choice(["before", "after", "told", "told"])
-        life = sentinel.life
-        pause = self.draw.choice([0.1, 3.0])
-
-        def revive() -> None:
-            if not sentinel.alive and sentinel.life == life:
-                self._revive(sentinel)
-            elif sentinel.alive and sentinel.life == life and sentinel.crash_at:
-                self._later(pause, revive)
-
-        self._later(pause, revive)
-        return f"{sentinel.ip} {sentinel.crash_at}"
+        moment = self.draw.choice(["before", "after", "told", "told"])
+        return self._plan_crash(sentinel, moment, self.draw.choice([0.1, 3.0]))
 
     def _pause(self) -> str | None:
-        host = self.draw.choice(self._hosts())
-        if not host.alive or host.paused:
-            return None
-        host.paused = True
-        life = host.life
-
-        def advance_takeovers() -> None:
-            if host.life == life:
-                host.paused = False
-
-        self._later(self.draw.choice([0.3, 1.5, 6.0]), advance_takeovers)
-        return host.ip
+        return self._pause_host(self.draw.choice(self._hosts()))
 
     def _cut(self) -> str | None:
         """Cut a group of hosts off from the others, in one direction or in both."""
@@ -415,10 +338,6 @@ class SentinelWorld:
                         cut.add((one.ip, other.ip))
         self.network.block(cut, self.draw.expovariate(1 / self.draw.choice([1.0, 5.0, 12.0])))
         return f"{kind} {', '.join(sorted(host.ip for host in inside))}"
-
-    def _reset(self) -> str | None:
-        end = self.network.reset_one()
-        return None if end is None else f"{end.host} - {end.peer.host}"
 
     def _stall(self) -> str | None:
         """Let a connection deliver nothing more in one direction, without informing its ends."""
@@ -507,35 +426,15 @@ class SentinelWorld:
             ("meddle", draw.choice([0.0, 0.5]), self._meddle),
             ("slow down", 0.5, self._slow_down),
         ]
-        note = self.trace.note
-        schedule = Schedule(
-            self.timeline,
-            draw,
-            deeds,
-            draw.choice([1.0, 3.0, 8.0]),
-            lambda what: note("world", what),
-        )
-        self.run_until(self.timeline.now + TURBULENCE)
-        schedule.stop()
-        for name, count in schedule.counts.items():
-            self.counts[name] = self.counts.get(name, 0) + count
-        self._calm()
-        began = self.timeline.now
-        reason = "not checked yet"
-        while self.timeline.now - began < CONVERGENCE:
-            self.run_until(self.timeline.now + 5.0)
-            reason = self.find_disagreement()
-            if not reason:
-                break
-        if reason:
-            raise Broken(f"after {CONVERGENCE:.0f} s: {reason}")
+        self._inject_faults(deeds, draw.choice([1.0, 3.0, 8.0]), TURBULENCE)
+        self._end_faults()
+        self.counts["seconds to agree"] = self._await_agreement(CONVERGENCE, 5.0)
         self.counts["messages"] = self.network.delivered
-        self.counts["seconds to agree"] = int(self.timeline.now - began)
 
     def _hosts(self) -> list[Server | Sentinel]:
         return [*self.servers.values(), *self.sentinels]
 
-    def _calm(self) -> None:
+    def _end_faults(self) -> None:
         self.network.heal()
         self.network.latency = 0.002
         for host in self._hosts():
@@ -582,12 +481,3 @@ class SentinelWorld:
                 elif not server.link_up:
                     return f"{server.ip} has no link to its master"
         return ""
-
-
-def run_sentinel(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Run one seed, and return the trace and the counts of events. Raises Broken."""
-    timeline = Timeline()
-    trace = Trace(timeline, echo)
-    world = SentinelWorld(seed, trace, timeline)
-    world.run()
-    return trace, world.counts

@@ -26,7 +26,7 @@ from tests.simulation.hosts import Host, Wire
 from tests.simulation.timeline import Planned
 
 if TYPE_CHECKING:
-    from tests.simulation.sentinel import SentinelWorld
+    from tests.simulation.monitoring_world import MonitoringWorld
 
 PORT: Final = 26379
 EPOCH_MS: Final = 1_700_000_000_000
@@ -41,7 +41,7 @@ class Sentinel(Host, Driver):
     ``facts`` has the fields that servers have reported by INFO, by IP, with the time of arrival.
     """
 
-    def __init__(self, world: SentinelWorld, ip: str) -> None:
+    def __init__(self, world: MonitoringWorld, ip: str) -> None:
         super().__init__(world.network, ip, PORT)
         self.world = world
         self.draw = random.Random(f"{world.seed} {ip}")

@@ -10,21 +10,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TextIO
 
-from tests.simulation.cluster import run_cluster
+from tests.simulation.cluster import ClusterWorld
 from tests.simulation.everything import run_everything
-from tests.simulation.guarded import run_guarded
-from tests.simulation.moves import run_moves
+from tests.simulation.guarded import GuardedWorld
+from tests.simulation.moves import MovesWorld
 from tests.simulation.replication import run_replication
-from tests.simulation.sentinel import run_sentinel
+from tests.simulation.sentinel import SentinelWorld
 from tests.simulation.trace import Trace
 
 World = Callable[[int, TextIO | None], tuple[Trace, dict[str, int]]]
 
 WORLDS: Final[dict[str, World]] = {
-    "cluster": run_cluster,
+    "cluster": ClusterWorld.run_seed,
     "everything": run_everything,
-    "guarded": run_guarded,
-    "moves": run_moves,
+    "guarded": GuardedWorld.run_seed,
+    "moves": MovesWorld.run_seed,
     "replication": run_replication,
-    "sentinel": run_sentinel,
+    "sentinel": SentinelWorld.run_seed,
 }
