@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import random
 import statistics
-import threading
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -22,6 +21,7 @@ from bench.load import NAMES
 from bench.shards import TIMEOUT, find_key
 from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.testing import Cluster, ClusterNode, wait_until
+from tests.background import Background
 from tests.hosts import DROP, Network, find_obstacle
 from tests.wire import Client, Closed, Error
 
@@ -59,29 +59,24 @@ SCENARIOS: Final = (
 )
 
 
-class Prober:
+class Prober(Background):
     """Queries one node continuously.
 
     ``wrong_at`` is the last time at which each aspect was wrong (monotonic seconds).
     """
 
     def __init__(self, member: ClusterNode, keys: dict[bytes, bytes]) -> None:
+        super().__init__()
         self._member = member
         self._keys = keys
-        self._stopped = False
         self._is_linked = False
         self.wrong_at = dict.fromkeys(ASPECTS, time.monotonic())
         self.views: list[tuple[float, str]] = []
-        self._thread = threading.Thread(target=self._ask_forever, daemon=True)
-        self._thread.start()
+        self.start()
 
-    def stop(self) -> None:
-        self._stopped = True
-        self._thread.join()
-
-    def _ask_forever(self) -> None:
+    def run(self) -> None:
         client: Client | None = None
-        while not self._stopped:
+        while not self.stopping.is_set():
             try:
                 if client is None:
                     client = Client(self._member, timeout=LIMIT)

@@ -129,7 +129,7 @@ def settle(client: Client) -> None:
 
 def must(reply: object) -> None:
     if isinstance(reply, Error):
-        raise RuntimeError(f"loading was refused: {reply.text!r}")
+        raise RuntimeError(f"a request was refused: {reply.text!r}")
 
 
 _LARGE: Final = ("-d", str(LARGE_SIZE), "-r", str(LARGE_KEYS))

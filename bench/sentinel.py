@@ -23,6 +23,7 @@ from sentrio.testing import (
     Sentinels,
     ServerProcess,
 )
+from tests.background import Background
 from tests.wire import Client, Closed, Error
 
 DOWN_AFTER: Final = 1000  # ms; also the cluster's node timeout
@@ -50,7 +51,7 @@ def _monitor(group: Sentinels | Cluster, sentinel: list[str]) -> None:
 # --- a steady load --------------------------------------------------------------------------------
 
 
-class Writer:
+class Writer(Background):
     """Adds numbers to a set one at a time, and records those that were acknowledged.
 
     If a server does not accept the write, the next one is tried. ``taken`` is the time from the
@@ -58,29 +59,20 @@ class Writer:
     """
 
     def __init__(self, servers: Sequence[ServerProcess], key: bytes) -> None:
+        super().__init__()
         self._servers = list(servers)
         self._key = key
         self._acknowledged: list[bytes] = []
         self._lost: set[bytes] = set()
-        self._stopped = False
         self._marked = 0.0
         self._accepted = threading.Event()
         self.taken = 0.0
-        self._thread = threading.Thread(target=self._write_forever)
 
-    def __enter__(self) -> Writer:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stopped = True
-        self._thread.join()
-
-    def _write_forever(self) -> None:
+    def run(self) -> None:
         number = 0
         at = 0
         client: Client | None = None
-        while not self._stopped:
+        while not self.stopping.is_set():
             number += 1
             member = b"%d" % number
             try:

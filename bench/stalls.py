@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import psutil
 
-from bench.load import settle
+from bench.load import must, settle
 from bench.memory import COLLECTIONS, SHAPES, Shape, fill
 from bench.pinger import Pinger
 from sentrio.testing import ServerProcess
@@ -90,7 +90,7 @@ def examine(command: list[str], idle_command: list[str], keys: int) -> list[Find
             for removing in ("DEL", "UNLINK"):
                 findings.append(_remove_big(bench, shape, removing))
         with bench.watch("stall by FLUSHALL ASYNC") as found:
-            _must(client("FLUSHALL", "ASYNC"))
+            must(client("FLUSHALL", "ASYNC"))
             settle(client)
         return [*findings, *found]
 
@@ -144,11 +144,6 @@ def _remove_big(bench: _Bench, shape: Shape, removing: str) -> Finding:
     fill(client, shape, BIG)
     key = shape.request(0, 1)[1]
     with bench.watch(f"stall by {removing} of a value with a million × {shape.name}") as found:
-        _must(client(removing, key))
+        must(client(removing, key))
         settle(client)
     return found[0]
-
-
-def _must(reply: object) -> None:
-    if isinstance(reply, Error):
-        raise RuntimeError(f"refused: {reply.text!r}")

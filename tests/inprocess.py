@@ -26,7 +26,7 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.node.types.hash.expiry import ExpiringHashes
 from sentrio.node.types.hash.value import Hash
-from tests.wire import Argument, Client, Closed, to_bytes
+from tests.wire import Argument, Client, Closed, info, to_bytes
 
 SLOT_MEMORY: Final = 9 if USE_C else 0
 """The bytes that each slot of a key table takes, but the first one."""
@@ -148,12 +148,9 @@ class LocalServer:
         for component in self.engine.components:
             component.tick(self.engine.ended_ns)
 
-    def info(self, *sections: Argument) -> dict[str, str]:
+    def info(self, *sections: str) -> dict[str, str]:
         """Return INFO's fields."""
-        text = self.connect()("INFO", *sections)
-        assert isinstance(text, bytes)
-        lines = text.decode().splitlines()
-        return dict(line.split(":", 1) for line in lines if line and not line.startswith("#"))
+        return info(self.connect(), *sections)
 
 
 def follow_log(server: LocalServer) -> hiredis.Reader:

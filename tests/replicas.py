@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Generator
+from contextlib import contextmanager
 
-from sentrio.node.client.info import parse_info
 from sentrio.testing import ServerProcess, wait_until
-from tests.wire import Argument, Client, Error, Simple
+from tests.wire import OK, Argument, Client, Error, Simple, info
 
 LIMIT = 60.0
 FIRST_KEYS = 12
-
-
-def info(client: Client, *sections: str) -> dict[str, str]:
-    """Return INFO's fields."""
-    text = client("INFO", *sections)
-    assert isinstance(text, bytes), text
-    return parse_info(text)
 
 
 def digest(client: Client) -> bytes:
@@ -33,6 +27,22 @@ def wait_for_link(replica: Client, limit: float = LIMIT) -> None:
         "the link to the master",
         limit,
     )
+
+
+def follow(replica: Client, master: ServerProcess) -> None:
+    """Make a server a replica of ``master``, and wait until it is connected."""
+    assert replica("REPLICAOF", "127.0.0.1", master.port) == OK
+    wait_for_link(replica)
+
+
+@contextmanager
+def stopped(server: ServerProcess) -> Generator[None]:
+    """Stop the process during the block. Unlike `paused`, do not wait for its recovery."""
+    server.pause()
+    try:
+        yield
+    finally:
+        server.resume()
 
 
 def offset(client: Client) -> int:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, TypeAlias
 
+from sentrio.node.client.info import parse_info
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 
 Argument: TypeAlias = bytes | str | int | float
@@ -313,6 +314,20 @@ class Client:
                 return self._read_value()
             case _:
                 raise ProtocolViolation(f"not the start of a reply: {line[:80]!r}")
+
+
+def info(client: Client, *sections: str) -> dict[str, str]:
+    """Return the fields of these sections of INFO, or of the default ones."""
+    text = client("INFO", *sections)
+    assert isinstance(text, bytes), text
+    return parse_info(text)
+
+
+def client_id(client: Client) -> int:
+    """Return the ID that the server has assigned to a connection."""
+    number = client("CLIENT", "ID")
+    assert isinstance(number, int), number
+    return number
 
 
 def log_in(server: ServerProcess) -> Client:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import threading
-from types import TracebackType
 
 from sentrio.testing import ServerProcess
+from tests.background import Background
 from tests.wire import QUEUED, Client, Closed, Error, Reply
 
 PAUSE = 0.001
@@ -14,7 +14,7 @@ RETRY_SECONDS = 0.05
 DATABASE = 9  # not used by `Traffic`
 
 
-class Writer:
+class Writer(Background):
     """A thread that writes numbered entries, one after the other, until the end of the block.
 
     An entry is a transaction: it appends its number to a list, increments a counter, and sets a
@@ -26,6 +26,7 @@ class Writer:
     """
 
     def __init__(self, server: ServerProcess, replicas: int = 0, name: str = "w") -> None:
+        super().__init__()
         self.name = name
         self.failures = 0
         self.acknowledged: list[int] = []
@@ -33,25 +34,7 @@ class Writer:
         self._replicas = replicas
         self._next = 0
         self._reigns = [(0, server)]
-        self._stop = threading.Event()
         self._lock = threading.Lock()
-        self._error: BaseException | None = None
-        self._thread = threading.Thread(target=self._run, daemon=True)
-
-    def __enter__(self) -> Writer:
-        self._thread.start()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._stop.set()
-        self._thread.join()
-        if self._error is not None and error is None:
-            raise self._error
 
     def switch(self, server: ServerProcess) -> None:
         """Write to this server, the new master, from the next entry on."""
@@ -115,24 +98,21 @@ class Writer:
 
     # The thread.
 
-    def _run(self) -> None:
-        try:
-            while not self._stop.is_set():
-                with self._lock:
-                    _, server = self._reigns[-1]
-                try:
-                    with Client(server) as client:
-                        self._write(client, server)
-                except (OSError, Closed):
-                    self.failures += 1
-                    self._stop.wait(RETRY_SECONDS)
-        except BaseException as error:
-            self._error = error
+    def run(self) -> None:
+        while not self.stopping.is_set():
+            with self._lock:
+                _, server = self._reigns[-1]
+            try:
+                with Client(server) as client:
+                    self._write(client, server)
+            except (OSError, Closed):
+                self.failures += 1
+                self.stopping.wait(RETRY_SECONDS)
 
     def _write(self, client: Client, server: ServerProcess) -> None:
         """Write to one server, over one connection."""
         client("SELECT", DATABASE)
-        while not self._stop.wait(PAUSE):
+        while not self.stopping.wait(PAUSE):
             with self._lock:
                 if self._reigns[-1][1] is not server:
                     return
@@ -150,7 +130,7 @@ class Writer:
             replies = _exchange(client, requests)
             if isinstance(replies[4], Error):
                 self.failures += 1
-                self._stop.wait(RETRY_SECONDS)
+                self.stopping.wait(RETRY_SECONDS)
                 continue
             self.acknowledged.append(number)
             if self._replicas and _number(replies[5]) >= self._replicas:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from sentrio.testing import ProxiedPort, ServerProcess, wait_until
-from tests.replicas import info, wait_for_link
-from tests.wire import OK, Client, Simple
+from tests.replicas import wait_for_link
+from tests.wire import OK, Client, Simple, info
 
 
 def follow(replica: ServerProcess, master: ServerProcess | ProxiedPort) -> None:

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from sentrio.testing import ServerProcess, wait_until
-from tests.wire import Client, encode
+from tests.wire import Client, client_id, encode
 
 SIZE = 20_000_000
 Fields = dict[str, int]
@@ -26,8 +26,7 @@ def about(client: Client, number: int) -> Fields:
 def watched(server: ServerProcess) -> Iterator[tuple[Client, int]]:
     """Connect a client, and return it with its ID."""
     with Client(server) as client:
-        number = client("CLIENT", "ID")
-        assert isinstance(number, int)
+        number = client_id(client)
         yield client, number
 
 

@@ -45,7 +45,7 @@ from tests.differential.pair import (
     scores,
     start_both,
 )
-from tests.wire import QUEUED, Client, Closed, Error, Push, Reply
+from tests.wire import QUEUED, Client, Closed, Error, Push, Reply, client_id
 
 CLIENTS = 3
 WAIT_LIMIT = 10.0
@@ -424,13 +424,6 @@ class Blocked:
             if b" flags=b" in (listing if isinstance(listing, bytes) else b""):
                 return client.has_input()
         raise Closed("a client neither waits nor has a reply")
-
-
-def client_id(client: Client) -> int:
-    """Return the ID that the server has assigned to a connection."""
-    reply = client("CLIENT", "ID")
-    assert isinstance(reply, int)
-    return reply
 
 
 def run_blocking(

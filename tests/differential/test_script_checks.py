@@ -10,8 +10,7 @@ import pytest
 
 from sentrio.testing import ServerProcess, free_port, wait_until
 from tests.conftest import StartServer
-from tests.replicas import info
-from tests.wire import OK, Client, Error
+from tests.wire import OK, Client, Error, info
 
 READ: Final = "return redis.call('GET', 'a')"
 WRITE: Final = "return redis.call('SET', 'a', 1)"

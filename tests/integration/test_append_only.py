@@ -11,7 +11,7 @@ import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -19,17 +19,10 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer, require_oracle, require_program
-from tests.integration.test_snapshots import (
-    DEBUG,
-    LOADING,
-    TIMEOUT_SECONDS,
-    digest,
-    fill,
-    info,
-    messages,
-)
+from tests.integration.test_snapshots import DEBUG, LOADING, TIMEOUT_SECONDS, fill, messages
+from tests.replicas import digest
 from tests.servers import node_command
-from tests.wire import OK, Client, Closed, Error, Simple
+from tests.wire import OK, Client, Closed, Error, Simple, info
 
 LOGGED = ("--save", "", "--appendonly", "yes", *DEBUG)
 LOG_FOLDER = "appendonlydir"
@@ -211,7 +204,7 @@ def test_clients_wait_while_it_is_loaded() -> None:
         wait_until(lambda: can_connect(server))
         with Client(server) as client:
             assert client("PING") == client("GET", "list:1") == LOADING
-            fields = info(client)
+            fields = info(client, "persistence")
             assert fields["loading"] == "1"
             assert int(fields["loading_total_bytes"]) > 50_000
             assert client("CONFIG", "SET", "appendonly", "no") == LOADING
@@ -438,24 +431,6 @@ def test_a_damaged_log_ends_the_start_with_1_and_stays(tmp_path: Path) -> None:
         )
         assert "redis-check-aof --fix" in process.stdout
         assert place.read_bytes() == octets
-
-
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 1 MiB."""
-    place = tmp_path / "disk"
-    place.mkdir()
-    mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(place)],
-        capture_output=True,
-        check=False,
-    )
-    if mounted.returncode:
-        pytest.skip("file systems cannot be mounted here")
-    try:
-        yield place
-    finally:
-        subprocess.run(["umount", "-l", str(place)], check=True)
 
 
 def test_a_full_disk(small_disk: Path, tmp_path: Path) -> None:

@@ -10,7 +10,19 @@ from collections.abc import Callable
 import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout
-from tests.wire import NULL, NULL_ARRAY, OK, PONG, Argument, Client, Error, Reply, encode
+from tests.wire import (
+    NULL,
+    NULL_ARRAY,
+    OK,
+    PONG,
+    Argument,
+    Client,
+    Error,
+    Reply,
+    client_id,
+    encode,
+    info,
+)
 
 WAIT_LIMIT = 20.0
 UNBLOCKED = Error(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
@@ -33,10 +45,7 @@ def start(request: pytest.FixtureRequest) -> Callable[..., ServerProcess]:
 
 def blocked_clients(client: Client) -> int:
     """Return the number of blocked clients that INFO reports."""
-    text = client("INFO", "clients")
-    assert isinstance(text, bytes)
-    (line,) = [line for line in text.splitlines() if line.startswith(b"blocked_clients:")]
-    return int(line.partition(b":")[2])
+    return int(info(client, "clients")["blocked_clients"])
 
 
 def wait_for_blocked(client: Client, count: int) -> None:
@@ -55,13 +64,6 @@ def start_waiting(
     client.send(*argv)
     wait_for_blocked(onlooker, before + 1)
     return client
-
-
-def client_id(client: Client) -> int:
-    """Return the client's ID."""
-    number = client("CLIENT", "ID")
-    assert isinstance(number, int)
-    return number
 
 
 @pytest.mark.parametrize(

@@ -12,21 +12,22 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer
-from tests.wire import OK, PONG, Argument, Client, Closed, Error, Push, Simple, encode
+from tests.wire import (
+    OK,
+    PONG,
+    Argument,
+    Client,
+    Closed,
+    Error,
+    Push,
+    Simple,
+    client_id,
+    encode,
+    info,
+)
 
 LIMIT = 20.0
 MEGABYTE = 1024 * 1024
-
-
-def info(client: Client, field: str) -> int:
-    """Return a number from INFO."""
-    text = client("INFO", "everything")
-    assert isinstance(text, bytes)
-    for line in text.decode().splitlines():
-        name, _, value = line.partition(":")
-        if name == field:
-            return int(value)
-    raise AssertionError(field)
 
 
 def listing(client: Client) -> dict[int, dict[str, str]]:
@@ -38,13 +39,6 @@ def listing(client: Client) -> dict[int, dict[str, str]]:
         fields = dict(field.split("=", 1) for field in line.split(" "))
         found[int(fields["id"])] = fields
     return found
-
-
-def number_of(client: Client) -> int:
-    """Return the client's ID."""
-    number = client("CLIENT", "ID")
-    assert isinstance(number, int)
-    return number
 
 
 def is_cut(client: Client) -> bool:
@@ -71,7 +65,7 @@ def test_more_clients_than_allowed(start_node: StartServer) -> None:
     with Client(node) as refused:
         assert refused.read() == Error(b"ERR max number of clients reached")
         assert refused.read_rest() == b""
-    assert info(clients[0], "rejected_connections") == 1
+    assert int(info(clients[0])["rejected_connections"]) == 1
     clients[0].close()
     wait_until(lambda: len(listing(clients[1])) == 2, "the connection is gone")
     with Client(node) as client:
@@ -129,7 +123,9 @@ def test_a_slow_subscriber_is_cut(start_node: StartServer) -> None:
         publisher("PUBLISH", "a", message)
         assert fast.read() == [b"message", b"a", message]
         most = max(most, process.memory_info().rss - before)
-    wait_until(lambda: info(publisher, "client_output_buffer_limit_disconnections") == 1, "cut")
+    wait_until(
+        lambda: int(info(publisher)["client_output_buffer_limit_disconnections"]) == 1, "cut"
+    )
     assert "scheduled to be closed ASAP for overcoming of output buffer limits" in node.log
     assert publisher("PUBLISH", "a", "x") == 1
     assert most < 24 * MEGABYTE
@@ -144,7 +140,7 @@ def test_replies_that_are_kept_count_for_each_client(start_node: StartServer) ->
     node = start_node("--client-output-buffer-limit", "normal", "4mb", "0", "0")
     slow, other = Client(node), Client(node)
     slow.send_raw(encode(("COMMAND",)) * 1000)  # nearly 70 MB of replies
-    wait_until(lambda: info(other, "client_output_buffer_limit_disconnections") == 1, "cut")
+    wait_until(lambda: int(info(other)["client_output_buffer_limit_disconnections"]) == 1, "cut")
     assert isinstance(other("COMMAND"), list)
     for client in (slow, other):
         client.close()
@@ -182,7 +178,7 @@ def test_replies_that_reach_the_hard_limit_are_not_sent(
         client.send_raw(b"".join([encode(request) for request in requests]))
         # While a script is suspended, earlier replies are sent.
         assert client.read_rest() in (b"", b"+PONG\r\n" if flood == "a script" else b"")
-        assert info(other, "client_output_buffer_limit_disconnections") == 1
+        assert int(info(other)["client_output_buffer_limit_disconnections"]) == 1
         assert other("EXISTS", "late") == 0
         assert other("PING") == Simple(b"PONG")
     assert "scheduled to be closed ASAP for overcoming of output buffer limits" in node.log
@@ -211,7 +207,7 @@ def test_many_small_messages_in_one_batch(start_node: StartServer) -> None:
 def test_the_soft_limit(start_node: StartServer) -> None:
     node = start_node("--client-output-buffer-limit", "pubsub", "0", "1mb", "1")
     slow, publisher = Client(node), Client(node)
-    number = number_of(slow)
+    number = client_id(slow)
     slow("SUBSCRIBE", "a")
     message = b"x" * 100_000
     began = time.monotonic()
@@ -232,7 +228,7 @@ def held(client: Client, number: int) -> int:
 def test_normal_clients_have_no_limit_by_default(node: ServerProcess) -> None:
     with Client(node) as slow, Client(node) as client:
         client("SET", "key", b"x" * MEGABYTE)
-        number = number_of(slow)
+        number = client_id(slow)
         for _ in range(40):
             slow.send("GET", "key")
         wait_until(lambda: int(listing(client)[number]["omem"]) > 20 * MEGABYTE, "replies wait")
@@ -316,7 +312,7 @@ def test_a_large_client_is_evicted(limited: ServerProcess, grow: Callable[[Clien
         small("PING")
         with contextlib.suppress(OSError, Closed):
             grow(large)
-        wait_until(lambda: info(small, "evicted_clients") == 1, "evicted")
+        wait_until(lambda: int(info(small)["evicted_clients"]) == 1, "evicted")
         wait_until(lambda: is_cut(large), "the connection ends")
         assert small("PING") == PONG
         assert "Evicting client: id=" in limited.log
@@ -347,10 +343,10 @@ def test_the_largest_go_first(start_node: StartServer) -> None:
             client("SET", "key", b"x" * MEGABYTE)
     with Client(node) as admin:
         assert admin("CONFIG", "SET", "maxmemory-clients", "11mb") == OK
-        assert info(admin, "evicted_clients") == 1
+        assert int(info(admin)["evicted_clients"]) == 1
         assert is_cut(clients[1])
         assert admin("CONFIG", "SET", "maxmemory", "100mb", "maxmemory-clients", "5%") == OK
-        assert info(admin, "evicted_clients") == 2
+        assert int(info(admin)["evicted_clients"]) == 2
         assert is_cut(clients[2])
         assert not is_cut(clients[0])
         assert admin("CONFIG", "SET", "maxmemory-clients", "0") == OK
@@ -413,7 +409,7 @@ def test_unauthenticated_clients_may_send_little(
 
 def test_a_pipeline_in_a_pause(node: ServerProcess) -> None:
     with Client(node) as client, Client(node) as admin:
-        number = number_of(client)
+        number = client_id(client)
         assert admin("CLIENT", "PAUSE", 100_000, "WRITE") == OK
         client.send_raw(
             encode(("GET", "key")) + encode(("SET", "key", "1")) + encode(("INCR", "key")) * 5000
@@ -422,7 +418,7 @@ def test_a_pipeline_in_a_pause(node: ServerProcess) -> None:
         wait_until(lambda: "b" in listing(admin)[number]["flags"], "put off")
         assert int(listing(admin)[number]["qbuf"]) > 5000
         assert admin("EXISTS", "key") == 0
-        assert info(admin, "blocked_clients") == 1
+        assert int(info(admin)["blocked_clients"]) == 1
         assert admin("CLIENT", "UNPAUSE") == OK
         assert client.read() == OK
         assert [client.read() for _ in range(5000)] == list(range(2, 5002))
@@ -439,10 +435,10 @@ def test_a_pause_ends_by_itself(node: ServerProcess) -> None:
 
 def test_killing(node: ServerProcess) -> None:
     with Client(node) as client, Client(node) as other:
-        number = number_of(other)
+        number = client_id(other)
         assert client("CLIENT", "KILL", "ID", number) == 1
         assert other.read_rest() == b""
-        me = number_of(client)
+        me = client_id(client)
         client.send_raw(
             encode(("CLIENT", "KILL", "ID", me, "SKIPME", "NO")) + encode(("SET", "after", "1"))
         )

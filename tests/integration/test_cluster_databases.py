@@ -11,7 +11,7 @@ import pytest
 from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
 from tests.clusters import OURS, REAL, list_keys, make_cluster
 from tests.conftest import require_program, require_valkey
-from tests.wire import OK, Client, Error, ask, call
+from tests.wire import OK, Client, Error, ask, call, client_id
 
 DATABASES = 3
 TAG = "{t}"
@@ -247,8 +247,7 @@ def test_a_failure_after_the_client_has_gone() -> None:
         set_differently(here, there)
         call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
         there("CLIENT", "PAUSE", 600_000, "WRITE")
-        number = asker("CLIENT", "ID")
-        assert isinstance(number, int)
+        number = client_id(asker)
         asker.send("CLUSTER", "GETKEYSINSLOT", slot, 10)
         await_command(source, b"cluster|getkeysinslot")
         assert here("CLIENT", "KILL", "ID", number) == 1

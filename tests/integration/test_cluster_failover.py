@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import shutil
-import threading
 import time
 from collections.abc import Iterator
 
 import pytest
 
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
+from tests.background import Background
 from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import require_oracle, require_valkey
 from tests.wire import OK, Client, Closed, Error, Reply, ask, call
@@ -24,31 +24,22 @@ _voted: dict[int, float] = {}
 _elected: dict[int, float] = {}
 
 
-class Writer:
+class Writer(Background):
     """Increments a key at whichever node is its master; records the last acknowledged value."""
 
     def __init__(self, cluster: Cluster) -> None:
+        super().__init__()
         self._nodes = {node.port: node for node in cluster.nodes}
         self._port = cluster.nodes[0].port
-        self._thread = threading.Thread(target=self._write, daemon=True)
-        self._ended = threading.Event()
         self.acknowledged = 0
         self.longest = 0.0  # seconds without an acknowledgement
         self.wrong: list[str] = []
 
-    def __enter__(self) -> Writer:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._ended.set()
-        self._thread.join(scale_timeout(30))
-
-    def _write(self) -> None:
+    def run(self) -> None:
         client: Client | None = None
         last = time.monotonic()
         unsure = False  # a request without a reply may have been executed
-        while not self._ended.is_set():
+        while not self.stopping.is_set():
             try:
                 if client is None:
                     client = Client(self._nodes[self._port], timeout=10)

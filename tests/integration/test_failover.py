@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import signal
-from collections.abc import Generator
 
 import pytest
 
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import Traffic, info, wait_for_equality, wait_for_link
-from tests.wire import OK, Argument, Client, Error, Reply
+from tests.replicas import Traffic, stopped, wait_for_equality, wait_for_link
+from tests.wire import OK, Argument, Client, Error, Reply, info
 
 QUICK = (
     *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),
@@ -31,16 +28,6 @@ def follow(replica: Client, master: ServerProcess, upper: Client) -> None:
     assert replica("REPLICAOF", "127.0.0.1", master.port) == OK
     wait_for_link(replica)
     wait_until(lambda: "state=online" in str(info(upper, "replication")))
-
-
-@contextlib.contextmanager
-def stopped(server: ServerProcess) -> Generator[None]:
-    """Stop the process (SIGSTOP) for the duration of the context."""
-    os.kill(server.pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(server.pid, signal.SIGCONT)
 
 
 @pytest.mark.parametrize(

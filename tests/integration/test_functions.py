@@ -11,9 +11,9 @@ import pytest
 from sentrio.testing import ClusterNode, ServerProcess, wait_until
 from tests.clusters import nodes_running, run_tool, wait_until_up
 from tests.conftest import StartServer, require_program
-from tests.replicas import info, wait_for_link
+from tests.replicas import wait_for_link
 from tests.servers import node_command
-from tests.wire import OK, Client, Error, call
+from tests.wire import OK, Client, Error, call, info
 
 LIBRARY = """#!lua name=counting
 redis.register_function('count', function(keys, arguments)

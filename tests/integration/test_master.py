@@ -7,7 +7,6 @@ import os
 import signal
 import socket
 import subprocess
-import threading
 import time
 from collections.abc import Iterator
 from typing import Final
@@ -19,12 +18,14 @@ from hypothesis import strategies as st
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.handshake import Continue, FullSync
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
+from tests.background import Background
 from tests.conftest import StartServer, require_oracle, require_program
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import Step, steps
 from tests.integration.test_replication_protocol import Link
+from tests.replicas import wait_for_link
 from tests.servers import node_command
-from tests.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode
+from tests.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode, info
 
 DEBUG: Final = ("--enable-debug-command", "yes")
 AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
@@ -44,18 +45,6 @@ DATA: Final = (
 )
 
 either_way = pytest.mark.parametrize("diskless", ["yes", "no"])
-
-
-def info(client: Client, section: str = "replication") -> dict[str, str]:
-    """Return the fields of a section of INFO."""
-    text = client("INFO", section)
-    assert isinstance(text, bytes)
-    return dict(line.split(":", 1) for line in text.decode().splitlines() if ":" in line)
-
-
-def await_link(replica: Client) -> None:
-    """Wait until the replica is connected to its master."""
-    wait_until(lambda: info(replica)["master_link_status"] == "up")
 
 
 def await_same(master: Client, replica: Client) -> None:
@@ -103,31 +92,22 @@ def fill(client: Client, keys: int = 300) -> None:
         assert not isinstance(reply, Error)
 
 
-class Writer:
+class Writer(Background):
     """A thread that writes continuously until the end of the block."""
 
     def __init__(self, server: ServerProcess) -> None:
+        super().__init__()
         self._client = Client(server)
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._write)
         self.count = 0
 
-    def __enter__(self) -> Writer:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        self._thread.join()
-        self._client.close()
-
-    def _write(self) -> None:
-        while not self._stop.wait(0.001):
-            n = self.count
-            self._client("SET", f"string:{n % 500}", n)
-            self._client("RPUSH", f"log:{n % 7}", n)
-            self._client("HINCRBY", "hash:3", f"field:{n % 50}", 1)
-            self.count += 1
+    def run(self) -> None:
+        with self._client:
+            while not self.stopping.wait(0.001):
+                n = self.count
+                self._client("SET", f"string:{n % 500}", n)
+                self._client("RPUSH", f"log:{n % 7}", n)
+                self._client("HINCRBY", "hash:3", f"field:{n % 50}", 1)
+                self.count += 1
 
 
 # --- synchronization ------------------------------------------------------------------------------
@@ -151,7 +131,7 @@ def test_everything_is_there_and_stays_the_same(
                 with Writer(node) as writer:
                     wait_until(lambda: writer.count > 20)
                     assert master("CLIENT", "KILL", "TYPE", "replica") == 1
-                    await_link(other)
+                    wait_for_link(other)
                     wait_until(lambda: len(master_replicas(master)) == 1)
                 await_same(master, other)
                 assert info(master, "stats")["sync_partial_ok"] == str(done)
@@ -205,7 +185,7 @@ def test_one_child_for_several_replicas(
             for client in clients:
                 stack.enter_context(client)
             for client in clients:
-                await_link(client)
+                wait_for_link(client)
             master("SET", "after", "all")
             for client in clients:
                 await_same(master, client)
@@ -250,7 +230,7 @@ def test_a_killed_child_is_followed_by_another(
         master("FLUSHALL")
         master("SET", "new", "1")
         with Client(replica) as other:
-            await_link(other)
+            wait_for_link(other)
             await_same(master, other)
         assert "SYNC failed. BGSAVE child returned an error" in node.log
 
@@ -269,7 +249,7 @@ def pair() -> Iterator[tuple[Client, Client]]:
         Client(node) as master,
         Client(replica) as other,
     ):
-        await_link(other)
+        wait_for_link(other)
         yield master, other
 
 
@@ -501,11 +481,11 @@ def test_a_backlog_that_nobody_wants(start_node: StartServer, start_oracle: Star
     node = start_node(*DEBUG, *AT_ONCE, "--repl-backlog-ttl", "1")
     with Client(node) as master:
         replica = follow(start_oracle, node)
-        before = info(master)
+        before = info(master, "replication")
         assert before["repl_backlog_active"] == "1"
         replica.stop()
         wait_until(lambda: info(master)["repl_backlog_active"] == "0")
-        after = info(master)
+        after = info(master, "replication")
         assert after["master_replid"] != before["master_replid"]
         assert after["master_replid2"] == "0" * 40
         master("SET", "a", "1")
@@ -597,7 +577,7 @@ def test_info_and_role(start_node: StartServer, start_oracle: StartServer) -> No
     oracle = start_oracle(*AT_ONCE)
     replicas = [follow(start_oracle, server) for server in (node, oracle)]
     with Client(node) as ours, Client(oracle) as theirs:
-        assert list(info(ours)) == list(info(theirs))
+        assert list(info(ours, "replication")) == list(info(theirs, "replication"))
         ours("SET", "a", "1")
         for client, replica in zip((ours, theirs), replicas, strict=True):
             await_online(client)

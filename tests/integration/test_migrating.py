@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import random
-import threading
 import time
 
 import pytest
 
 from sentrio.testing import ServerProcess, wait_until
+from tests.background import Background
 from tests.conftest import StartServer
-from tests.replicas import Traffic, info, wait_for_equality, wait_for_link
-from tests.wire import Client, Closed, Error
+from tests.replicas import Traffic, wait_for_equality, wait_for_link
+from tests.wire import Client, Closed, Error, info
 
 MIN_WRITES = 200
 
 
-class Writer:
+class Writer(Background):
     """A client that switches to the other server when it cannot write.
 
     Its writes show whether one was lost or executed twice: it adds unique members to a set, and
@@ -24,9 +24,8 @@ class Writer:
     """
 
     def __init__(self, servers: list[ServerProcess]) -> None:
+        super().__init__()
         self._servers = servers
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._run)
         self._random = random.Random(1)
         self.written: list[int] = []
         self.counts: list[int] = []
@@ -35,29 +34,17 @@ class Writer:
         self.longest = 0.0  # seconds between two successful writes
         self.unexpected: list[object] = []
 
-    def __enter__(self) -> Writer:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stop()
-
-    def stop(self) -> None:
-        """Stop writing, and wait for the thread."""
-        self._stop.set()
-        self._thread.join()
-
     def await_more(self) -> None:
         """Wait until at least ``MIN_WRITES`` more members have been written."""
         before = len(self.written)
         wait_until(lambda: len(self.written) >= before + MIN_WRITES, "writes", 60)
 
-    def _run(self) -> None:
+    def run(self) -> None:
         place = 0
         client: Client | None = None
         number = 0
         done = time.monotonic()
-        while not self._stop.is_set():
+        while not self.stopping.is_set():
             try:
                 if client is None:
                     client = Client(self._servers[place], timeout=30)

@@ -26,7 +26,7 @@ from tests.clusters import (
 )
 from tests.conftest import require_oracle
 from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Error, Reply, ask, call, render
+from tests.wire import OK, PONG, Client, Error, Reply, ask, call, client_id, render
 
 
 @pytest.fixture(scope="module")
@@ -95,8 +95,7 @@ def test_all_tell_the_same(mixed: Cluster) -> None:
             assert b"cluster_enabled:1" in info
             assert b"redis_mode:cluster" in info
             client("READONLY")
-            number = client("CLIENT", "ID")
-            assert isinstance(number, int)
+            number = client_id(client)
             listed = client("CLIENT", "LIST", "ID", number)
             assert isinstance(listed, bytes)
             assert b" flags=r " in listed

@@ -15,13 +15,12 @@ from tests.replicas import (
     Traffic,
     connections_lost,
     digest,
-    info,
     offset,
     wait_for_equality,
     wait_for_link,
 )
 from tests.servers import node_command
-from tests.wire import OK, Client, Error, Simple
+from tests.wire import OK, Client, Error, Simple, info
 
 DEBUG = ("--enable-debug-command", "yes")
 MASTER = (*DEBUG, "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1")

@@ -4,19 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.testing import ServerProcess, wait_until
+from sentrio.testing import wait_until
 from tests.conftest import StartServer
-from tests.replicas import Traffic, info, wait_for_equality, wait_for_link
-from tests.wire import OK, Client
+from tests.replicas import Traffic, follow, wait_for_equality, wait_for_link
+from tests.wire import OK, Client, info
 
 DEBUG = ("--enable-debug-command", "yes")
 QUICK = (*DEBUG, "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1")
-
-
-def follow(replica: Client, master: ServerProcess) -> None:
-    """Make a server a replica of ``master``, and wait until it is connected."""
-    assert replica("REPLICAOF", "127.0.0.1", master.port) == OK
-    wait_for_link(replica)
 
 
 def wait_for_replica(master: Client) -> None:

@@ -12,7 +12,6 @@ import pytest
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
 from tests.clusters import OURS, count_blocked, make_cluster
-from tests.replicas import info
 from tests.servers import node_command
 from tests.wire import (
     NULL,
@@ -28,7 +27,9 @@ from tests.wire import (
     Reply,
     Simple,
     call,
+    client_id,
     encode,
+    info,
 )
 
 
@@ -394,8 +395,7 @@ def test_caching_is_chosen_for_the_next_request_of_any_kind(
 def test_invalidations_for_another_client(router: int, client: Client) -> None:
     channel = b"__redis__:invalidate"
     with Client(router) as listener, Client(router) as reader:
-        number = listener("CLIENT", "ID")
-        assert isinstance(number, int)
+        number = client_id(listener)
         assert items(listener("SUBSCRIBE", channel)) == [b"subscribe", channel, 1]
         assert reader("CLIENT", "TRACKING", "ON", "REDIRECT", number) == OK
         for key in KEYS:

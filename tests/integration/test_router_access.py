@@ -13,7 +13,7 @@ from sentrio.testing import Cluster, ClusterNode, RouterProcess, free_port, wait
 from tests.certificates import Certificates
 from tests.clusters import OURS, make_cluster
 from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Error, Push, Reply, Simple, call
+from tests.wire import OK, PONG, Client, Error, Push, Reply, Simple, call, client_id
 
 PASSWORD = "secret"
 
@@ -139,8 +139,7 @@ def test_subscriptions_follow_logins_and_rights(router: int) -> None:
 def test_tracking_tells_which_right_it_lacks(router: int) -> None:
     with Client(router) as listener, Client(router) as client:
         assert listener("AUTH", PASSWORD) == OK
-        number = listener("CLIENT", "ID")
-        assert isinstance(number, int)
+        number = client_id(listener)
         log_in(client, "tracker", "+@all", "-client|id")
         assert fails(client("CLIENT", "TRACKING", "ON", "REDIRECT", number), b"NOPERM")
 

@@ -18,9 +18,22 @@ from sentrio.cluster.router.router import FEW_IDENTITIES
 from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
 from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle
-from tests.replicas import info
 from tests.servers import node_command
-from tests.wire import NULL, NULL_ARRAY, OK, QUEUED, Client, Error, Push, Reply, ask, call, encode
+from tests.wire import (
+    NULL,
+    NULL_ARRAY,
+    OK,
+    QUEUED,
+    Client,
+    Error,
+    Push,
+    Reply,
+    ask,
+    call,
+    client_id,
+    encode,
+    info,
+)
 
 DIRECTIVES = ("--cluster-databases", "32", "--busy-reply-threshold", "50")
 EVERYTHING = Push([b"invalidate", NULL])
@@ -198,8 +211,7 @@ def test_waiting_for_replicas_ends_with_the_client(
     router: int, client: Client, is_first: bool
 ) -> None:
     with Client(router) as leaving:
-        number = leaving("CLIENT", "ID")
-        assert isinstance(number, int)
+        number = client_id(leaving)
         assert is_first or leaving("WAIT", 0, 0) == 0
         leaving.send("WAIT", 5, 0)
     wait_until(lambda: client("CLIENT", "LIST", "ID", number) == b"", "the end of the client")
@@ -306,8 +318,7 @@ def test_a_client_that_does_not_read_can_leave(router: int, client: Client) -> N
     """Its next request waits until it has read its replies, which it never will."""
     assert client("SETRANGE", "a", 20_000_000, "x") == 20_000_001
     with Client(router) as leaving:
-        number = leaving("CLIENT", "ID")
-        assert isinstance(number, int)
+        number = client_id(leaving)
         leaving.send("GET", "a")
         assert leaving.has_input(scale_timeout(20))
         leaving.send("SET", "b", "last")

@@ -13,9 +13,9 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer
-from tests.replicas import digest, info, wait_for_equality, wait_for_link
+from tests.replicas import digest, wait_for_equality, wait_for_link
 from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Error, Map, Push, Simple
+from tests.wire import OK, PONG, Client, Error, Map, Push, Simple, info
 
 ENDLESS = "while true do end"
 # Counts in a loop for about as many milliseconds of processor time.

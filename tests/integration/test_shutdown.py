@@ -7,16 +7,14 @@ import re
 import signal
 import socket
 import time
-from collections.abc import Generator
-from contextlib import contextmanager
 
 import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from sentrio.testing.process import STOP_TIMEOUT
 from tests.conftest import StartServer
-from tests.replicas import info
-from tests.wire import OK, Client, Closed, Error
+from tests.replicas import stopped
+from tests.wire import OK, Client, Closed, Error, info
 
 pytestmark = pytest.mark.usefixtures("without_forks")
 
@@ -274,16 +272,6 @@ def test_debug_is_refused_unless_it_is_allowed(start_node: StartServer) -> None:
 # --- replicas ------------------------------------------------------------------------------------
 
 REPLICATING = ("--repl-diskless-sync-delay", "0", "--save", "3600", "1")
-
-
-@contextmanager
-def stopped(server: ServerProcess) -> Generator[None]:
-    """Stop the process (SIGSTOP) for the duration of the context."""
-    os.kill(server.pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(server.pid, signal.SIGCONT)
 
 
 def follow(replica: Client, master: ServerProcess, upper: Client) -> None:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
 
 import pytest
 
 from sentrio.node.protocol.slots import find_ranges
 from sentrio.testing import Cluster, ClusterNode
+from tests.background import Background
 from tests.clusters import OURS, REAL, ask_owner, list_keys, make_cluster
 from tests.conftest import require_valkey
 from tests.wire import OK, Client, Error, call
@@ -79,27 +79,22 @@ def read_all(node: ClusterNode) -> dict[tuple[int, bytes], object]:
     return found
 
 
-class Counter:
+class Counter(Background):
     """A client that counts in many slots, and checks each reply. It follows only MOVED."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
+        super().__init__()
         self.cluster = cluster
         self.name = name
         self.counts = dict.fromkeys([tag + name for tag in TAGS], 0)
-        self.failure = ""
         self.redirections = 0
-        self.ended = threading.Event()
-        self.thread = threading.Thread(target=self.run, daemon=True)
 
     def run(self) -> None:
         clients = {node.port: Client(node) for node in self.cluster.nodes[:2]}
         ports = dict.fromkeys(self.counts, self.cluster.nodes[0].port)
-        try:
-            while not self.ended.is_set() and not self.failure:
-                for key in self.counts:
-                    self.count(clients, ports, key)
-        except Exception as error:
-            self.failure = repr(error)
+        while not self.stopping.is_set():
+            for key in self.counts:
+                self.count(clients, ports, key)
 
     def count(self, clients: dict[int, Client], ports: dict[str, int], key: str) -> None:
         while True:
@@ -111,19 +106,13 @@ class Counter:
             error = next((reply for reply in replies if isinstance(reply, Error)), None)
             if error is None:
                 break
-            if not error.text.startswith(b"MOVED "):
-                self.failure = f"{key}: {error!r}"
-                return
+            assert error.text.startswith(b"MOVED "), f"{key}: {error!r}"
             self.redirections += 1
             ports[key] = int(error.text.rpartition(b":")[2])
         self.counts[key] += 1
-        if replies[-1] != [self.counts[key]] * 2:
-            self.failure = f"{key}: {replies[-1]!r} instead of {self.counts[key]}"
-
-    def stop(self) -> None:
-        self.ended.set()
-        self.thread.join()
-        assert not self.failure
+        assert replies[-1] == [self.counts[key]] * 2, (
+            f"{key}: {replies[-1]!r} instead of {self.counts[key]}"
+        )
 
 
 def test_under_load(cluster: Cluster) -> None:
@@ -136,7 +125,7 @@ def test_under_load(cluster: Cluster) -> None:
         call(node, "FUNCTION", "LOAD", text)
     libraries = [call(node, "FUNCTION", "LIST") for node in (first, second)]
     for counter in counters:
-        counter.thread.start()
+        counter.start()
     try:
         for source, target, moved in (
             (first, second, ranges[0]),

@@ -12,7 +12,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,19 +19,13 @@ import pytest
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests import metered
 from tests.conftest import StartServer, require_oracle
+from tests.replicas import digest
 from tests.servers import node_command
-from tests.wire import OK, Argument, Client, Closed, Error, Simple
+from tests.wire import OK, Argument, Client, Closed, Error, Simple, info
 
 DEBUG = ("--enable-debug-command", "yes")
 TIMEOUT_SECONDS = 60.0
 LOADING = Error(b"LOADING Redis is loading the dataset in memory")
-
-
-def info(client: Client, section: str = "persistence") -> dict[str, str]:
-    """Return the fields of a section of INFO."""
-    text = client("INFO", section)
-    assert isinstance(text, bytes)
-    return dict(line.split(":", 1) for line in text.decode().splitlines() if ":" in line)
 
 
 def saved(client: Client) -> None:
@@ -68,12 +61,6 @@ def fill(client: Client) -> None:
     send("SELECT", 5)
     send("SET", "elsewhere", "value")
     send("SELECT", 0)
-
-
-def digest(client: Client) -> bytes:
-    reply = client("DEBUG", "DIGEST")
-    assert isinstance(reply, Simple)
-    return reply.text
 
 
 @pytest.mark.parametrize("compression", ["yes", "no"])
@@ -275,7 +262,7 @@ def test_fields_of_info(logged: str) -> None:
         Client(node) as client,
         Client(oracle) as other,
     ):
-        assert info(client).keys() == info(other).keys()
+        assert info(client, "persistence").keys() == info(other, "persistence").keys()
 
 
 # Loading.
@@ -309,7 +296,7 @@ def test_clients_while_loading(loading_node: ServerProcess) -> None:
     with connect(loading_node) as client:
         for request in (["PING"], ["GET", "key:1"], ["SET", "key:1", "x"], ["SAVE"], ["DBSIZE"]):
             assert client(*request) == LOADING
-        fields = info(client)
+        fields = info(client, "persistence")
         assert fields["loading"] == "1"
         assert int(fields["loading_total_bytes"]) > 10_000
         assert abs(int(fields["loading_start_time"]) - time.time()) < TIMEOUT_SECONDS
@@ -393,20 +380,6 @@ def test_neither_forking_nor_loading_holds_the_server_up() -> None:
             longest, task = metered.longest_run(client)
             assert longest < scale_timeout(MAX_STEP_MS), task
             assert client("DBSIZE") == KEYS
-
-
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 1 MiB; the test is skipped if none can be mounted."""
-    mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(tmp_path)],
-        capture_output=True,
-        check=False,
-    )
-    if mounted.returncode:
-        pytest.skip("may not mount a file system")
-    yield tmp_path
-    subprocess.run(["umount", "-l", str(tmp_path)], check=True)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a file system")

@@ -15,8 +15,8 @@ import redis
 from sentrio.testing import ServerProcess, free_port, scale_timeout, wait_until
 from tests.certificates import Certificates
 from tests.conftest import StartServer, require_program
-from tests.replicas import info, wait_for_link
-from tests.wire import OK, Client, Error
+from tests.replicas import wait_for_link
+from tests.wire import OK, Client, Error, info
 
 
 @pytest.fixture(scope="module")

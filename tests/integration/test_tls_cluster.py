@@ -21,10 +21,10 @@ from sentrio.testing import (
 from tests.certificates import Certificates
 from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import StartServer, require_oracle, require_oracle_sentinel
-from tests.replicas import info, wait_for_link
+from tests.replicas import wait_for_link
 from tests.sentinels import NAME, fields
 from tests.servers import sentinel_command
-from tests.wire import Client, call
+from tests.wire import Client, call, info
 
 
 def ask(certificates: Certificates, port: int, request: str) -> str:

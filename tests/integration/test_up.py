@@ -26,10 +26,9 @@ from sentrio.testing import SENTRIO, ServerProcess, free_port_range, scale_timeo
 from sentrio.testing.ports import is_free
 from tests.conftest import StartServer, require_oracle
 from tests.local_clusters import LIMIT, up, up_words
-from tests.replicas import info
 from tests.sentinels import fields
 from tests.servers import node_command
-from tests.wire import OK, Client, Error
+from tests.wire import OK, Client, Error, info
 
 KINDS = os.environ.get("SENTRIO_CLUSTER_KINDS", "redis").split(",")
 NODES = 6

@@ -19,11 +19,10 @@ from sentrio.testing import (
     wait_until,
 )
 from tests.clusters import OURS, make_cluster
-from tests.replicas import info
 from tests.sentinels import NAME, QUICK, start_monitored
 from tests.servers import node_command
 from tests.users import ON_SENTINELS, PASSWORD, RIGHTS, define
-from tests.wire import OK, Client, log_in
+from tests.wire import OK, Client, info, log_in
 
 pytestmark = pytest.mark.timeout(scale_timeout(400))
 LIMIT = 90.0

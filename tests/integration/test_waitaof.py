@@ -2,40 +2,19 @@
 
 from __future__ import annotations
 
-import os
-import signal
-from collections.abc import Generator
-from contextlib import contextmanager
-
-from sentrio.testing import ServerProcess, wait_until
+from sentrio.testing import wait_until
 from tests.conftest import StartServer
-from tests.replicas import info, wait_for_equality, wait_for_link
-from tests.wire import OK, Client, Error
+from tests.replicas import follow, stopped, wait_for_equality
+from tests.wire import OK, Client, Error, info
 
 AT_ONCE = ("--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes")
 LOGGED = (*AT_ONCE, "--appendonly", "yes")
 NO_LOG = Error(b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
 
 
-def follow(replica: Client, master: ServerProcess) -> None:
-    """Make a server a replica of ``master``, and wait until it is connected."""
-    assert replica("REPLICAOF", "127.0.0.1", master.port) == OK
-    wait_for_link(replica)
-
-
 def blocked(client: Client) -> bool:
     """Return whether a client is blocked."""
     return info(client, "clients")["blocked_clients"] == "1"
-
-
-@contextmanager
-def stopped(server: ServerProcess) -> Generator[None]:
-    """Stop the process (SIGSTOP) for the duration of the context."""
-    os.kill(server.pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(server.pid, signal.SIGCONT)
 
 
 def test_what_is_refused(start_node: StartServer) -> None:

@@ -22,12 +22,6 @@ PLAIN = b"user default on nopass sanitize-payload ~* &* +@all"
 
 
 @pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as local:
-        yield local
-
-
-@pytest.fixture
 def admin(server: LocalServer) -> LocalClient:
     return server.connect()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from itertools import product
 
 import pytest
@@ -10,20 +9,10 @@ import pytest
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_LIST
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.keyspaces import observe_events
+from tests.unit.test_blocking import wait
 from tests.wire import NULL, NULL_ARRAY, OK, QUEUED, Error
 
 WRONG_TYPE = Error(b"WRONGTYPE Operation against a key holding the wrong kind of value")
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as server:
-        yield server
-
-
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
 
 
 def follow_events(server: LocalServer) -> list[str]:
@@ -35,14 +24,6 @@ def follow_events(server: LocalServer) -> list[str]:
         lambda event, key: events.append(f"{event!r} {key!r}"),
     )
     return events
-
-
-def wait(server: LocalServer, *arguments: str | int | float, protocol: int = 2) -> LocalClient:
-    """Return a new client that is blocked in a command."""
-    client = server.connect(protocol)
-    client.send(*arguments)
-    assert client.session.blocked is not None
-    return client
 
 
 @pytest.mark.parametrize(("start", "end"), list(product(["LEFT", "RIGHT"], repeat=2)))

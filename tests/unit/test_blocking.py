@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from sentrio.node.engine.command import Command, Group
@@ -16,12 +14,6 @@ from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Error, Reply
 
 WRONG_TYPE = Error(b"WRONGTYPE Operation against a key holding the wrong kind of value")
 UNBLOCKED = Error(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as server:
-        yield server
 
 
 @pytest.fixture

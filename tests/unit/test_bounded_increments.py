@@ -18,11 +18,6 @@ def server() -> Iterator[LocalServer]:
         yield local
 
 
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
-
-
 def check(client: LocalClient, *lines: tuple[str, Reply]) -> None:
     for request, expected in lines:
         assert client(*request.split()) == expected, request

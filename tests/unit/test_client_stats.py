@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -18,12 +18,6 @@ from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import scale_timeout
 from tests.inprocess import LocalClient, LocalServer
 from tests.served import receive, serving
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as local:
-        yield local
 
 
 def count_steps(act: Callable[[], object]) -> int:

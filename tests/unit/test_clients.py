@@ -29,13 +29,6 @@ from tests.wire import (
 SYNTAX_ERROR = Error(b"ERR syntax error")
 
 
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    """Return an engine with all components."""
-    with LocalServer() as local:
-        yield local
-
-
 class Visitor(LocalClient):
     """A client with an address and a way to close it, which the hub provides otherwise."""
 

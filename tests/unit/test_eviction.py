@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 import trio
@@ -31,12 +31,6 @@ POLICIES = [
     f"{keys}-{rule}" for keys in ("allkeys", "volatile") for rule in ("lru", "lrm", "lfu", "random")
 ]
 POLICIES.append("volatile-ttl")
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as local:
-        yield local
 
 
 def eviction_of(server: LocalServer) -> Eviction:

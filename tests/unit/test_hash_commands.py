@@ -4,24 +4,12 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Iterator
 
 import pytest
 
 from tests.differential.test_large import hash_request
 from tests.inprocess import LocalClient, LocalServer, follow_log, measure_database, read_log
 from tests.wire import OK, Error, Map, Reply
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as server:
-        yield server
-
-
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
 
 
 def fill(client: LocalClient, key: str, size: int) -> dict[bytes, bytes]:

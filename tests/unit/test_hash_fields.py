@@ -31,11 +31,6 @@ def server() -> Iterator[LocalServer]:
         yield server
 
 
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
-
-
 def expiration_of(server: LocalServer) -> Expiration:
     return next(part for part in server.engine.components if isinstance(part, Expiration))
 

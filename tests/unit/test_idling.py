@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -15,12 +14,6 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_perio
 from sentrio.node.system.timer import TrioTimer
 from tests.inprocess import LocalServer
 from tests.unit.cluster.test_routing import MINE, LocalNode
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as local:
-        yield local
 
 
 def test_every_part_with_periodic_work_has_its_say(tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
@@ -20,12 +20,6 @@ VOLATILE = re.compile(
     "server_time|uptime|used_cpu|used_memory|mem_|allocator|rss|instantaneous|eventloop|total_commands"
     "|total_net|total_reads|total_writes|cmdstat_info|latency_percentiles|lru_clock|expired_stale"
 )
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as local:
-        yield local
 
 
 def fields(text: bytes) -> dict[str, str]:

@@ -2,21 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.keyspace.keyspace import Keyspace
 from tests.inprocess import LocalServer, follow_log, read_log
 from tests.wire import NULL_BULK, OK, QUEUED, Client, Error, Reply, Simple
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    """Return an engine with all components."""
-    with LocalServer() as local:
-        yield local
 
 
 def scan_all(client: Client, *options: str) -> list[bytes]:

@@ -2,21 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from sentrio.node.keyspace import database
 from sentrio.node.services.pubsub import PubSub, parse_event_classes
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import NULL, OK, PONG, QUEUED, Error, Push, Reply, Simple
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    """Return an engine with all components."""
-    with LocalServer() as local:
-        yield local
 
 
 def pubsub_of(server: LocalServer) -> PubSub:

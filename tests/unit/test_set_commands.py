@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
 
 import pytest
 
@@ -11,17 +10,6 @@ from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_SET
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.keyspaces import observe_events
 from tests.wire import Error, Reply, Set
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as server:
-        yield server
-
-
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
 
 
 def follow_events(server: LocalServer) -> list[tuple[bytes, bytes]]:

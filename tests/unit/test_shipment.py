@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import hiredis
 import pytest
 
@@ -15,17 +13,6 @@ from sentrio.node.types.hash.expiry import delete_expired
 from sentrio.node.types.hash.value import Hash
 from tests.inprocess import LocalClient, LocalServer
 from tests.keyspaces import CODECS, TYPES
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as local:
-        yield local
-
-
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
 
 
 @pytest.fixture

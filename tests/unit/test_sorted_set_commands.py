@@ -3,26 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
 from random import Random
 
 import pytest
 
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.unit.test_blocking import wait
 from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, Double, Error, Reply
 
 WRONG_TYPE = Error(b"WRONGTYPE Operation against a key holding the wrong kind of value")
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as server:
-        yield server
-
-
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
 
 
 @pytest.fixture
@@ -37,15 +26,6 @@ def fill(client: LocalClient, key: str, size: int) -> list[bytes]:
     pairs = [word for i, member in enumerate(members) for word in (i, member)]
     assert client("ZADD", key, *pairs) == size
     return members
-
-
-def wait(server: LocalServer, *arguments: str | int | float, protocol: int = 2) -> LocalClient:
-    """Return a new client that is blocked in a command."""
-    client = server.connect(protocol)
-    client.send(*arguments)
-    assert client.session.blocked is not None
-    assert not client.has_input()
-    return client
 
 
 # --- 7.2 -----------------------------------------------------------------------------------------

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import hiredis
 import pytest
 
@@ -17,12 +15,6 @@ from tests.wire import NULL_ARRAY, Error, Reply
 
 NOW = 1_700_000_001_000  # of the first request, in milliseconds
 MAX_INTEGER = (1 << 63) - 1
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as server:
-        yield server
 
 
 @pytest.fixture

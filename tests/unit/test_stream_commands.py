@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
@@ -20,17 +18,6 @@ def no_group(key: bytes, group: bytes) -> Error:
         b"NOGROUP No such key '%b' or consumer group '%b' in XREADGROUP with GROUP option"
         % (key, group)
     )
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as server:
-        yield server
-
-
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
 
 
 def entry(identifier: bytes, *words: bytes) -> list[Reply]:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
@@ -17,17 +15,6 @@ from tests.keyspaces import encode_key
 from tests.wire import OK, Error
 
 FIELDS = ("pids-tracked", "iids-tracked", "iids-added", "iids-duplicates")
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    with LocalServer() as server:
-        yield server
-
-
-@pytest.fixture
-def client(server: LocalServer) -> LocalClient:
-    return server.connect()
 
 
 def add(client: LocalClient, producer: str, mark: str, key: str = "s") -> bytes:

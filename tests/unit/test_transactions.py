@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from sentrio.node.engine.session import Session
@@ -12,13 +10,6 @@ from tests.inprocess import LocalServer
 from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Argument, Error, Reply
 
 EXECABORT = Error(b"EXECABORT Transaction discarded because of previous errors.")
-
-
-@pytest.fixture
-def server() -> Iterator[LocalServer]:
-    """Return an engine with all components."""
-    with LocalServer() as local:
-        yield local
 
 
 def watched_keys(server: LocalServer) -> int:

@@ -28,12 +28,6 @@ from tests.wire import OK, PONG, Error, Simple
 
 
 @pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.chdir(tmp_path)
-    return tmp_path
-
-
-@pytest.fixture
 def fixture(folder: Path) -> Iterator[LoggedNode]:
     made = LoggedNode()
     yield made

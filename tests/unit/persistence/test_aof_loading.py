@@ -18,12 +18,6 @@ from tests.unit.persistence.logged import (
 )
 
 
-@pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.chdir(tmp_path)
-    return tmp_path
-
-
 def put_log(folder: Path, *files: tuple[str, bytes], manifest: bytes | None = None) -> None:
     place = folder / "appendonlydir"
     place.mkdir(exist_ok=True)

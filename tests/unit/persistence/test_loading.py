@@ -22,12 +22,6 @@ Start = Callable[..., LocalServer]
 
 
 @pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.chdir(tmp_path)
-    return tmp_path
-
-
-@pytest.fixture
 def files() -> FaultyFiles:
     return FaultyFiles()
 

@@ -55,12 +55,6 @@ class Fixture:
 
 
 @pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.chdir(tmp_path)
-    return tmp_path
-
-
-@pytest.fixture
 def fixture(folder: Path) -> Iterator[Fixture]:
     made = Fixture("--save", "60", "5", "--rdbcompression", "no", "--enable-debug-command", "yes")
     yield made
