@@ -26,7 +26,7 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.node.types.hash.expiry import ExpiringHashes
 from sentrio.node.types.hash.value import Hash
-from tests.wire import Argument, Client, Closed, info, to_bytes
+from tests.wire import Argument, Client, Closed, Reply, info, to_bytes
 
 SLOT_MEMORY: Final = 9 if USE_C else 0
 """The bytes that each slot of a key table takes, but the first one."""
@@ -50,6 +50,32 @@ class FakeClock(Clock):
     def sleep(self, seconds: float, /) -> None:
         """Advance the time at once."""
         self.ns += round(seconds * 1e9)
+
+
+class StoppedClock(Clock):
+    """A clock that never advances."""
+
+    def __init__(self, wall: float = 0.0) -> None:
+        self._wall = wall
+
+    def wall(self) -> float:
+        return self._wall
+
+    def monotonic_ns(self) -> int:
+        return 0
+
+
+class CountingFiles(Files):
+    """Counts flushes."""
+
+    __slots__ = ("flushes",)
+
+    def __init__(self) -> None:
+        self.flushes = 0
+
+    def fsync(self, descriptor: int) -> None:
+        self.flushes += 1
+        super().fsync(descriptor)
 
 
 class LocalClient(Client):
@@ -151,6 +177,14 @@ class LocalServer:
     def info(self, *sections: str) -> dict[str, str]:
         """Return INFO's fields."""
         return info(self.connect(), *sections)
+
+
+def read_all(client: LocalClient) -> list[Reply]:
+    """Return everything that has been sent to a client."""
+    found: list[Reply] = []
+    while client.has_input():
+        found.append(client.read())
+    return found
 
 
 def follow_log(server: LocalServer) -> hiredis.Reader:

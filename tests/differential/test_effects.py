@@ -21,7 +21,7 @@ from tests.conftest import require_oracle
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, steps
 from tests.differential.pair import Argv, Pair
-from tests.inprocess import LocalServer
+from tests.inprocess import LocalServer, read_log
 from tests.keyspaces import observe_events
 from tests.wire import Client, Null
 
@@ -138,10 +138,7 @@ class TheirEffects(Effects):
 
 def read_all(reader: hiredis.Reader) -> list[Argv]:
     """Return the commands of a log, except SELECT."""
-    found: list[Argv] = []
-    while (argv := reader.gets()) is not False:
-        if argv[0] != b"SELECT":
-            found.append(argv)
+    found = read_log(reader)
     assert not reader.has_data()
     return found
 

@@ -14,19 +14,9 @@ from click.testing import CliRunner, Result
 
 from sentrio import command_line, programs
 from sentrio.node.config import ConfigFileError, make_config
-from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log
 from sentrio.testing import scale_timeout
-
-
-class StoppedClock(Clock):
-    """A clock that never advances."""
-
-    def wall(self) -> float:
-        return 0.0
-
-    def monotonic_ns(self) -> int:
-        return 0
+from tests.inprocess import StoppedClock
 
 
 def run(*arguments: str) -> Result:

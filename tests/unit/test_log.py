@@ -10,18 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log, format_date
+from tests.inprocess import StoppedClock
 
-
-class StoppedClock(Clock):
-    """A clock that never advances."""
-
-    def wall(self) -> float:
-        return 1795437472.0019
-
-    def monotonic_ns(self) -> int:
-        return 0
+WALL_TIME = 1795437472.0019
 
 
 @pytest.fixture
@@ -31,7 +23,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def log(path: Path) -> Log:
-    return Log(StoppedClock(), path=str(path))
+    return Log(StoppedClock(WALL_TIME), path=str(path))
 
 
 def test_shape(log: Log, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -81,7 +73,7 @@ def test_file_may_be_moved_away(log: Log, path: Path) -> None:
 def test_descriptor_gets_each_line_at_once() -> None:
     read, write = os.pipe()
     try:
-        log = Log(StoppedClock(), descriptor=write)
+        log = Log(StoppedClock(WALL_TIME), descriptor=write)
         log.notice("caf\u00e9 \udcff")
         assert os.read(read, 1000).endswith("café ".encode() + b"\xff\n")
     finally:
@@ -90,7 +82,7 @@ def test_descriptor_gets_each_line_at_once() -> None:
 
 
 def test_a_line_that_cannot_be_written_is_lost(tmp_path: Path) -> None:
-    log = Log(StoppedClock(), path=str(tmp_path / "missing" / "log"))
+    log = Log(StoppedClock(WALL_TIME), path=str(tmp_path / "missing" / "log"))
     log.warning("nobody hears")
 
 

@@ -10,19 +10,9 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.server import process
-from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log
 from sentrio.testing import scale_timeout
-
-
-class StoppedClock(Clock):
-    """A clock that never advances."""
-
-    def wall(self) -> float:
-        return 0.0
-
-    def monotonic_ns(self) -> int:
-        return 0
+from tests.inprocess import StoppedClock
 
 
 @pytest.fixture

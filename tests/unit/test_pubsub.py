@@ -6,21 +6,13 @@ import pytest
 
 from sentrio.node.keyspace import database
 from sentrio.node.services.pubsub import PubSub, parse_event_classes
-from tests.inprocess import LocalClient, LocalServer
-from tests.wire import NULL, OK, PONG, QUEUED, Error, Push, Reply, Simple
+from tests.inprocess import LocalClient, LocalServer, read_all
+from tests.wire import NULL, OK, PONG, QUEUED, Error, Push, Simple
 
 
 def pubsub_of(server: LocalServer) -> PubSub:
     """Return the server's component for publish and subscribe."""
     return next(part for part in server.engine.components if isinstance(part, PubSub))
-
-
-def read_all(client: LocalClient) -> list[Reply]:
-    """Return everything that has been sent to a client."""
-    found: list[Reply] = []
-    while client.has_input():
-        found.append(client.read())
-    return found
 
 
 def test_a_message_in_both_protocols(server: LocalServer) -> None:

@@ -8,8 +8,8 @@ import pytest
 
 from sentrio.node.server.barriers import BARRIER_INVALIDATIONS
 from sentrio.node.services.tracking.commands import Tracking
-from tests.inprocess import LocalClient, LocalServer
-from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Error, Map, Push, Reply, Set, Simple
+from tests.inprocess import LocalClient, LocalServer, read_all
+from tests.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Error, Map, Push, Set, Simple
 
 
 @pytest.fixture
@@ -37,14 +37,6 @@ def track(server: LocalServer, *options: str | int, protocol: int = 3) -> LocalC
 def tracking_of(server: LocalServer) -> Tracking:
     """Return the component."""
     return next(part for part in server.engine.components if isinstance(part, Tracking))
-
-
-def read_all(client: LocalClient) -> list[Reply]:
-    """Return everything that has been sent to a client."""
-    found: list[Reply] = []
-    while client.has_input():
-        found.append(client.read())
-    return found
 
 
 def end_batch(server: LocalServer) -> None:

@@ -25,6 +25,7 @@ from sentrio.node.protocol.client_addresses import UNIFORM, parse_addresses
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.testing import scale_timeout
 from tests.faulty import interrupt_write
+from tests.inprocess import CountingFiles
 
 NOW = 1_700_000_000_000
 ANNOUNCED = "ipv6=2001:db8::1;tls-port=1;for=10.0.0.0/8,host,2"
@@ -233,19 +234,6 @@ def test_what_a_power_cut_has_left_is_taken_out_of_the_file(tmp_path: Path, left
     assert path.read_bytes() == b"old\n"
     assert len(warnings) == 1
     file.close()
-
-
-class CountingFiles(Files):
-    """Counts flushes."""
-
-    __slots__ = ("flushes",)
-
-    def __init__(self) -> None:
-        self.flushes = 0
-
-    def fsync(self, descriptor: int) -> None:
-        self.flushes += 1
-        super().fsync(descriptor)
 
 
 def read_again(path: Path) -> bytes:

@@ -11,24 +11,10 @@ from sentrio.cluster.machine.state import MASTER, ClusterNode
 from sentrio.cluster.mode.bus import BusLink
 from sentrio.cluster.mode.component import Cluster
 from sentrio.node.engine.component import find_component
-from sentrio.node.system.files import Files
-from tests.inprocess import LocalServer
+from tests.inprocess import CountingFiles, LocalServer
 from tests.wire import OK
 
 OTHER = "b" * 40
-
-
-class CountingFiles(Files):
-    """Counts flushes."""
-
-    __slots__ = ("flushes",)
-
-    def __init__(self) -> None:
-        self.flushes = 0
-
-    def fsync(self, descriptor: int) -> None:
-        self.flushes += 1
-        super().fsync(descriptor)
 
 
 class SavingNode(LocalServer):
