@@ -84,6 +84,8 @@ class ServerProcess(FaultTarget):
         name: str = "node",
         parent_folder: Path | None = None,
     ) -> None:
+        if isinstance(command, str):
+            raise TypeError(f"The command {command!r} is a string. Pass a list of its words.")
         self.command = list(command)
         self.directives = list(directives)
         self.variables: dict[str, str] = {}

@@ -26,7 +26,7 @@ def routed(request: pytest.FixtureRequest) -> Iterator[tuple[Cluster, int]]:
     kind = REAL if request.param == "in front of Redis" else OURS
     is_port = request.param == "port of a node"
     with make_cluster([kind], require_oracle()) as cluster:
-        cluster.add(kind, *(["--router-port", str(port)] if is_port else []))
+        cluster.add(cluster[0].command, *(["--router-port", str(port)] if is_port else []))
         with RouterProcess(cluster.form(2).nodes) as router:
             yield cluster, port if is_port else router.port
 
