@@ -183,7 +183,7 @@ class Sentinels(NodePool):
         return self._info.encode()
 
 
-@pytest.mark.parametrize(("tilt", "trouble"), [("0", ""), ("1", "is in TILT")])
+@pytest.mark.parametrize(("tilt", "problem"), [("0", ""), ("1", "is in TILT")])
 async def test_a_sentinel_that_would_do_nothing(tilt: str, problem: str) -> None:
     """A sentinel whose clock has jumped is in TILT: it takes no action for half a minute."""
     nodes = (Node(1, HALF), Node(2, REST), Node(3, master=1), Node(4, master=2))
