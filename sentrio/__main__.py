@@ -36,7 +36,7 @@ def main() -> None:
         run = run_node if words[0] == "node" else run_sentinel
         sys.exit(run(words[1:]))
     relax_collector()
-    from sentrio import command_line  # servers do without click
+    from sentrio import command_line  # servers do not need click
 
     command_line.main(words, prog_name="sentrio")
 

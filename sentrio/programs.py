@@ -51,9 +51,9 @@ from sentrio.node.system.usage import (
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
 STARTUP_PHASE_SECONDS: Final = 10.0
-"""Seconds until a new server has usually joined its cluster, or found its master."""
+"""By this time a new server has usually joined its cluster or found its master."""
 SMALL_SERVER_BYTES: Final = 64 << 20
-"""Bytes of resident memory up to which a server releases what only its start needed."""
+"""Only servers with at most this much resident memory release their startup memory."""
 
 # Process titles of forked children, as `ps` shows them.
 _CHILD_TITLES = {
@@ -119,7 +119,7 @@ def run_sentinel(arguments: Sequence[str]) -> int:
 
 def describe_sentinel() -> Program:
     """Return the program `sentrio sentinel`."""
-    from sentrio.sentinel import composition  # nodes do without its memory
+    from sentrio.sentinel import composition  # imported late, to save memory in nodes
 
     return Program(
         "sentinel",
@@ -134,7 +134,7 @@ def describe_sentinel() -> Program:
 
 def run_router(arguments: Sequence[str]) -> int:
     """Run `sentrio router` and return its exit code."""
-    from sentrio.cluster.router import composition  # nodes do without its memory
+    from sentrio.cluster.router import composition  # imported late, to save memory in nodes
 
     program = Program(
         "router",
@@ -361,10 +361,10 @@ async def run_server(
 
 
 async def release_startup_memory() -> None:
-    """Release the code and memory that starting and joining a cluster or a master have needed.
+    """Release the code pages and memory that were needed only during startup.
 
-    A server with much data keeps them: it would gain little, and both the search for code and that
-    for free memory would stop it for a time that grows with the data.
+    A server with a large dataset skips this. It would gain little, and the search for code and free
+    memory would block it for a time proportional to the data.
     """
     await trio.sleep(STARTUP_PHASE_SECONDS)
     if resident_memory() > SMALL_SERVER_BYTES:

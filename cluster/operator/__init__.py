@@ -1,4 +1,4 @@
-"""The programs for operators, over one model of a running deployment.
+"""The operator's programs, which share one model of a running deployment.
 
 - :mod:`.up`: `sentrio up`. It forms its cluster with the tool, and shows it with `top`.
 - :mod:`.tool`, :mod:`.top`, :mod:`.chaos`: `sentrio cluster`, `sentrio top` and `sentrio chaos`.

@@ -121,8 +121,9 @@ def read_nodes() -> list[ContainerNode]:
 
 
 def wait_for(attempt: Callable[[], str], what: str) -> None:
-    """Wait until ``attempt`` returns an empty text instead of an obstacle. Raises FormationError
-    after STEP_TIMEOUT_SECONDS.
+    """Retry ``attempt`` until it returns "" instead of a problem.
+
+    Raises FormationError after STEP_TIMEOUT_SECONDS.
     """
     deadline = time.monotonic() + STEP_TIMEOUT_SECONDS
     reported = ""
@@ -151,9 +152,9 @@ class Reconnector:
         self._met: dict[tuple[str, str], float] = {}
 
     def reconnect(self, node: ContainerNode) -> str:
-        """Send CLUSTER MEET for each node that this one has lost.
+        """Send CLUSTER MEET for each known peer that ``node`` is not connected to.
 
-        Return an obstacle as long as it has lost any. Raises OSError.
+        Return a description of the problem, or "" if there is none. Raises OSError.
         """
         lines = node.read_members()
         problem = ""
@@ -185,7 +186,7 @@ class Reconnector:
             node.ask("CLUSTER", "MEET", *address, other.bus_port)
 
     def reconnect_all(self) -> str:
-        """Do the same for all nodes. Raises OSError."""
+        """Call :meth:`reconnect` for all nodes, and return the first problem. Raises OSError."""
         problems = [self.reconnect(node) for node in self._nodes]
         return next(filter(None, problems), "")
 

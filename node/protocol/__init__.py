@@ -1,1 +1,1 @@
-"""Formats of what connections carry: RESP, quoted words, the text of CLUSTER NODES."""
+"""Wire and text formats: RESP, quoted words, numbers, glob patterns, slots and addresses."""

@@ -1,12 +1,12 @@
-"""At which address clients reach a server, by the network that they come from.
+"""The address at which clients reach a server, depending on the network they come from.
 
-Behind address translation, clients of different networks reach the same server at different
-addresses. A server's :class:`ClientAddresses` say which. Nodes of a cluster tell them to each other
-and keep them in nodes.conf, as one word that :func:`parse_addresses` reads.
+Behind NAT, clients on different networks reach the same server at different addresses. A server's
+:class:`ClientAddresses` holds this mapping. Cluster nodes exchange it and store it in nodes.conf,
+as a single word that :func:`parse_addresses` reads.
 
-All clients for which every answer is the same are an *audience*. It is named by a network: the most
-specific one, among those that any server has addresses for, that contains the client's address
-(:class:`Audiences`).
+An *audience* is a group of clients that are given the same addresses for all servers. It is
+identified by the most specific subnet that contains the client's address, among those that any
+server has a route for (:class:`Audiences`).
 """
 
 from __future__ import annotations
@@ -255,9 +255,9 @@ class Audiences:
 
 
 def find_client(host: bytes) -> Subnet:
-    """Return the network that is a client's address alone, given its IP.
+    """Return a client's IP address as a single-address subnet.
 
-    A client without an IP address is on the server's machine.
+    A client without an IP address, as on a Unix socket, counts as loopback.
     """
     client = _LOOPBACK
     with contextlib.suppress(InvalidAddress):

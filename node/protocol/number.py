@@ -24,6 +24,9 @@ def parse_integer(text: bytes) -> int | None:
 
     As strict as `string2ll`: only digits, without a plus sign, spaces, leading zeros or
     underscores. A minus sign may precede a number other than zero.
+
+    >>> parse_integer(b"-12"), parse_integer(b"012"), parse_integer(b"+1")
+    (-12, None, None)
     """
     return to_integer(text) if is_integer(text) else None
 
@@ -64,7 +67,7 @@ def is_integer(text: bytes) -> bool:
 
 
 def format_integer(number: i64) -> bytes:
-    """Return the text of a 64-bit number, several times as fast as by `%d`."""
+    """Format a 64-bit integer. Below one billion, this is several times faster than `%d`."""
     if 0 <= number < 1000:
         return DIGITS[number]
     if 0 <= number < 1_000_000:

@@ -199,5 +199,9 @@ def compile(pattern: bytes, nocase: bool = False) -> Matcher:  # noqa: A001
 
 
 def matches(pattern: bytes, text: bytes, nocase: bool = False) -> bool:
-    """Return whether a text matches a pattern; `nocase` ignores the case of letters."""
+    """Return whether a text matches a glob pattern. With `nocase`, letter case is ignored.
+
+    >>> matches(b"user:[0-9]*", b"user:42"), matches(b"*", b"")
+    (True, False)
+    """
     return compile(pattern, nocase)(text)

@@ -1,7 +1,7 @@
-"""Splits a server's output into whole replies, without parsing what they contain.
+"""Splits a server's output into whole replies, without decoding them.
 
-A reply ends with its last element. An aggregate announces how many elements follow, so a counter
-of the elements to come is all that has to be kept, however deep they are nested.
+An aggregate's header gives the number of elements that follow. So one counter of outstanding
+elements is enough to find the end of a reply, at any nesting depth.
 """
 
 from __future__ import annotations
@@ -20,9 +20,13 @@ class MalformedReply(ValueError):
 
 
 class ReplySplitter:
-    """Splits the output of one connection.
+    r"""Splits the RESP2 or RESP3 output of one connection into replies.
 
-    size    how many bytes of an incomplete reply are held
+    ``size`` is the number of bytes buffered for an incomplete reply.
+
+    >>> splitter = ReplySplitter()
+    >>> splitter.feed(b"+OK\r\n*1\r\n"), splitter.feed(b":7\r\n")
+    ([b'+OK\r\n'], [b'*1\r\n:7\r\n'])
     """
 
     __slots__ = ("size", "_parts", "_substitute", "_rest", "_missing", "_skip")
@@ -41,7 +45,7 @@ class ReplySplitter:
         return (self._parts[0] if self._parts else self._rest).startswith(b">")
 
     def discard(self, substitute: bytes) -> None:
-        """Keep nothing of the incomplete reply. At its end, :meth:`feed` returns the substitute."""
+        """Drop the incomplete reply. When it ends, :meth:`feed` returns ``substitute`` for it."""
         self._substitute = substitute
         self._parts = [b""]
         self._rest = self._rest[:MAX_HEADER_BYTES]

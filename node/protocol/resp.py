@@ -175,7 +175,13 @@ _LAST_DIGITS: Final = [b"%03d\r\n" % n for n in range(1000)]
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
-    """Encode ``reply`` in RESP version ``protocol`` (2 or 3)."""
+    r"""Encode ``reply`` in RESP version ``protocol`` (2 or 3).
+
+    >>> encode(Map([b"a", None]), 2)
+    b'*2\r\n$1\r\na\r\n$-1\r\n'
+    >>> encode(Map([b"a", None]), 3)
+    b'%1\r\n$1\r\na\r\n_\r\n'
+    """
     if type(reply) is Encoded:
         return reply.wire
     if type(reply) is bytes:
@@ -232,10 +238,10 @@ def _encode_items(start: bytes, items: list[Reply], protocol: int) -> bytes:
 
 
 def _find_length(items: list[Reply]) -> int:
-    """Return the length of ``items`` if all are short strings of the same length.
+    """Return the common length of ``items`` if all are short strings of the same length.
 
-    Otherwise return MIXED if an item is no short string, or VARYING. Items after the first one of
-    another length are not looked at.
+    Otherwise return MIXED at the first item that is not a string (or if the first is long), or
+    VARYING at the first string of another length.
     """
     first = items[0]
     if type(first) is not bytes or len(first) >= CACHED_LENGTHS:
@@ -292,12 +298,12 @@ def encode_error(text: bytes) -> bytes:
 
 
 def join_request(argv: list[bytes]) -> bytes:
-    """Do the work of `encode_request`, without scanner.c."""
+    """The Python fallback for `encode_request` of scanner.c."""
     return b"".join([b"*%d\r\n" % len(argv), *[b"$%d\r\n%b\r\n" % (len(w), w) for w in argv]])
 
 
 def scan_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]]) -> int:
-    """Do the work of `take_requests`, without scanner.c."""
+    """The Python fallback for `take_requests` of scanner.c."""
     max_size: i64 = bulk_limit
     end: i64 = len(data)
     begin: i64 = 0
@@ -353,7 +359,7 @@ def scan_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]]) -> 
 def scan_placed_requests(
     data: bytes, bulk_limit: int, requests: list[list[bytes]], ends: list[int], offset: int
 ) -> int:
-    """Do the work of `take_placed_requests`, without scanner.c."""
+    """The Python fallback for `take_placed_requests` of scanner.c."""
     before = len(requests)
     used = scan_requests(data, bulk_limit, requests)
     for at in range(before, len(requests)):
@@ -363,7 +369,7 @@ def scan_placed_requests(
 
 
 class PlainArgument:
-    """A large argument that arrives in chunks, without scanner.c."""
+    """The Python fallback for `Argument` of scanner.c: a large argument that arrives in chunks."""
 
     __slots__ = ("missing", "_chunks")
 
@@ -379,7 +385,7 @@ class PlainArgument:
         return used
 
     def advance(self, count: int) -> None:
-        raise NotImplementedError  # it is no buffer, so `Wire.can_fill` is false
+        raise NotImplementedError  # this class is not a buffer, so `Wire.can_fill` is false
 
     def take(self) -> bytes:
         return b"".join(self._chunks)[: -len(CRLF)]
@@ -498,7 +504,12 @@ class RequestParser:
         return self._argv
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        """Return the requests that ``data`` completes, in order. None of them is empty."""
+        r"""Return the requests that ``data`` completes, in order. None of them is empty.
+
+        >>> parser = RequestParser()
+        >>> parser.feed(b"PING\r\n*2\r\n$3\r\nGET\r\n"), parser.feed(b"$1\r\nk\r\n")
+        ([[b'PING']], [[b'GET', b'k']])
+        """
         requests: list[list[bytes]] = []
         if self.size:
             self.size += len(data)

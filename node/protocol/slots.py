@@ -26,7 +26,11 @@ def parse_range(text: str) -> tuple[int, int]:
 
 
 def find_ranges(slots: int) -> list[tuple[int, int]]:
-    """Return the ranges (first, last) of a set of slots, the lowest first."""
+    """Return the inclusive ranges (first, last) of a set of slots, in ascending order.
+
+    >>> find_ranges(0b100111)
+    [(0, 2), (5, 5)]
+    """
     if not slots:
         return []
     # A search in text takes linear time, however many ranges there are.

@@ -36,7 +36,11 @@ _HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
 
 
 def split_words(line: bytes) -> list[bytes] | None:
-    """Return the words of a line, or None if quotes are unbalanced. A NUL byte ends the line."""
+    """Return the words of a line, or None if quotes are unbalanced. A NUL byte ends the line.
+
+    >>> split_words(b'SET key "two words"')
+    [b'SET', b'key', b'two words']
+    """
     end = line.find(b"\0")
     if end >= 0:
         line = line[:end]

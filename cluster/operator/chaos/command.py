@@ -1,7 +1,7 @@
 """The command line of `sentrio chaos`.
 
-A shell that completes a command line waits for the declarations in this module. So the modules that
-do the work are imported only when the command runs.
+Shell completion imports this module, so the modules that do the work are imported only when the
+command runs.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
     default=3.0,
     show_default=True,
     metavar="SECONDS",
-    help="The shortest pause between two faults. The longest is twice that.",
+    help="The minimum pause between faults. The maximum is twice that.",
 )
 @click.option(
     "--length",
@@ -115,7 +115,7 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
     default=(2.0, 8.0),
     show_default=True,
     metavar="MIN MAX",
-    help="The shortest and the longest duration of a fault, in seconds.",
+    help="The minimum and maximum duration of a fault, in seconds.",
 )
 @click.option(
     "--kinds",

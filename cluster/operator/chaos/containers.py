@@ -1,4 +1,4 @@
-"""Faults for the containers of the compose file, by way of the `docker` command."""
+"""Injects faults into the containers of the compose file, using the `docker` command."""
 
 from __future__ import annotations
 
@@ -46,10 +46,9 @@ def list_command(project: str) -> list[str]:
 
 
 def parse_containers(text: str) -> list[Container]:
-    """Parse that command's output. Return nodes and sentinels with a published port, sorted by
-    port.
+    """Parse the output of `docker ps` into nodes and sentinels, sorted by port.
 
-    Of several published ports, the lowest one is for clients.
+    Containers without a published port are skipped. The lowest published port is the client port.
     """
     found = []
     for line in text.splitlines():

@@ -1,8 +1,7 @@
-"""A full disk, as one process sees it: whatever it writes to files fails. Needs Linux, and no root.
+"""Simulates a full disk for one process, so that all its file writes fail. Linux only, no root.
 
-The limit of a process's file sizes (RLIMIT_FSIZE) becomes 0. Writes then fail with "File too
-large", where a full disk says "No space left on device"; servers treat both alike. Pipes and
-sockets are not affected, but a log file is.
+The process's RLIMIT_FSIZE is set to 0. Writes then fail with "File too large" instead of "No space
+left on device"; servers treat both alike. Pipes and sockets are not affected, but log files are.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ class NotPossible(Exception):
 
 
 def fill_disk(pid: int) -> None:
-    """Let all writes to files fail, in this process and its children. Raises NotPossible."""
+    """Make all file writes of a process and its children fail. Raises NotPossible."""
     if sys.platform != "linux":
         raise NotPossible("A full disk needs Linux: other systems limit no running process.")
     if not _handles_sigxfsz(pid):
@@ -40,7 +39,7 @@ def free_disk(pid: int) -> None:
 
 
 def _handles_sigxfsz(pid: int) -> bool:
-    """Return whether the process ignores or handles the signal of a write beyond the limit."""
+    """Return whether the process ignores or catches SIGXFSZ, which would otherwise kill it."""
     text = (PROC / str(pid) / "status").read_text()
     masks = [int(line.split()[1], 16) for line in text.splitlines() if line[:4] in ("SigI", "SigC")]
     return any(mask >> signal.SIGXFSZ - 1 & 1 for mask in masks)

@@ -22,7 +22,7 @@ UP: Final = "up"
 
 
 class HealthChecker:
-    """Surveys all nodes and sentinels."""
+    """Checks the health of a cluster's nodes and sentinels."""
 
     def __init__(
         self,

@@ -20,7 +20,7 @@ UNKNOWN: Final = "unknown"
 CLIENT_ROLES: Final = 6
 """The number of roles that clients have: add, increment, push, write, read and pop."""
 MAX_DETECTION_DELAY_SECONDS: Final = 3.0
-"""The most seconds by which a failover is observed later than clients notice it."""
+"""How much later than the clients the run may detect a failover."""
 
 
 @dataclass(slots=True)
@@ -86,7 +86,7 @@ class RegisterRecord:
 
 @dataclass(frozen=True, slots=True)
 class MasterChange:
-    """A shard has got another master."""
+    """A change of a shard's master. ``old`` and ``new`` are addresses."""
 
     shard: int
     time: float
@@ -107,12 +107,12 @@ class OperationHistory:
 
 @dataclass(slots=True)
 class Analysis:
-    """The results of the analysis.
+    """The anomalies found in a history.
 
-    ``lost`` and ``duplicated`` count acknowledged writes by the type of their key. ``stale`` counts
-    reads. ``resurrected`` counts refused writes that were executed all the same. ``indeterminate``
-    counts missing IDs that a pop without a reply may have removed. ``examples`` are texts for
-    people.
+    ``lost`` and ``duplicated`` count acknowledged writes by key type. ``stale`` counts reads.
+    ``resurrected`` counts writes that were refused but took effect. ``indeterminate`` counts
+    missing IDs that an unanswered pop may have removed. ``examples`` describes individual
+    anomalies.
     """
 
     writes: int = 0
@@ -202,11 +202,12 @@ def _check_queue(name: str, record: QueueRecord, findings: Analysis) -> None:
 def _check_register(
     name: str, record: RegisterRecord, failovers: Iterable[MasterChange], findings: Analysis
 ) -> None:
-    """Classify the reads of older versions than the last acknowledged one.
+    """Classify the reads that returned an older version than the last acknowledged one.
 
-    Such a read is a loss if the shard has got another master since then, or if it is a final one.
-    Otherwise it is stale: a node without the newer version answered. A version whose write had no
-    reply proves nothing: the request may have arrived late and replaced newer versions.
+    Such a read indicates a lost write if the shard has failed over since that write, or if it is a
+    final read. Otherwise it is stale: it was served by a node without the newer version. A version
+    whose write got no reply proves nothing, since that write may have arrived late and overwritten
+    newer versions.
     """
     findings.writes += len(record.acknowledged)
     findings.reads += len(record.reads)
@@ -255,9 +256,12 @@ class WriteOutage:
 def find_outages(
     probes: Sequence[tuple[float, bool]], start: float, end: float
 ) -> list[WriteOutage]:
-    """Return when a shard was not writable.
+    """Return the periods between ``start`` and ``end`` in which a shard was not writable.
 
     Each probe is the time of its reply and whether it succeeded.
+
+    >>> find_outages([(1.0, True), (2.0, False), (3.0, True)], 0.0, 4.0)
+    [WriteOutage(start=1.0, end=3.0)]
     """
     outages: list[WriteOutage] = []
     last = start
@@ -283,9 +287,7 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 @dataclass(slots=True)
 class SecondStats:
-    """What clients observed within one second. Latencies are in seconds, of acknowledged
-    operations.
-    """
+    """The operations of one second. ``latencies`` covers the acknowledged ones, in seconds."""
 
     good: int = 0
     bad: int = 0

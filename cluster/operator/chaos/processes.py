@@ -1,6 +1,4 @@
-"""Faults for the processes of `sentrio up`, which are found by their folders. Needs Linux
-(/proc).
-"""
+"""Injects faults into the processes of `sentrio up`. Linux only, since it needs /proc."""
 
 from __future__ import annotations
 
@@ -46,13 +44,11 @@ CHAIN: Final = "SENTRIO-CHAOS"
 """The iptables chain for this program's rules."""
 DELAY: Final = ("delay", "150ms", "50ms", "distribution", "normal")
 LOSS: Final = ("-m", "statistic", "--mode", "random", "--probability", "0.2")
-"""Packet loss for kernels that cannot delay packets. Lost ones are sent again after 200 ms
-or more.
-"""
+"""Packet loss, the fallback for kernels without netem. TCP retransmits after 200 ms or more."""
 CLOCK_JUMP_SECONDS: Final = 3600
 """Seconds by which a clock jumps ahead. It jumps back when the fault ends."""
 MAX_FILLED_DISK_BYTES: Final = 1 << 30
-"""The largest file system that is filled, in bytes."""
+"""Larger file systems are not actually filled."""
 FILL_NAME: Final = "chaos.fill"
 BLOCK: Final = bytes(1 << 20)
 EXIT_TIMEOUT_SECONDS: Final = 3.0
@@ -183,7 +179,7 @@ class LocalTarget:
             self._has_chain = False
 
     async def _fill_disk(self, port: int) -> None:
-        """Fill the node's file system if it is small, or else let only the node's writes fail."""
+        """Fill the node's file system if it is small, or else make only the node's writes fail."""
         if is_small_disk(self._homes[port]):
             await trio.to_thread.run_sync(fill, self._homes[port] / FILL_NAME)
             return
@@ -195,9 +191,7 @@ class LocalTarget:
         self._full[port] = pid
 
     async def _restart_if_exited(self, port: int) -> None:
-        """Restart a node that exits because it could not save its data. It may still be
-        about to.
-        """
+        """Restart the node if it exits, now or shortly, because it could not save its data."""
         with trio.move_on_after(EXIT_TIMEOUT_SECONDS):
             while find_process(self._homes[port], port) is not None:  # noqa: ASYNC110
                 await trio.sleep(POLL_INTERVAL_SECONDS)
@@ -210,9 +204,7 @@ class LocalTarget:
         return pid
 
     def _find_clock(self, port: int) -> Path | None:
-        """Return the file that shifts the process's clock, or None if its clock cannot be
-        shifted.
-        """
+        """Return the file that shifts the process's clock, or None if it has none."""
         pid = find_process(self._homes[port], port)
         if pid is None:
             return None
@@ -300,8 +292,9 @@ def partition_commands(ports: Sequence[int], lossy: Sequence[int] = ()) -> list[
 
 
 def slow_commands(ports: Sequence[int]) -> list[list[str]]:
-    """Return the commands that delay the packets of these ports, on a device without a
-    discipline.
+    """Return the `tc` commands that delay packets on these ports.
+
+    The loopback device must not have a queueing discipline yet.
     """
     if not ports:
         return []

@@ -20,10 +20,10 @@ MAX_EXAMPLES: Final = 20
 
 @dataclass(slots=True)
 class FaultRecord:
-    """A fault as it was carried out.
+    """A scheduled fault, as it was injected.
 
-    ``who`` are the addresses of the nodes. Times are in seconds since the start. ``trouble`` is
-    what went wrong, if anything.
+    ``who`` has the addresses of the affected nodes. Times are in seconds since the start of the
+    run. ``problem`` describes what went wrong, if anything.
     """
 
     fault: Fault
@@ -75,7 +75,7 @@ class ChaosReport:
         return sum(event.begun is not None for event in self.events)
 
     def problems(self) -> list[str]:
-        """Return everything that exceeds the allowance."""
+        """Return the reasons why the run has failed. An empty list means that it has passed."""
         found = []
         affected = self.findings.all_lost + self.findings.all_duplicated
         if affected > self.tolerance.lost:
@@ -108,7 +108,7 @@ def list_unsupported(unsupported: Mapping[str, str]) -> list[str]:
 
 
 def format_report(report: ChaosReport) -> list[str]:
-    """Return the report as lines for people."""
+    """Return the report as human-readable lines."""
     lines = list_unsupported(report.unsupported)
     size = report.size
     lines.append(

@@ -1,6 +1,4 @@
-"""The sequence of one run: wait for a healthy cluster, inject faults under load, collect the
-results.
-"""
+"""One run: waits for a healthy cluster, injects faults under load, and collects the results."""
 
 from __future__ import annotations
 
@@ -46,9 +44,7 @@ BASELINE_SECONDS: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class ChaosSettings:
-    """The options of a run. ``recovery_timeout`` is how many seconds the cluster may take to
-    recover.
-    """
+    """The options of a run. ``recovery_timeout`` is in seconds."""
 
     seed: int
     seconds: float
@@ -62,7 +58,7 @@ class ChaosSettings:
 
 
 class Chaos:
-    """One run of faults against a target. ``tell`` prints a line."""
+    """One run of faults against a target. ``log`` prints a line of progress."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Draws the schedule of faults from a seed, before the run begins."""
+"""Generates the schedule of faults from a seed, before the run begins."""
 
 from __future__ import annotations
 
@@ -57,9 +57,9 @@ class Victim:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault that hits all its places at once.
+    """A fault that hits all the victims in ``places`` at once.
 
-    It begins ``start`` seconds after the start of the run or later, and lasts ``length`` seconds.
+    It begins no earlier than ``start`` seconds into the run, and lasts ``length`` seconds.
     """
 
     number: int
@@ -86,10 +86,11 @@ def generate_schedule(
     pause: float = 3.0,
     length: tuple[float, float] = (2.0, 8.0),
 ) -> list[Fault]:
-    """Draw faults, one after the other, with ``pause`` to twice ``pause`` seconds between them.
+    """Generate faults that do not overlap, with ``pause`` to twice ``pause`` seconds between them.
 
-    The faults begin and end within ``seconds``. With ``most``, there are exactly that many, however
-    long they take.
+    The same arguments always give the same schedule. All faults end within ``seconds``, unless
+    ``count`` is given: then there are exactly that many. ``length`` is the minimum and maximum
+    duration of a fault, in seconds.
     """
     source = random.Random(seed)
     faults: list[Fault] = []
@@ -138,7 +139,7 @@ def _choose_victim(source: random.Random, size: ClusterSize) -> Victim:
 
 
 def list_schedule(faults: Iterable[Fault]) -> list[str]:
-    """Return the schedule as lines for people."""
+    """Return the schedule as human-readable lines."""
     return [
         f"{fault.start:7.1f} s  {fault.length:4.1f} s  {fault.number:3}. {fault}"
         for fault in faults

@@ -1,4 +1,4 @@
-"""A client that follows the cluster: it sends each request to the current owner of the slot."""
+"""A cluster-aware client that sends each request to the current master of a shard."""
 
 from __future__ import annotations
 
@@ -21,9 +21,7 @@ from sentrio.node.client.topology import View
 MAX_REDIRECTS: Final = 5
 REFRESH_INTERVAL_SECONDS: Final = 0.5
 MIN_REFRESH_INTERVAL_SECONDS: Final = 0.1
-"""Seconds between two surveys of the cluster, and the shorter interval while a node does not
-answer.
-"""
+"""The interval between topology refreshes while requests are failing."""
 
 
 class NotExecuted(Exception):
@@ -41,7 +39,10 @@ def find_tag(slots: Iterable[int]) -> str:
 
 
 def choose_owner(views: Iterable[View], slot: int) -> tuple[int, Address] | None:
-    """Return the slot's owner with the greatest config epoch of all views, after that epoch."""
+    """Return the config epoch and address of the slot's owner, or None if no view has one.
+
+    If the views disagree, the claim with the highest epoch wins.
+    """
     claims = [
         (line.epoch, line.address)
         for view in views
@@ -52,11 +53,12 @@ def choose_owner(views: Iterable[View], slot: int) -> tuple[int, Address] | None
 
 
 class ShardClient:
-    """Sends requests to the shards of a topology.
+    """Sends requests to the shards of a cluster, following failovers and redirects.
 
-    A shard is identified by its index among the masters at the start, sorted by address. ``tags``
-    has a hash tag of each shard; the shard's master is the owner of that tag's slot. ``looks`` is
-    the timeout in seconds for a node's view.
+    A shard is identified by its index among the initial masters, sorted by address. ``tags`` has
+    one hash tag per shard; the shard's master is whichever node owns that tag's slot. ``failovers``
+    lists the changes of master seen so far. ``view_timeout`` is how many seconds a node may take to
+    report its view.
     """
 
     def __init__(self, pool: NodePool, topology: Topology, view_timeout: float) -> None:
@@ -117,10 +119,10 @@ class ShardClient:
             self._views.pop(address, None)
 
     async def call(self, shard: int, requests: Sequence[Request]) -> list[Reply]:
-        """Send requests about keys of one shard. The first one decides about the outcome.
+        """Send a pipeline for the keys of one shard. The first reply determines the outcome.
 
-        Raises NotExecuted if the first request was refused or no node could be reached, and
-        OutcomeUnknown.
+        Raises NotExecuted if the first request got an error reply or no node could be reached, and
+        OutcomeUnknown if the connection failed after the requests were sent.
         """
         address = self._owners[shard]
         asking: list[Request] = []

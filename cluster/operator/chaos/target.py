@@ -24,9 +24,7 @@ class FaultTarget(Protocol):
     sentinels: Sequence[Address]
 
     async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
-        """Return which of these kinds of faults are not possible, with the reasons. Raises
-        ToolError.
-        """
+        """Return the unsupported ones among ``kinds``, each with the reason. Raises ToolError."""
         ...
 
     async def begin(self, kind: str, port: int) -> None:

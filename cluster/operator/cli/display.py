@@ -39,7 +39,7 @@ PLAIN_WIDTH: Final = 200
 
 
 class Display:
-    """Writes to the operator. With ``yes``, all questions are answered with yes."""
+    """The operator's console. With ``yes``, every confirmation is assumed to be given."""
 
     def __init__(self, as_json: bool = False, yes: bool = False, dry_run: bool = False) -> None:
         self.as_json = as_json
@@ -117,11 +117,11 @@ class Display:
         instead: str,
         hidden: bool = False,
     ) -> T:
-        """Ask until ``read`` accepts an answer, and return its result.
+        """Prompt until ``read`` accepts an answer, and return its result.
 
-        ``read`` raises ValueError, Refused or WrongPassword for a typing error. ``instead`` names
-        the option or variable that makes the question unnecessary. Raises Refused if there is no
-        answer.
+        ``read`` rejects an answer by raising ValueError, Refused or WrongPassword. ``instead``
+        names the option or variable that replaces the prompt. Raises Refused at the end of the
+        input.
         """
         while True:
             with _refuse_on_eof(
@@ -159,7 +159,7 @@ class Display:
 
 @contextmanager
 def _refuse_on_eof(text: str) -> Iterator[None]:
-    """Raise Refused with this text if the input ends at a prompt. Ctrl-C stays what it is."""
+    """Raise Refused with ``text`` if the input ends at a prompt. Ctrl-C still interrupts."""
     try:
         yield
     except click.Abort as end:
@@ -203,7 +203,7 @@ class ProgressMeter:
         self._show()
 
     def estimate(self, source: str, keys: int) -> None:
-        """Also show ``keys`` keys, which are on their way from this source but not counted yet."""
+        """Set the estimated number of keys that ``source`` has sent, but `add` has not counted."""
         self._estimates[source] = keys
         self._show()
 
@@ -249,7 +249,7 @@ class ProgressMeter:
 
 
 class _Rate(ProgressColumn):
-    """Keys per second of late."""
+    """A progress column with the recent rate in keys per second."""
 
     def render(self, task: Task) -> Text:
         speed = task.finished_speed or task.speed
@@ -257,7 +257,11 @@ class _Rate(ProgressColumn):
 
 
 def format_seconds(seconds: float) -> str:
-    """Format a duration: `850 ms`, `12.3 s`, `4 min 5 s`, `2 h 3 min`."""
+    """Format a duration for display.
+
+    >>> [format_seconds(seconds) for seconds in (0.85, 12.3, 245, 7380)]
+    ['850 ms', '12.3 s', '4 min 5 s', '2 h 3 min']
+    """
     if seconds < 1:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 60:

@@ -1,6 +1,6 @@
-"""The options with which a program reaches servers. Those for TLS have redis-cli's names.
+"""The options for connecting to servers. The TLS options are named as in redis-cli.
 
-A shell that completes a command line waits for this module, so it imports the network only on use.
+Shell completion imports this module, so the network modules are imported only on use.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class ParsedType(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
-    """A type of values that ``read`` parses. It raises ValueError for typing errors."""
+    """A click parameter type parsed by ``read``, which raises ValueError for invalid text."""
 
     def __init__(self, name: str, read: Callable[[str], Any]) -> None:
         self.name = name
@@ -95,14 +95,14 @@ def tls_options(function: F) -> F:
     """Add redis-cli's options for TLS."""
     options = [
         click.option("--tls", is_flag=True, help="Connect with TLS."),
-        click.option("--cacert", default="", metavar="FILE", help="The authority to trust."),
-        click.option("--cacertdir", default="", metavar="DIR", help="A folder of authorities."),
+        click.option("--cacert", default="", metavar="FILE", help="The CA certificate to trust."),
+        click.option("--cacertdir", default="", metavar="DIR", help="A folder of trusted CAs."),
         click.option("--cert", default="", metavar="FILE", help="The certificate to present."),
-        click.option("--key", default="", metavar="FILE", help="Its private key."),
-        click.option("--insecure", is_flag=True, help="Trust any server."),
-        click.option("--sni", default="", metavar="HOST", help="The name to ask the server for."),
+        click.option("--key", default="", metavar="FILE", help="The certificate's private key."),
+        click.option("--insecure", is_flag=True, help="Do not verify the server's certificate."),
+        click.option("--sni", default="", metavar="HOST", help="The server name for SNI."),
         click.option("--tls-ciphers", default="", metavar="LIST", help="Ciphers up to TLS 1.2."),
-        click.option("--tls-ciphersuites", default="", metavar="LIST", help="Those of TLS 1.3."),
+        click.option("--tls-ciphersuites", default="", metavar="LIST", help="TLS 1.3 suites."),
     ]
     return add_options(function, options)
 

@@ -29,7 +29,11 @@ Outcome = Any  # the JSON document, or a pair of the document and whether the co
 
 
 class CommandRunner:
-    """One run of a command. It removes the options that all commands have from ``options``."""
+    """Runs one command: logs in, does the work, prints the outcome, and exits.
+
+    The constructor removes the common options from ``options``. Expected errors become a message
+    and an exit code (see `deployment/errors.py`).
+    """
 
     def __init__(self, options: dict[str, Any], entry: Address) -> None:
         self.network = take_network(options)
@@ -45,11 +49,11 @@ class CommandRunner:
         self.pool = NodePool(self.network, entry.on(LOOPBACK), credentials, options.pop("timeout"))
 
     def place(self, address: Address) -> Address:
-        """Return the address. A port alone is on the host of the entry node."""
+        """Return ``address``, with the entry node's host if it consists of a port only."""
         return address.on(self.pool.entry.host)
 
     async def log_in(self) -> None:
-        """Ask for the password if that is an option. Raises Refused, Unreachable."""
+        """Prompt for the password if --askpass was given. Raises Refused, Unreachable."""
         if self._askpass:
             user, entry = self.pool.credentials.user, self.pool.entry
             self.pool.credentials = await self.ask_password("Password", user, entry, "SENTRIO_AUTH")

@@ -23,7 +23,7 @@ DIVERGED: Final = "diverged"
 LINK_DOWN: Final = "link-down"
 
 MAX_RANGES_SHOWN: Final = 12
-"""The most ranges of slots in one finding's text."""
+"""Slot ranges listed in the text of one finding."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,15 +46,11 @@ class Finding:
 
 
 Strays = Mapping[int, Mapping[str, int]]
-"""The number of stray keys by slot and node ID. A key is stray on a node that does not own its
-slot.
-"""
+"""Counts of stray keys by slot and node ID. A stray key is on a node that does not own its slot."""
 
 
 def diagnose(topology: Topology, strays: Strays | None = None) -> list[Finding]:
-    """Return all findings, the most serious first. ``strays`` is None if the keys were not
-    counted.
-    """
+    """Return all findings, the most serious first. Pass ``strays`` if keys were counted."""
     return [
         *_find_gaps(topology),
         *_find_double_claims(topology),
@@ -68,7 +64,7 @@ def diagnose(topology: Topology, strays: Strays | None = None) -> list[Finding]:
 
 
 def diagnose_replicas(topology: Topology) -> list[Finding]:
-    """Return the replicas whose data may differ from their master's. They block no other work."""
+    """Return findings about replicas whose data may differ from their master's."""
     return [*_find_diverged(topology), *_find_broken_links(topology)]
 
 

@@ -1,4 +1,4 @@
-"""The network through which the operator's programs reach servers that speak TLS."""
+"""Creates the connector for servers that use TLS."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def open_network(
     ciphers: tuple[str, str] = ("", ""),
 ) -> Connector:
     """Return a network that connects with TLS. Raises UsageError if a file cannot be used."""
-    # Most runs do without TLS, which takes long to import.
+    # Most runs need no TLS, and its modules are slow to import.
     import ssl
 
     from sentrio.node.system import tls

@@ -23,7 +23,7 @@ EXIT_INTERRUPTED: Final = 130
 
 
 class ToolError(Exception):
-    """Ends the program; its text is for the operator."""
+    """An expected error that ends the program. Its message is shown to the operator."""
 
     exit_code = EXIT_PROBLEMS
 
@@ -73,7 +73,7 @@ def find_failure(error: BaseException) -> BaseException:
 
 
 def run_reporting_errors(work: Callable[[], int], log: Callable[[str], None]) -> int:
-    """Do a program's work and return its exit code. ``tell`` prints an expected error."""
+    """Do a program's work and return its exit code. ``log`` prints an expected error."""
     try:
         return work()
     except BaseException as raised:

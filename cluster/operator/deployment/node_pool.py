@@ -1,4 +1,4 @@
-"""Connections to the nodes of a cluster, and requests to all of them at once."""
+"""A pool of connections to a cluster's nodes, and queries that span all nodes."""
 
 from __future__ import annotations
 
@@ -25,12 +25,9 @@ from sentrio.node.system.network import Connector
 
 POLL_INTERVAL_SECONDS: Final = 0.1
 MIN_POLL_INTERVAL_SECONDS: Final = 0.01
-"""Seconds until the tool asks the nodes again. The intervals then grow up to the other one."""
+"""The first interval when polling. It doubles up to POLL_INTERVAL_SECONDS."""
 STATS_BATCH_SLOTS: Final = 128
-"""Slots in one request for their numbers of keys, for which other clients of the node wait.
-
-It has to divide their total.
-"""
+"""Slots per CLUSTER SLOT-STATS request, which blocks the node's other clients. Divides SLOTS."""
 KEY_COUNT: Final = b"key-count"
 FAILED_NODE_TIMEOUT_SECONDS: Final = 2.0
 """Seconds to wait for a node that other nodes report as failed."""
@@ -39,9 +36,18 @@ LOADING_TIMEOUT_SECONDS: Final = 600.0
 
 
 class NodePool:
-    """Connections to the nodes of a cluster, which it finds by way of one entry node.
+    """Pooled connections to the nodes of a cluster, which are discovered through one entry node.
 
-    ``timeout`` (seconds) limits connecting and each reply.
+    ``timeout`` (seconds) limits connecting and each reply. Tasks may use the pool concurrently:
+    each request gets a connection of its own. After the first survey, another known node stands in
+    for an entry node that has failed.
+
+    Example::
+
+        pool = NodePool(SystemNetwork(), Address("127.0.0.1", 7000), Credentials(), 5.0)
+        with closing(pool):
+            topology = await pool.survey()
+            sizes = await pool.broadcast(topology.masters(), [["DBSIZE"]])
     """
 
     def __init__(
@@ -60,7 +66,7 @@ class NodePool:
     async def connected(
         self, address: Address, database: int = 0
     ) -> AsyncIterator[AsyncConnection]:
-        """Lend a connection to a node's database, for the caller's use alone."""
+        """Borrow a connection to a node's database, for the caller's exclusive use."""
         idle = self._idle.setdefault((address, get_node_id(address), database), [])
         connection = idle.pop() if idle else self.open(address, self.timeout, database)
         try:
@@ -88,9 +94,7 @@ class NodePool:
             return await connection.call(*words)
 
     async def call_when_loaded(self, address: Address, *words: Word) -> Reply:
-        """Like :meth:`call`, but wait for up to ``LOADING_TIMEOUT_SECONDS`` while the node is
-        loading.
-        """
+        """Like :meth:`call`, but retry while the node is loading its data."""
         deadline = trio.current_time() + LOADING_TIMEOUT_SECONDS
         while True:
             try:
@@ -102,9 +106,7 @@ class NodePool:
             await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def survey_when_loaded(self) -> Topology:
-        """Like :meth:`survey`, but wait for up to ``LOADING_TIMEOUT_SECONDS`` while any node is
-        loading.
-        """
+        """Like :meth:`survey`, but retry while any node is loading its data."""
         deadline = trio.current_time() + LOADING_TIMEOUT_SECONDS
         while True:
             is_late = trio.current_time() > deadline
@@ -121,8 +123,9 @@ class NodePool:
     async def pipeline(
         self, address: Address, requests: Iterable[Request], database: int = 0
     ) -> list[Reply]:
-        """Send requests to one node and return its replies, errors as values. Raises
-        Unreachable.
+        """Send requests to one node and return the replies.
+
+        Error replies are returned as values. Raises Unreachable.
         """
         async with self.connected(address, database) as connection:
             return await connection.pipeline(requests)
@@ -130,7 +133,10 @@ class NodePool:
     async def broadcast(
         self, members: Iterable[Member], requests: Sequence[Request], database: int = 0
     ) -> dict[str, list[Reply] | Unreachable]:
-        """Send the same requests to all of these members at once. Return the replies by node ID."""
+        """Send the same requests to all ``members`` concurrently.
+
+        Return each node's replies by node ID, or the Unreachable error in their place.
+        """
         answers: dict[str, list[Reply] | Unreachable] = {}
 
         async def ask(member: Member) -> None:
@@ -145,7 +151,7 @@ class NodePool:
         return answers
 
     async def fetch_link_states(self, topology: Topology) -> dict[str, str]:
-        """Return the `master_link_status` of the members that answer by ID; "" for masters."""
+        """Return the `master_link_status` of each reachable member by ID; "" for masters."""
         answers = await self.broadcast(topology.members.values(), [["INFO", "replication"]])
         return {
             node_id: parse_info(replies[0]).get("master_link_status", "")
@@ -193,8 +199,10 @@ class NodePool:
         )
 
     async def survey(self) -> Topology:
-        """Ask all nodes that the entry node knows, and return the topology. Raises Unreachable,
-        Refused.
+        """Query every node that the entry node knows, and return the topology.
+
+        Nodes that do not answer are listed in `Topology.absent`. Raises Unreachable if no node can
+        serve as the entry, and Refused if the entry is not a cluster node.
         """
         entry = await self._inspect_entry()
         topology = Topology({entry.id: entry}, entry=entry.id)
@@ -225,9 +233,10 @@ class NodePool:
         return topology
 
     async def _inspect_entry(self) -> Member:
-        """Return the entry node's view, or else that of another known node.
+        """Return the entry node's view.
 
-        The entry's address is no use if it does not answer, or if a node of another cluster does.
+        Fall back to another known node if the entry is unreachable or now belongs to another
+        cluster.
         """
         try:
             entry = await self.inspect(self.entry)
@@ -314,11 +323,11 @@ class NodePool:
     async def count_foreign_keys(
         self, member: Member, slots: Collection[int], other: str
     ) -> dict[int, int]:
-        """Count the keys that a node has in slots that it does not own. Return the counts above 0.
+        """Count a node's keys in slots that it does not own. Return the nonzero counts by slot.
 
-        Redis hides them since 8.4, except in slots that the node imports. So if its number of keys
-        shows that there are some, it imports the slots from the node with the ID ``other`` for a
-        moment. Raises Failed, Unreachable.
+        Redis 8.4 and later hide such keys, except in importing slots. So if the node's total key
+        count shows that some are hidden, the slots are briefly marked as importing from the node
+        with the ID ``other``. Raises Failed, Unreachable.
         """
         counts = await self.count_keys([member], slots)
         foreign = {slot: found[member.id] for slot, found in counts.items()}
@@ -339,10 +348,10 @@ class NodePool:
         return {slot: count for slot, count in found if isinstance(count, int) and count}
 
     async def find_databases(self, members: Iterable[Member]) -> dict[int, list[Member]]:
-        """Return which databases have keys, each with those of the members that have them there.
+        """Return the members that have keys in each database, by database number.
 
-        In cluster mode only Valkey, from version 9 on, may have others than database 0. Raises
-        Failed, Unreachable.
+        Empty databases are omitted. Of the other servers, only Valkey 9 and later support more than
+        database 0 in cluster mode. Raises Failed, Unreachable.
         """
         known = {member.id: member for member in members}
         found: dict[int, list[Member]] = {}
@@ -357,7 +366,7 @@ class NodePool:
         return dict(sorted(found.items()))
 
     async def find_dialect(self, member: Member) -> Dialect | None:
-        """Return the commands by which this node moves slots whole, or None if it cannot.
+        """Return the node's dialect of atomic slot migration, or None if it supports neither.
 
         Raises Unreachable.
         """
@@ -369,20 +378,20 @@ class NodePool:
                 if not isinstance(reply, ErrorReply)
             ]
             if not known and any(classify(reply.text) == TRANSIENT for reply in replies):
-                return None  # it is busy, and may know them
+                return None  # the node is busy, so do not cache the result
             self._dialects[member.id] = known[0] if known else None
         return self._dialects[member.id]
 
     async def list_jobs(self, member: Member) -> list[SlotJob]:
-        """Return the moves of whole slots that this node has in its list. Raises Unreachable."""
+        """Return the atomic slot migrations that a node lists. Raises Unreachable."""
         dialect = await self.find_dialect(member)
         return dialect.parse(await self.call(member.address, *dialect.listing)) if dialect else []
 
     async def find_strays(self, topology: Topology) -> dict[int, dict[str, int]]:
-        """Count the keys that masters have in slots of other owners, by slot and node ID.
+        """Count the keys that masters have in slots they do not own, by slot and node ID.
 
-        A master that has just lost slots may still delete their keys. So this waits while there are
-        fewer each time.
+        A master that has just lost slots may still be deleting their keys, so the count is repeated
+        until it stops falling.
         """
         left = await self._count_strays(topology)
         while left:

@@ -8,7 +8,11 @@ from sentrio.node.protocol.slots import SLOTS
 
 
 def parse_ranges(text: str) -> list[int]:
-    """Return the slots of a text such as `0-99,200`, sorted. Raises ValueError."""
+    """Parse a list of slots and ranges into sorted slots. Raises ValueError.
+
+    >>> parse_ranges("7,0-2")
+    [0, 1, 2, 7]
+    """
     slots: set[int] = set()
     for part in text.split(","):
         first, dash, last = part.partition("-")
@@ -33,9 +37,10 @@ def list_ranges(slots: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def format_ranges(slots: Iterable[int], max_ranges: int = 0) -> str:
-    """Format slots as `0-99,200`, or `-` for none.
+    """Format slots as ranges, or `-` for none. Ranges beyond ``max_ranges`` are only counted.
 
-    ``most`` limits the number of ranges; the rest are counted.
+    >>> format_ranges([0, 1, 2, 7, 9], max_ranges=2)
+    '0-2,7 and 1 more'
     """
     ranges = list_ranges(slots)
     if not ranges:

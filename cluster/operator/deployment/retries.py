@@ -1,6 +1,4 @@
-"""What can go wrong while slots move, and what to do about it: try again, survey the cluster again,
-or give up.
-"""
+"""Decides how to handle an error while slots move: retry, survey the cluster again, or give up."""
 
 from __future__ import annotations
 
@@ -34,13 +32,15 @@ _MOVED_TEXTS: Final = (
 
 
 class StaleTopology(Exception):
-    """The cluster no longer matches the plan, after a failover or a lost connection: survey it
-    again.
-    """
+    """A failover or a lost connection has invalidated the plan. Survey the cluster again."""
 
 
 def classify(text: str) -> str:
-    """Return what an error of MIGRATE or SETSLOT means for the move."""
+    """Classify an error reply to MIGRATE or SETSLOT, by how the move should handle it.
+
+    >>> classify("TRYAGAIN Multiple keys request") == TRANSIENT
+    True
+    """
     text = text.removeprefix(_TARGET_ERROR_PREFIX)
     code = text.partition(" ")[0]
     if code == "BUSYKEY":
@@ -53,7 +53,10 @@ def classify(text: str) -> str:
 
 
 class Backoff:
-    """Waits longer each time, and gives up after ``stall_timeout`` seconds without progress."""
+    """Exponential backoff that gives up after ``stall_timeout`` seconds without progress.
+
+    Set ``reason`` before :meth:`wait`. It becomes part of the error message.
+    """
 
     def __init__(self, stall_timeout: float) -> None:
         self.reason = ""
@@ -62,7 +65,7 @@ class Backoff:
         self._deadline = trio.current_time() + stall_timeout
 
     def restart(self) -> None:
-        """Reset the waiting times after progress."""
+        """Reset the delay and the deadline after progress."""
         self._seconds = MIN_BACKOFF_SECONDS
         self._deadline = trio.current_time() + self._stall_timeout
 

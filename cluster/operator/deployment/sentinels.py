@@ -1,6 +1,4 @@
-"""Reads a sentinel's view of the clusters that it monitors (SENTINEL CLUSTERS, SENTINEL
-CLUSTER).
-"""
+"""Reads a sentinel's view of the clusters it monitors (SENTINEL CLUSTERS, SENTINEL CLUSTER)."""
 
 from __future__ import annotations
 
@@ -38,9 +36,7 @@ class ReportedNode:
 
 @dataclass(frozen=True, slots=True)
 class ReportedShard:
-    """A shard as a sentinel sees it. ``others`` is the number of other sentinels that
-    monitor it.
-    """
+    """A shard as a sentinel sees it. ``others`` counts the other sentinels that monitor it."""
 
     name: str
     master: ReportedNode
@@ -66,7 +62,7 @@ class ReportedCluster:
 
     @property
     def others(self) -> int:
-        """The least number of other sentinels that any shard has."""
+        """The minimum number of other sentinels over all shards."""
         return min((shard.others for shard in self.shards), default=0)
 
     def as_json(self) -> dict[str, Any]:

@@ -1,10 +1,10 @@
-"""How nodes are told to move slots whole, and what they report about it.
+"""The commands of atomic slot migration, and the status that nodes report for it.
 
-Valkey 9 and Sentrio are asked on the source (CLUSTER MIGRATESLOTS), Redis 8.4 on the target
-(CLUSTER MIGRATION IMPORT). This is a node's *dialect*. Slots move whole only between two nodes with
-the same one. In both, a *job* copies the data of many slots and then changes their owner at once.
-Until then the source has the slots with all their keys, so a job that fails or is cancelled changes
-nothing.
+There are two *dialects*. Valkey 9 and Sentrio start a migration on the source (CLUSTER
+MIGRATESLOTS), Redis 8.4 on the target (CLUSTER MIGRATION IMPORT). Both nodes must speak the same
+dialect. In either one, a *job* copies the data of many slots and then transfers their ownership in
+one step. Until then the source keeps the slots and all their keys, so a failed or cancelled job
+changes nothing.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ FAILED: Final = "failed"
 
 @dataclass(frozen=True, slots=True)
 class SlotJob:
-    """A move of slots, as one of its two nodes lists it.
+    """An atomic slot migration, as one of its two nodes lists it.
 
-    ``source`` and ``target`` are node IDs. Redis tries again without end: ``retries`` counts its
-    further attempts, and ``will_retry`` is true between two of them.
+    ``source`` and ``target`` are node IDs. Redis retries a failed job indefinitely: ``retries``
+    counts the retries so far, and ``will_retry`` is true between two attempts.
     """
 
     id: str
@@ -61,10 +61,10 @@ class SlotJob:
 
 @dataclass(frozen=True, slots=True)
 class Dialect:
-    """One of the two sets of commands.
+    """One of the two command sets for atomic slot migration.
 
-    ``listing`` is the request for a node's jobs, and ``names`` has the names of their fields there.
-    ``on_target``: a job is started and cancelled on its target instead of its source.
+    ``listing`` is the request that lists a node's jobs, and ``names`` maps the fields of SlotJob to
+    those of its reply. ``on_target`` is true if jobs are started and cancelled on the target.
     """
 
     listing: tuple[str, ...]
@@ -121,4 +121,4 @@ REDIS: Final = Dialect(
     on_target=True,
 )
 DIALECTS: Final = (VALKEY, REDIS)
-"""A node that knows both, such as ours, speaks the first with other nodes."""
+"""In order of preference, for nodes that support both, as Sentrio's do."""

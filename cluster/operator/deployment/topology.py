@@ -14,11 +14,11 @@ from sentrio.node.protocol.slots import SLOTS
 
 @dataclass(slots=True)
 class Member:
-    """A node that has answered, with its view of the cluster.
+    """A reachable node, with its view of the cluster.
 
-    ``address`` is where the tool reached it. ``state`` is its `cluster_state`.
-    ``failed_commands`` are those of its master that a replica could not execute.
-    ``is_link_down``: it is a replica that does not receive its master's stream.
+    ``address`` is where the tool reached it, and ``state`` is its `cluster_state`. For a replica,
+    ``failed_commands`` counts the replicated commands that it could not execute, and
+    ``is_link_down`` is true while it is disconnected from its master.
     """
 
     address: Address
@@ -46,16 +46,20 @@ class Member:
 
     @property
     def name(self) -> str:
-        """The node for people: its address and the beginning of its ID."""
+        """The node's display name: its address and a prefix of its ID."""
         return f"{self.address} ({self.id[:8]})"
 
 
 @dataclass(slots=True)
 class Topology:
-    """All members by ID, and the nodes that members know but that do not answer.
+    """The result of one survey. All dicts are keyed by node ID.
 
-    ``reasons`` says why each absent node did not answer, and ``loading`` are the IDs of those that
-    only load their data. ``entry`` is the ID of the node from which the others are known.
+    ``members`` are the nodes that answered. ``absent`` has the entry node's line for each node that
+    did not, and ``reasons`` the error. ``loading`` is the subset of absent nodes that are loading
+    their data. ``entry`` is the ID of the node through which the others were discovered.
+
+    The members' views may disagree. Unless stated otherwise, methods go by what each node reports
+    about itself.
     """
 
     members: dict[str, Member]
@@ -109,7 +113,7 @@ class Topology:
         }
 
     def effective_owners(self) -> dict[int, str]:
-        """Return the owner of each claimed slot. Of several masters, the greatest config epoch
+        """Return the owner of each claimed slot. Among several claims, the highest config epoch
         wins.
         """
         owners: dict[int, str] = {}
@@ -159,7 +163,7 @@ class Topology:
         return len({member.view.ownership() for member in self.members.values()}) <= 1
 
     def name(self, node_id: str) -> str:
-        """Return a node's address and the beginning of its ID, for people."""
+        """Return a node's display name: its address, if known, and a prefix of its ID."""
         if node_id in self.members:
             return self.members[node_id].name
         if node_id in self.absent:
@@ -167,9 +171,9 @@ class Topology:
         return node_id[:8] or "no node"
 
     def master_with_fewest_replicas(self, exclude: Iterable[str] = ()) -> Member:
-        """Return the master with slots that has the fewest replicas, without ``besides``.
+        """Return the slot-owning master with the fewest replicas, ignoring the IDs in ``exclude``.
 
-        Raises Refused.
+        Raises Refused if there is none.
         """
         without = set(exclude)
         candidates = [m for m in self.masters() if m.me.slots and m.id not in without]

@@ -1,11 +1,11 @@
-"""Moves slots whole, by jobs of the nodes (:mod:`sentrio.cluster.operator.deployment.slot_jobs`).
+"""Moves slots by atomic slot migration (see `deployment/slot_jobs.py`).
 
-A job outlives the tool that has started it. So before it starts one, the tool waits for those that
-the nodes already have. Ctrl-C cancels the tool's own.
+A job keeps running after the tool that started it has exited. So the tool waits for the nodes'
+existing jobs before it starts one. Ctrl-C cancels the tool's own jobs.
 
-Each job forks the source, which stops it for about ten milliseconds per gigabyte. A job that fails
-has to start again from the beginning, and the source buffers what is written meanwhile. So a job
-has many slots, but not all data of a large master.
+Each job forks the source, which pauses it for about ten milliseconds per gigabyte. A failed job
+restarts from scratch, and the source buffers all writes during a job. So a job covers many slots,
+but not all the data of a large master.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import SLOTS
 
 JOB_BYTES: Final = 1 << 30
-"""About how much memory the slots of one job take."""
+"""The approximate size of one job's data."""
 MAX_JOBS: Final = 8
-"""About how many jobs empty a master with more data. Their slots take more memory, then."""
+"""The approximate limit on jobs to drain one master. For large masters, jobs exceed JOB_BYTES."""
 MIN_POLL_INTERVAL_SECONDS: Final = 0.01
-"""Seconds from the start of a job until the tool asks for its state."""
+"""The interval at which a new job's status is polled."""
 POLL_INTERVAL_RATIO: Final = 0.02
-"""The part of a job's duration so far after which the tool asks again, up to the next interval."""
+"""The polling interval as a fraction of the job's age, between the minimum and the maximum."""
 MAX_POLL_INTERVAL_SECONDS: Final = 0.1
 ESTIMATE_INTERVAL_SECONDS: Final = 1.0
 SAMPLE_SLOTS: Final = 64
 """How many slots' keys are counted on the target, to estimate the progress."""
 MAX_RETRIES: Final = 3
-"""Failed attempts after which a job is cancelled. Redis would try without end."""
+"""Failed attempts after which a job is cancelled. Redis would retry indefinitely."""
 CANCEL_TIMEOUT_SECONDS: Final = 5.0
 """Seconds that cancelling may take."""
 
@@ -53,7 +53,7 @@ _NO_DATABASE: Final = "out of range"
 
 
 class _AtomicMoveRefused(Exception):
-    """The nodes refuse to move slots whole. The tool may still move them key by key."""
+    """The nodes refuse atomic migration. The slots can still be moved key by key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class _JobRoute:
 
 
 class AtomicMover:
-    """Moves slots whole between masters that know how."""
+    """Moves slots between masters that support atomic slot migration."""
 
     def __init__(self, pool: NodePool, display: Display, meter: ProgressMeter) -> None:
         self._pool = pool
@@ -156,7 +156,7 @@ class AtomicMover:
 
     @asynccontextmanager
     async def _reserved(self, route: _JobRoute) -> AsyncIterator[None]:
-        """Wait until this tool has no other job in the way: a node of Redis has one at a time."""
+        """Hold both nodes' locks if they are Redis nodes, which run only one job at a time."""
         nodes = {route.source.id, route.target.id} if route.dialect.on_target else set()
         async with AsyncExitStack() as stack:
             for node_id in sorted(nodes):
@@ -164,7 +164,7 @@ class AtomicMover:
             yield
 
     async def _await_others(self, route: _JobRoute, slots: list[int]) -> list[int]:
-        """Wait for jobs that others have started, and return the slots that the source still has.
+        """Wait for jobs that are already running, and return the slots that the source still owns.
 
         An earlier run of the tool may have started them, even for the same slots.
         """
@@ -204,7 +204,7 @@ class AtomicMover:
     async def _watch(
         self, route: _JobRoute, earlier: Collection[str], slots: list[int], keys: Mapping[int, int]
     ) -> SlotJob:
-        """Return the job that is not one of the earlier ones, as soon as it has ended."""
+        """Poll until the new job (whose ID is not in ``earlier``) has ended, and return it."""
         databases = list(await self._pool.find_databases([route.source]))
         begin = estimated = trio.current_time()
         try:
@@ -250,9 +250,7 @@ class AtomicMover:
         return min(total, total * there // max(expected, 1))
 
     async def _cancel(self, route: _JobRoute, earlier: Collection[str]) -> None:
-        """Cancel the job that is not one of the earlier ones, and wait until the target has ended
-        it, too.
-        """
+        """Cancel the new job (whose ID is not in ``earlier``), and wait until both nodes end it."""
         manager = route.manager
         try:
             jobs = [job for job in await self._pool.list_jobs(manager) if job.is_active]
@@ -288,7 +286,7 @@ class AtomicMover:
     async def _explain(self, route: _JobRoute, job: SlotJob) -> Exception:
         """Return the exception for a job that has not succeeded."""
         reasons = [job.message]
-        # The other side may know better why the connection was lost.
+        # The other node may have a more specific error.
         other = route.source if route.dialect.on_target else route.target
         reasons += [also.message for also in await self._pool.list_jobs(other) if also.id == job.id]
         text = (
@@ -303,9 +301,9 @@ class AtomicMover:
 async def await_jobs(
     pool: NodePool, members: Sequence[Member], display: Display, source: str = ""
 ) -> bool:
-    """Wait until these nodes do not move slots any more, and return whether they did.
+    """Wait until these nodes have no active jobs. Return whether there were any.
 
-    With ``source``, only moves from this node count.
+    With ``source``, only jobs from the node with that ID count.
     """
     announced: set[str] = set()
     while True:
@@ -327,7 +325,7 @@ async def await_jobs(
 
 
 async def _cancel_if_stuck(pool: NodePool, member: Member, job: SlotJob) -> bool:
-    """Cancel a job that fails again and again. Return whether it was one."""
+    """Cancel a job that has used up its retries. Return whether it was cancelled."""
     if not job.will_retry or job.retries < MAX_RETRIES:
         return False
     await pool.call(member.address, *REDIS.cancel_words(job))
@@ -335,5 +333,5 @@ async def _cancel_if_stuck(pool: NodePool, member: Member, job: SlotJob) -> bool
 
 
 def describe_job(job: SlotJob) -> str:
-    """Return a sentence without its period."""
+    """Describe a job in a sentence without the final period."""
     return f"{job.source[:8]} is moving {len(job.slots)} slots to {job.target[:8]}"

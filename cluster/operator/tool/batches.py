@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Final
 
 ROUND_SECONDS: Final = 0.01
-"""The longest that a round should take on an idle machine, since other clients wait that long."""
+"""The target duration of a round on an idle machine. Other clients are blocked for that long."""
 RTT_SAMPLES: Final = 8
-"""How many trips the mean is taken of."""
+"""The window of the moving average of round-trip times."""
 INITIAL_KEYS: Final = 32
 MAX_KEYS: Final = 1000
 ROUND_BYTES: Final = 512 * 1024
@@ -30,43 +30,41 @@ class KeyBatch:
 
 
 class RoundSizer:
-    """Chooses how many keys a round has: more while rounds are short, fewer when they take long.
+    """Adapts the number of keys per round (``count``) to the measured duration of MIGRATE.
 
-    On a busy machine each process waits for a processor, so a MIGRATE takes long however few keys
-    it has. Then fewer keys would not help, but the move would take forever. So a MIGRATE may
-    always take three times as long as a *trip*: a request to each of the two nodes that gives them
-    nothing to do. As other clients wait for the whole round, it then has fewer slots instead.
+    On an overloaded machine, scheduling delays make every MIGRATE slow, however few keys it has.
+    Smaller rounds would then slow the move down without helping other clients. So a MIGRATE may
+    always take three times the *RTT*: the time to PING both nodes. Since other clients wait for the
+    whole round, a high RTT reduces the number of slots per round instead.
     """
 
     __slots__ = ("count", "_max_keys", "_rtt")
 
     def __init__(self, max_keys: int = MAX_KEYS) -> None:
         self._max_keys = max_keys
-        self._rtt = 0.0  # seconds, the mean of the last ones
+        self._rtt = 0.0  # moving average, in seconds
         self.count = min(INITIAL_KEYS, max_keys)
 
     @property
     def limit(self) -> float:
-        """The seconds that a MIGRATE may take. If it takes longer, measure a trip."""
+        """The seconds that a MIGRATE may take. After a slower one, the caller measures the RTT."""
         return max(ROUND_SECONDS, 3 * self._rtt)
 
     @property
     def slots(self) -> int:
-        """The most slots of a round, each of which needs a MIGRATE of its own."""
+        """The maximum number of slots in a round. Each needs its own MIGRATE."""
         return max(1, int(ROUND_SECONDS / self._rtt)) if self._rtt else self._max_keys
 
     def record_rtt(self, seconds: float) -> None:
-        """Take a trip into account that was just made."""
+        """Add a measured RTT to the moving average."""
         self._rtt += (seconds - self._rtt) / (RTT_SAMPLES if self._rtt else 1)
 
     def record_round(self, keys: int, seconds: float) -> None:
-        """Adjust the number of keys after a round of ``keys`` keys, whose MIGRATEs took ``seconds``
-        each.
-        """
+        """Adjust ``count`` after a round of ``keys`` keys whose MIGRATEs took ``seconds`` each."""
         if seconds < self._rtt:  # the machine is less busy now
             self.record_rtt(seconds)
         if seconds > self.limit:
-            if keys > 1:  # a single key takes as long as it takes
+            if keys > 1:  # a single key cannot be split
                 self.count = min(self.count, keys) // 2
         elif keys >= self.count and seconds < self.limit / 2:
             self.count = min(self._max_keys, self.count * 2)

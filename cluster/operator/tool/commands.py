@@ -1,7 +1,6 @@
 """The command line of `sentrio cluster`.
 
-A shell that completes a command line waits for the declarations in this module. So each command
-imports the modules that do its work only when it runs.
+Shell completion imports this module, so each command imports its implementation only when it runs.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ OPTION_ALIASES = {
 
 
 def start_run(options: dict[str, Any], entry: Address) -> CommandRunner:
-    """Return the run of a command. It takes the common options out of ``options``."""
+    """Return the runner for a command, removing the common options from ``options``."""
     from sentrio.cluster.operator.cli.run import CommandRunner
 
     return CommandRunner(options, entry)
@@ -349,7 +348,7 @@ def reshard(
     type=click.Choice(["slots", "load", "keys", "cpu", "traffic"]),
     default="slots",
     show_default=True,
-    help="What masters get a share of. `load` is the mean of keys, processor time and traffic, as "
+    help="The metric to balance. `load` is the mean of keys, processor time and traffic, as "
     "far as all masters measure them (CLUSTER SLOT-STATS).",
 )
 @click.option(

@@ -53,7 +53,7 @@ async def check_moves(pool: NodePool, topology: Topology, moves: Sequence[Move])
 async def check_transfers(
     pool: NodePool, transfers: Iterable[tuple[Member, Address, Iterable[int]]]
 ) -> None:
-    """Do the same, given the source, the target and the slots of each transfer."""
+    """Like :func:`check_moves`, for transfers given as (source, target, slots)."""
     sources: dict[str, Member] = {}
     # By source: the slots that each check must look at, so that no check scans it twice.
     leaving: dict[str, dict[Check, set[int]]] = defaultdict(lambda: defaultdict(set))
@@ -84,7 +84,7 @@ async def choose_check(target: AsyncConnection) -> Check | None:
 
 
 async def _refuse_other_types(source: AsyncConnection, slots: Container[int]) -> None:
-    """Look at every key, unless the server has no other types than Sentrio."""
+    """Scan for keys of types that Sentrio lacks, if the source may have any."""
     if not await _may_have_more_types(source):
         return
     found = await _find(source, slots, "TYPE", lambda kind: b"" if kind in READABLE else kind)
@@ -96,7 +96,7 @@ async def _refuse_other_types(source: AsyncConnection, slots: Container[int]) ->
 
 
 async def _refuse_expiring_fields(source: AsyncConnection, slots: Container[int]) -> None:
-    """Look at every hash, unless no field in the database expires."""
+    """Scan for hashes with expiring fields, if INFO reports any in the database."""
     (reply,) = await source.pipeline([["INFO", "keyspace"]])
     if not EXPIRING_FIELDS.search(parse_info(reply).get(f"db{source.database}", "")):
         return
@@ -122,7 +122,7 @@ async def _find(
 ) -> dict[bytes, bytes]:
     """Return the first unreadable keys of these slots, with their types.
 
-    ``command`` is sent for each key that SCAN finds with ``options``. Given its reply, ``judge``
+    ``command`` is sent for each key that SCAN finds with ``options``. Given its reply, ``classify``
     returns the key's type, or nothing if it is readable.
     """
     found: dict[bytes, bytes] = {}

@@ -1,6 +1,4 @@
-"""`fix`: repairs the problems that a diagnosis finds, in the way that :mod:`.repair`
-plans.
-"""
+"""`fix`: carries out the repairs that :mod:`.repair` plans."""
 
 from __future__ import annotations
 
@@ -100,9 +98,7 @@ async def fix(
 
 
 async def settle(pool: NodePool, limit: float = SETTLE_TIMEOUT_SECONDS) -> Topology:
-    """Return the topology after waiting up to ``limit`` seconds for gossip to settle
-    disagreements.
-    """
+    """Return the topology once gossip has resolved all disputes, or after ``limit`` seconds."""
     deadline = trio.current_time() + limit
     while True:
         topology = await pool.survey()

@@ -1,7 +1,7 @@
-"""Keeps the tool from overtaking gossip when slots change their owner by CLUSTER SETSLOT.
+"""Avoids races between gossip and CLUSTER SETSLOT when a slot changes its owner.
 
 A node of Redis deletes the keys of a slot as soon as another node's claim to it wins. Packets of
-the former owner may still be under way, and there are two ways in which they win:
+the former owner may still be in flight, and they can win in two ways:
 
 - The new owner has not heard of the former one's config epoch, and so takes no greater one.
 - Redis 7.0.15 marks a slot as free for any claim when a packet of its owner lacks it, as all do
@@ -25,7 +25,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NotClusterNodes, parse_view
 
 GOSSIP_TIMEOUT_SECONDS: Final = 5.0
-"""Seconds in which a node should have received a claim, which the new owner sends at once."""
+"""How long a node may take to receive a claim, which the new owner broadcasts immediately."""
 MIN_POLL_INTERVAL_SECONDS: Final = 0.001
 
 
@@ -64,8 +64,7 @@ async def await_claim(
 ) -> set[str]:
     """Wait until these nodes have learned the new owner of the slots by gossip.
 
-    Return the IDs of those that have not within :data:`GOSSIP_TIMEOUT_SECONDS`, or that do not
-    answer.
+    Return the IDs of the nodes that timed out or are unreachable.
     """
     late: set[str] = set()
 

@@ -148,7 +148,7 @@ async def _count_source_keys(connection: AsyncConnection) -> dict[int, int]:
 
 
 async def _find_missing(pool: NodePool, topology: Topology, databases: Iterable[int]) -> list[int]:
-    """Return those of the databases that a master of the cluster does not have."""
+    """Return the ``databases`` that at least one master of the cluster does not have."""
     missing = []
     for database in databases:
         requests: list[list[Word]] = [["SELECT", database], ["SELECT", 0]]

@@ -29,7 +29,7 @@ from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.slots import SLOTS
 
 MIN_NODE_TIMEOUT_MS: Final = 100
-"""The least `cluster-node-timeout`, in milliseconds."""
+"""The lowest `cluster-node-timeout` that `set-timeout` accepts."""
 
 
 async def check(
@@ -67,9 +67,7 @@ async def check(
 async def show_monitored(
     pool: NodePool, sentinel: Address | None, topology: Topology, display: Display
 ) -> ReportedCluster | None:
-    """Show a sentinel's view of the cluster, if a sentinel is given. Raises Unreachable,
-    Refused.
-    """
+    """Show the view of ``sentinel``, if one is given. Raises Unreachable, Refused."""
     if sentinel is None:
         return None
     monitored = await fetch_sentinel_view(pool, sentinel, topology)
@@ -232,9 +230,7 @@ def plain_reply(reply: Reply | Unreachable) -> Any:
 
 
 async def set_timeout(pool: NodePool, milliseconds: int, display: Display) -> tuple[Any, bool]:
-    """Set `cluster-node-timeout` on all nodes, and save it in their config files if they
-    have one.
-    """
+    """Set `cluster-node-timeout` on all nodes, and persist it with CONFIG REWRITE."""
     if milliseconds < MIN_NODE_TIMEOUT_MS:
         raise Refused(f"cluster-node-timeout must be at least {MIN_NODE_TIMEOUT_MS} milliseconds")
     topology = await pool.survey()

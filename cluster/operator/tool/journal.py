@@ -27,7 +27,7 @@ def default_folder() -> Path:
 
 @dataclass(frozen=True, slots=True)
 class SavedPlan:
-    """A plan and the request that it was made for. ``begun`` is the time as text for people."""
+    """A plan and the request that it was made for. ``begun`` is a human-readable timestamp."""
 
     request: dict[str, Any]
     begun: str

@@ -34,7 +34,7 @@ def plan_layout(
 ) -> list[Assignment]:
     """Return the role of each node, masters first. Raises Refused if there are too few nodes.
 
-    ``fewest`` masters suffice if sentinels monitor the cluster.
+    ``min_masters`` may be lowered if sentinels monitor the cluster.
     """
     if len(set(nodes)) != len(nodes):
         raise Refused("A node is listed twice. Name each node once.")
@@ -67,7 +67,11 @@ def plan_layout(
 
 
 def split_slots(count: int) -> list[range]:
-    """Divide all slots into ``count`` ranges of nearly equal size."""
+    """Divide all slots into ``count`` ranges of nearly equal size.
+
+    >>> split_slots(3)
+    [range(0, 5461), range(5461, 10923), range(10923, 16384)]
+    """
     share = SLOTS / count
     ends = [int(share * (n + 1) + 0.5) for n in range(count)]
     return [range(a, b) for a, b in zip([0, *ends], [*ends[:-1], SLOTS], strict=False)]

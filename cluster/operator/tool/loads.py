@@ -1,8 +1,8 @@
-"""How much each slot contributes to the load of its master, from CLUSTER SLOT-STATS.
+"""Measures each slot's share of the cluster's load, using CLUSTER SLOT-STATS.
 
-Which figures a server has depends on its version and on ``cluster-slot-stats-enabled``. The number
-of keys is a state. Processor time and traffic are totals since the node has the slot, so they are
-read twice, and the difference counts.
+Which metrics a server reports depends on its version and on ``cluster-slot-stats-enabled``. The key
+count is a gauge. CPU time and traffic are counters that start when the node acquires the slot, so
+they are sampled twice and the difference is used.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MEASURES: Final = {
     "traffic": ("network-bytes-in", "network-bytes-out"),
     "load": (KEYS, *COUNTERS),
 }
-"""What masters can be balanced by, and the figures that make it up."""
+"""The values of `--by`, each with the metrics that it combines."""
 NAMES: Final = {
     KEYS: "keys",
     "cpu-usec": "processor time",
@@ -36,11 +36,11 @@ NAMES: Final = {
 }
 
 SlotStats = Mapping[str, Mapping[int, int]]
-"""Numbers by figure and slot."""
+"""Values by metric and slot."""
 
 
 def parse_slot_stats(reply: Reply) -> dict[str, dict[int, int]]:
-    """Return the figures of a reply to CLUSTER SLOT-STATS."""
+    """Parse the reply to CLUSTER SLOT-STATS into values by metric and slot."""
     found: dict[str, dict[int, int]] = {}
     for slot, words in reply:
         for name, value in parse_pairs(words).items():
@@ -49,9 +49,9 @@ def parse_slot_stats(reply: Reply) -> dict[str, dict[int, int]]:
 
 
 def compute_loads(before: SlotStats, after: SlotStats, wanted: Sequence[str]) -> dict[int, float]:
-    """Return the share of each slot in the cluster's load.
+    """Return each slot's share of the cluster's load, from two samples.
 
-    It is the mean of the slot's shares in the wanted figures that are not all 0.
+    The share is averaged over the ``wanted`` metrics. Metrics that are 0 for all slots are ignored.
     """
     loads: dict[int, float] = {}
     used = 0
@@ -69,7 +69,7 @@ def compute_loads(before: SlotStats, after: SlotStats, wanted: Sequence[str]) ->
 
 
 async def _read(pool: NodePool, topology: Topology) -> dict[str, dict[int, int]]:
-    """Return the figures that all masters with slots have."""
+    """Sample the metrics that all slot-owning masters report."""
     masters = [master for master in topology.masters() if master.me.slots]
     answers = await pool.broadcast(masters, [["CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, SLOTS - 1]])
     each = []
@@ -93,7 +93,7 @@ async def _read(pool: NodePool, topology: Topology) -> dict[str, dict[int, int]]
 async def measure_loads(
     pool: NodePool, topology: Topology, measure: str, seconds: float
 ) -> tuple[dict[int, float], list[str]]:
-    """Return each slot's share in the load, and the names of the figures that it is made of.
+    """Return each slot's share in the load, and the names of the metrics used.
 
     ``seconds`` is how long processor time and traffic are observed. Raises Refused, Unreachable.
     """

@@ -1,6 +1,4 @@
-"""Changes the members of a cluster and their roles: `create`, `add-node`, `del-node`,
-`failover`.
-"""
+"""Changes a cluster's members and their roles: `create`, `add-node`, `del-node`, `failover`."""
 
 from __future__ import annotations
 
@@ -56,7 +54,7 @@ async def create(
 ) -> dict[str, Any]:
     """Form a cluster of these nodes, or complete one that an interrupted run began.
 
-    Raises Refused if it would have fewer than ``fewest`` masters.
+    Raises Refused if it would have fewer than ``min_masters`` masters.
     """
     nodes = [Address(await resolve_host(node.host), node.port) for node in addresses]
     places = plan_layout(nodes, replicas, min_masters)
@@ -243,9 +241,7 @@ async def _send(pool: NodePool, address: Address, *words: Word) -> None:
 
 
 async def meet_arguments(member: Member) -> list[Word]:
-    """Return the arguments of CLUSTER MEET for a node, with its bus port if that is not the
-    default.
-    """
+    """Return the arguments of CLUSTER MEET for a node, including a non-default bus port."""
     bus_port = member.me.bus_port
     usual = bus_port in (0, member.address.port + BUS_PORT_OFFSET)
     host = await resolve_host(member.address.host)
@@ -283,7 +279,7 @@ async def _meet_all(pool: NodePool, members: dict[Address, Member]) -> None:
 
 
 async def _replicate(pool: NodePool, node: Address, master: str) -> None:
-    """Send CLUSTER REPLICATE, again until the node knows that master. Raises Failed."""
+    """Send CLUSTER REPLICATE, retrying until the node knows the master. Raises Failed."""
     deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     while True:
         try:
@@ -310,10 +306,9 @@ def _is_complete(topology: Topology, masters: set[str], count: int) -> bool:
 
 
 async def survey_healthy(pool: NodePool, limit: float = 5.0) -> Topology:
-    """Return the topology of a healthy cluster.
+    """Survey the cluster until it has no blocking problems, and return the topology.
 
-    Temporary disagreement is waited for, up to ``limit`` seconds. Raises Refused if problems
-    remain.
+    Raises Refused if problems remain after ``limit`` seconds.
     """
     deadline = trio.current_time() + limit
     while True:
@@ -435,7 +430,7 @@ async def del_node(
 ) -> dict[str, Any]:
     """Remove a node from the cluster. Its replicas get other masters.
 
-    If it has slots, they first move to the other masters if ``empty`` is set.
+    If it has slots, they first move to the other masters if ``drain`` is set.
     """
     # Masters that have just lost their last slots, and their replicas, are in a full resync.
     topology = await pool.survey_when_loaded()

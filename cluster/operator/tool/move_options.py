@@ -17,13 +17,15 @@ OWNER: Final = "owner"
 
 @dataclass(slots=True)
 class MoveOptions:
-    """How to move keys.
+    """The options for moving keys.
 
-    ``timeout`` is MIGRATE's, in milliseconds; ``stall_timeout`` is in seconds. ``conflicts``
-    decides about keys with different values on both sides of a slot that was not properly open:
-    `report` touches neither, `stray` keeps the copy that is not on the owner (as `--replace` does),
-    and `owner` keeps the owner's. With ``key_by_key``, slots do not move whole even where they
-    could.
+    ``timeout`` is passed to MIGRATE, in milliseconds. ``stall_timeout`` is in seconds. ``max_keys``
+    and ``round_bytes`` limit a round (see :mod:`.batches`). ``key_by_key`` disables atomic slot
+    migration.
+
+    ``conflicts`` applies to a key with different values on two nodes, in a slot that was not open
+    the whole time: `report` changes neither copy, `stray` keeps the copy that is not on the owner
+    (as `--replace` does), and `owner` keeps the owner's.
     """
 
     timeout: int = 60000

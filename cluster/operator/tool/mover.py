@@ -56,9 +56,9 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 MAX_GROUP_SLOTS: Final = 256
-"""The most slots that are open at the same time."""
+"""Slots that one source has open at the same time."""
 MAX_GROUP_KEYS: Final = 4000
-"""The most keys in a group of several slots."""
+"""Keys in a group. A single slot may exceed this."""
 FETCH_KEYS: Final = 1000
 """Keys per slot in one CLUSTER GETKEYSINSLOT."""
 MAX_KEYS_SHOWN: Final = 10
@@ -92,18 +92,18 @@ class _KeyRoute:
 
 
 def format_key(key: bytes) -> str:
-    """Format a key for people."""
+    """Format a key for display."""
     return repr(key)[1:]
 
 
 def format_typed_keys(types: Mapping[bytes, bytes]) -> str:
-    """Format the first of these keys with their types for people."""
+    """Format the first MAX_KEYS_SHOWN keys with their types, for display."""
     shown = list(types.items())[:MAX_KEYS_SHOWN]
     return ", ".join(f"{format_key(key)} ({kind.decode()})" for key, kind in shown)
 
 
 async def measure_rtt(pool: NodePool, source: AsyncConnection, target: Address) -> float:
-    """Return how many seconds it takes now to ask two nodes for nothing."""
+    """Return the seconds that it takes to PING the source and then the target."""
     begin = trio.current_time()
     await source.call("PING")
     await pool.call(target, "PING")
@@ -111,9 +111,10 @@ async def measure_rtt(pool: NodePool, source: AsyncConnection, target: Address) 
 
 
 class Mover:
-    """Moves slots according to one survey of the cluster.
+    """Moves slots between masters, based on one survey of the cluster.
 
-    Without an ``atomic`` mover, and between nodes that cannot move slots whole, it moves each key.
+    Slots are offered to ``atomic`` first, if it is given. The rest move key by key. After a
+    failover, the caller needs a new survey and a new Mover, as in :func:`execute_moves`.
     """
 
     def __init__(
@@ -128,7 +129,9 @@ class Mover:
         self._pool = pool
         self._atomic = atomic
         self._sizers: dict[Address, RoundSizer] = {}  # by source
-        self._late: set[str] = set()  # IDs of masters that are awaited again only as sources
+        self._late: set[str] = (
+            set()
+        )  # IDs of masters that missed a claim: skipped, except as source
         self._topology = topology
         self._options = options
         self._display = display
@@ -221,9 +224,9 @@ class Mover:
         self._meter.add(slots=len(slots))
 
     async def announce(self, owners: Mapping[int, str], exclude: set[str]) -> None:
-        """Tell all masters but ``besides`` the owners of the slots.
+        """Send the owners of the slots to all masters except the IDs in ``exclude``.
 
-        A node that does not answer learns them by gossip.
+        Unreachable nodes learn them by gossip.
         """
         requests: list[list[Word]] = [
             ["CLUSTER", "SETSLOT", slot, "NODE", node_id] for slot, node_id in owners.items()
@@ -332,9 +335,7 @@ class Mover:
     async def _ask(
         self, node: AsyncConnection, asking: bool, requests: Sequence[Request]
     ) -> list[Reply]:
-        """Send a pipeline to a node, with ASKING before each request if the node is not the
-        owner.
-        """
+        """Send a pipeline to a node. With ``asking``, each request is preceded by ASKING."""
         if not asking:
             return await node.pipeline(requests)
         doubled: list[Request] = []
@@ -347,7 +348,7 @@ class Mover:
     ) -> int:
         """Send one round and return how many keys have moved.
 
-        Temporary problems are stored in ``pause.reason``.
+        Temporary problems are stored in ``backoff.reason``.
         """
         place = self._address_for(route)
         options = self._options
@@ -407,9 +408,9 @@ class Mover:
         return route.target.address
 
     async def _settle(self, route: _KeyRoute, batch: KeyBatch, backoff: Backoff) -> int:
-        """Resolve keys that exist on both sides. Return how many keys have moved.
+        """Resolve keys that exist on both nodes. Return how many keys have moved.
 
-        Raises Failed if it is unclear which copies count.
+        Raises Failed if the values differ and neither copy is known to be authoritative.
         """
         source = route.source
         dumps = await self._ask(source, not route.from_owner, [["DUMP", key] for key in batch.keys])

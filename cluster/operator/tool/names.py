@@ -17,7 +17,7 @@ from sentrio.node.client.errors import Unreachable
 from sentrio.node.system.network import find_addresses
 
 MIN_ID_PREFIX_LENGTH: Final = 4
-"""The least characters of an ID that name a node."""
+"""Shorter prefixes of a node ID are not accepted as names."""
 
 
 async def find_node(topology: Topology, text: str) -> str:

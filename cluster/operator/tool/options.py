@@ -72,7 +72,7 @@ def migration_options(function: F) -> F:
             default=MAX_KEYS,
             show_default=True,
             metavar="KEYS",
-            help="The most keys to move at once. Fewer are moved if that takes long.",
+            help="The maximum number of keys to move at once. Fewer are moved if that is slow.",
         ),
         click.option(
             "--pipeline-bytes",
@@ -80,7 +80,7 @@ def migration_options(function: F) -> F:
             default=ROUND_BYTES,
             show_default=True,
             metavar="BYTES",
-            help="About the most bytes to move at once. A larger key is moved alone.",
+            help="The approximate limit on bytes to move at once. A larger key is moved alone.",
         ),
         click.option(
             "--stall-timeout",

@@ -12,7 +12,7 @@ from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.protocol.slots import SLOTS
 
 EPSILON: Final = 1e-9
-"""Parts of the load that may be rounding errors."""
+"""Smaller shares of the load are treated as rounding errors."""
 
 Slots = Mapping[str, Collection[int]]
 
@@ -39,10 +39,12 @@ class SlotShare:
 def apportion(
     total: int, parts: Mapping[str, float], have: Mapping[str, int] | None = None
 ) -> dict[str, int]:
-    """Divide ``total`` in proportion to the parts, as whole numbers (largest remainders).
+    """Divide ``total`` into integers in proportion to ``parts`` (largest remainder method).
 
-    Among equal remainders, masters that ``have`` the most beyond their share are preferred, so that
-    fewer slots move.
+    Ties go to the masters that ``have`` the largest surplus, so that fewer slots move.
+
+    >>> apportion(10, {"a": 1, "b": 1, "c": 1}, have={"c": 10})
+    {'a': 3, 'b': 3, 'c': 4}
     """
     held = have or {}
     whole = sum(parts.values())
@@ -85,9 +87,10 @@ def plan_slots(slots: Slots, wanted: Collection[int], target: str) -> list[Move]
 
 
 def select_masters(slots: Slots, weights: Mapping[str, float], use_empty: bool) -> dict[str, float]:
-    """Return the weight of each master that takes part. Empty masters do only with ``use_empty``.
+    """Return the weight of each master that takes part in a rebalance.
 
-    The default weight is 1; 0 empties a master. Raises Refused.
+    Masters without slots take part only with ``use_empty``. The default weight is 1, and 0 drains a
+    master. Raises Refused.
     """
     involved: dict[str, float] = {}
     for node_id in sorted(slots):
@@ -103,9 +106,7 @@ def select_masters(slots: Slots, weights: Mapping[str, float], use_empty: bool) 
 
 
 def compute_shares(slots: Slots, weights: Mapping[str, float], use_empty: bool) -> list[SlotShare]:
-    """Return the share of each master that takes part, as :func:`select_masters` says. Raises
-    Refused.
-    """
+    """Return the slot share of each master that :func:`select_masters` selects. Raises Refused."""
     involved = select_masters(slots, weights, use_empty)
     have = {node_id: len(slots[node_id]) for node_id in involved}
     expected = apportion(sum(have.values()), involved, have)
@@ -180,11 +181,11 @@ def plan_by_load(
     keys: Mapping[int, int],
     threshold: float,
 ) -> tuple[list[Move], list[LoadShare]]:
-    """Move slots until no master has more than its part of the load by over ``threshold`` percent.
+    """Plan moves until no master exceeds its share of the load by over ``threshold`` percent.
 
-    Each slot comes from the master that has the most too much, and goes to the one that has the
-    most too little. If one slot suffices, it is the one with the fewest keys, and otherwise the one
-    with the most load that fits. So few slots move.
+    Each move takes a slot from the master with the largest surplus to the master with the largest
+    deficit. If a single slot can remove the surplus, the one with the fewest keys is chosen.
+    Otherwise the heaviest slot that fits is chosen. This keeps the number of moves low.
     """
     now = {node_id: sum(loads.get(slot, 0.0) for slot in slots[node_id]) for node_id in involved}
     whole, weights = sum(now.values()), sum(involved.values())

@@ -24,8 +24,10 @@ from sentrio.cluster.operator.deployment.topology import Topology
 
 @dataclass(frozen=True, slots=True)
 class SlotState:
-    """A slot's state on all masters. ``migrating`` and ``importing`` map node IDs to the other
-    side.
+    """A slot's state on all masters.
+
+    ``migrating`` and ``importing`` map a node's ID to its peer's. ``keys`` has key counts by node
+    ID.
     """
 
     slot: int
@@ -41,7 +43,7 @@ class Repair:
 
     The slot is assigned to ``owner`` if ``claim`` is set, and unassigned from the nodes in
     ``unassign``. A migration to ``finish`` is completed. Keys on the nodes in ``collect`` are moved
-    to the last owner. The nodes in ``close`` get SETSLOT STABLE. ``reason`` is for people.
+    to the last owner. The nodes in ``close`` get SETSLOT STABLE. ``reason`` is human-readable.
     """
 
     slot: int

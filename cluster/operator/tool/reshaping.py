@@ -49,15 +49,13 @@ T = TypeVar("T")
 BY_SLOTS: Final = "slots"
 DEFAULT_THRESHOLD_PERCENT: Final = 2.0
 DEFAULT_LOAD_THRESHOLD_PERCENT: Final = 10.0
-"""Percent. The load changes all the time, so moving slots for less would not last."""
+"""The load fluctuates, so correcting a smaller imbalance would not last."""
 MEASURE_SECONDS: Final = 5.0
 
 
 @dataclass(slots=True)
 class ReshardRequest:
-    """The operator's options. None and empty values are asked for. ``slots`` overrides
-    ``count``.
-    """
+    """The options of `reshard`. Missing values are prompted for. ``slots`` overrides ``count``."""
 
     sources: str = ""
     target: str = ""
@@ -149,7 +147,7 @@ async def reshard(
 class RebalanceRequest:
     """The operator's options. ``by`` is `slots` or one of the measures in :mod:`.loads`.
 
-    Without a ``threshold`` (percent), the usual one applies. ``seconds`` is how long the load is
+    A ``threshold`` (percent) of None selects the default. ``seconds`` is how long the load is
     measured.
     """
 

@@ -26,7 +26,7 @@ POLL_INTERVAL_SECONDS: Final = 0.1
 
 @dataclass(frozen=True, slots=True)
 class PendingAction:
-    """An action that the operator has to confirm. ``execute`` raises ToolError."""
+    """An action that awaits the operator's confirmation. ``execute`` raises ToolError."""
 
     question: str
     execute: Callable[[], Awaitable[None]]
@@ -34,9 +34,9 @@ class PendingAction:
 
 
 def plan_failover(observer: DeploymentObserver, node: NodeStatus) -> PendingAction:
-    """Return how a replica is promoted: this one, or the best one of this master.
+    """Return the action that promotes ``node``, or its best replica if it is a master.
 
-    Raises Refused if there is none.
+    Raises Refused if there is no suitable replica.
     """
     survey = observer.survey
     replica, master = choose_replica(survey, node)
@@ -110,7 +110,7 @@ async def _send(observer: DeploymentObserver, address: Address, *words: str | in
 async def _fail_over_standalone(
     observer: DeploymentObserver, master: NodeStatus, new: Address, others: Sequence[Address]
 ) -> None:
-    """Replace a master that neither a cluster nor sentinels take care of."""
+    """Replace a master that is neither in a cluster nor monitored by sentinels."""
     observer.expect_failover(master.address)
     if master.is_reachable:
         await _send(observer, master.address, "FAILOVER", "TO", new.host, new.port)

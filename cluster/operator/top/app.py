@@ -54,11 +54,11 @@ MARGIN: Final = 1
 
 
 class Top(App[int]):
-    """Shows surveys until its work ends.
+    """The Textual app of `sentrio top`. It shows surveys until ``work`` returns.
 
-    ``work`` is a trio function that runs beside the display. It receives the app and calls
-    :meth:`show`, :meth:`show_event` and, to enable the keys, :meth:`attach`. ``failure`` is its
-    error. ``on_leave`` is called when the operator leaves; by default, it cancels the work.
+    ``work`` is a trio function that runs alongside the display. It receives the app, and calls
+    :meth:`observe`, or :meth:`show` and :meth:`show_event`. If it raises, the error is stored in
+    ``failure``. ``on_leave`` is called when the operator quits; by default, it cancels ``work``.
     """
 
     TITLE = "sentrio top"
@@ -117,7 +117,7 @@ class Top(App[int]):
                 await self._guest.wait()
 
     async def _follow(self, guest: TrioGuest) -> None:
-        """End with the work."""
+        """Exit the app when the work ends."""
         try:
             self.exit(await guest.wait())
         except BaseException as error:
@@ -145,7 +145,7 @@ class Top(App[int]):
     # Drawing
 
     def _first(self, selector: str, kind: type[W]) -> W:
-        """Return a widget of the first page, which may be below others."""
+        """Return a widget of the main screen, even if another screen covers it."""
         return self.screen_stack[0].query_one(selector, kind)
 
     def on_resize(self, event: Resize) -> None:
@@ -202,11 +202,11 @@ class Top(App[int]):
         self._on_leave()
 
     async def action_quit(self) -> None:
-        """Do the same at Ctrl-Q."""
+        """Leave on Ctrl-Q."""
         self.action_leave()
 
     def action_help_quit(self) -> None:
-        """Do the same at Ctrl-C."""
+        """Leave on Ctrl-C."""
         self.action_leave()
 
     def _cancel(self) -> None:
@@ -230,7 +230,7 @@ class Top(App[int]):
         self.push_screen(Confirmation(plan.question, plan.warning), execute)
 
     async def _call(self, work: Callable[[], Awaitable[object]]) -> None:
-        """Do something in trio, and show its error."""
+        """Run a trio function, and show its error as a notification."""
         assert self._guest is not None
         try:
             await self._guest.call(work)

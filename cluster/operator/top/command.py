@@ -76,7 +76,7 @@ def top(entry: Address | None, **options: Any) -> None:
             survey = trio.run(observe_once, observer)
             click.echo(format_json(survey) if as_json else format_plain(survey))
             return EXIT_DONE
-        # Imported only now, because it takes long.
+        # Imported late, because Textual is slow to import.
         from sentrio.cluster.operator.top.app import Top, run_app
 
         return run_app(Top(partial(observe, observer)))

@@ -1,6 +1,6 @@
-"""Writes to the terminal, also after it was closed.
+"""A Textual driver that survives a closed terminal.
 
-Textual's thread for output ends with the first error, and the program would then wait for it
+Textual's output thread dies on the first write error, and the program would then wait for it
 forever.
 """
 
@@ -33,7 +33,7 @@ class TolerantOutput:
 
 
 class TolerantDriver(LinuxDriver):
-    """Textual's driver for terminals on Unix systems, with such an output."""
+    """Textual's driver for Unix terminals, with write errors ignored."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)

@@ -1,4 +1,4 @@
-"""Recognizes failovers in what is observed of the nodes, and measures how long they took."""
+"""Detects failovers from observations of the nodes, and measures how long they took."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Discovers the nodes from what some of them report, and has a probe for each."""
+"""Discovers nodes from the reports of other nodes, and runs a probe for each."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from sentrio.node.client.info import list_replicas
 from sentrio.node.client.topology import NodeLine
 
 PROBE_INTERVAL_SECONDS: Final = 1.0
-"""Seconds between two questions to a node."""
+"""The normal interval between polls of a node."""
 MAX_FAST_POLL_SECONDS: Final = 60.0
-"""Seconds for which the replicas of a failed master are asked more often."""
+"""How long the replicas of a failed master are polled at the fast interval."""
 FORGET_AFTER_SECONDS: Final = 300.0
 """Seconds after which a node without cluster mode is forgotten if neither it nor another node
 reports it.
@@ -147,7 +147,7 @@ class NodeTracker:
             if self._view_source is not None:
                 self._view_source.is_view_source = False
             if self.lines:
-                # Its view is an old one, and the next answer brings another.
+                # Its cached view is stale. The next poll fetches a new one.
                 best.lines = ()
             best.is_view_source = True
             self._view_source = best
@@ -172,9 +172,9 @@ class NodeTracker:
         return observations
 
     def poll_fast(self, now: float, expected: Container[Address]) -> None:
-        """Ask some replicas more often, to measure how long a failover takes.
+        """Poll failover candidates at the fast interval, to time a failover accurately.
 
-        They are those of failed masters, and of masters whose failover was requested.
+        The candidates are the replicas of failed masters, and of the masters in ``expected``.
         """
         seen = self.collect_observations(now).values()
         orphans = find_orphans(

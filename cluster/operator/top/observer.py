@@ -38,7 +38,7 @@ from sentrio.node.client.topology import NodeLine
 from sentrio.node.system.network import Connector
 
 DEBOUNCE_SECONDS: Final = 0.05
-"""Seconds from the questions, or from the first change, until the answers are combined."""
+"""How long to wait for more replies after a poll or a change, before building a survey."""
 MAX_FAILOVERS: Final = 50
 MAX_EVENTS: Final = 200
 
@@ -46,9 +46,10 @@ MAX_EVENTS: Final = 200
 class DeploymentObserver:
     """Observes a cluster, or masters with their replicas, and their sentinels.
 
-    ``entries`` are the addresses of some of the nodes, or of a sentinel. The other servers are
-    discovered, also sentinels that are not given. ``sentinels`` is how many of these there must be
-    at least, and ``has_loaded_history`` tells whether they were asked for earlier failovers.
+    ``entries`` are the addresses of some nodes, or of a sentinel. All other nodes and sentinels are
+    discovered. ``survey`` is the latest survey. The attribute ``sentinels`` is the minimum number
+    of sentinels expected, and ``has_loaded_history`` is true once their past failovers have been
+    read.
     """
 
     def __init__(
@@ -169,7 +170,7 @@ class DeploymentObserver:
         self._wake()
 
     def _wake(self) -> None:
-        """Combine the answers now, because something has changed."""
+        """Build a survey now, because something has changed."""
         self._changed.set()
 
     def _emit(self, event: LogEvent) -> None:

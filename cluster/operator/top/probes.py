@@ -1,7 +1,7 @@
-"""The tasks that ask the servers: one for each node, and one for each sentinel.
+"""The tasks that poll the servers: one for each node, and one for each sentinel.
 
-Between two questions a probe waits for the end of its idle connection. So it notices the end of a
-process at once, without asking more often.
+Between polls, a probe waits for its idle connection to close. So it notices immediately when a
+process exits, without polling more often.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from sentrio.node.client.info import parse_info, parse_integer
 from sentrio.node.client.topology import NodeLine, NotClusterNodes, parse_view
 
 FAST_POLL_INTERVAL_SECONDS: Final = 0.1
-"""Seconds between two questions to the replicas of a failed master."""
+"""The interval between polls of a failed master's replicas."""
 UNRESPONSIVE_AFTER_SECONDS: Final = 1.0
-"""Seconds after which a question without an answer counts as a failure."""
+"""A poll that stays unanswered for this long counts as a failure."""
 SECTIONS: Final = ("memory", "stats", "replication", "keyspace", "clients", "persistence")
 """The sections of INFO that are shown."""
 
 
 class ServerProbe:
-    """Asks one server at regular intervals.
+    """Polls one server every ``interval`` seconds.
 
-    ``silent_since`` is when the server stopped answering: when its connection ended, or when the
-    first question without an answer was sent. ``fault`` says why. Times are those of trio's clock.
-    ``spare`` has other credentials, for a server that needs them.
+    ``silent_since`` is when the server stopped answering, by trio's clock: when its connection
+    closed, or when the first unanswered poll was sent. ``fault`` is the error. ``fallback`` is a
+    connection with other credentials, used if the server refuses the first.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class ServerProbe:
         raise NotImplementedError
 
     def accept(self, replies: Sequence[Reply]) -> bool:
-        """Keep the replies, and return whether they have important news."""
+        """Store the replies. Return whether they show a change that warrants a new survey."""
         raise NotImplementedError
 
     def has_result(self, now: float) -> bool:
@@ -78,13 +78,13 @@ class ServerProbe:
         return None
 
     def poll_fast(self) -> None:
-        """Ask again now, and often until ``is_fast_polling`` is reset."""
+        """Poll now, and at the fast interval until ``is_fast_polling`` is reset."""
         if not self.is_fast_polling:
             self.is_fast_polling = True
             self._sleep_scope.cancel()
 
     async def run(self) -> None:
-        """Ask until the scope is cancelled."""
+        """Poll until ``scope`` is cancelled."""
         try:
             with self.scope:
                 while True:
@@ -119,7 +119,7 @@ class ServerProbe:
             self._on_change()
 
     async def _wait(self) -> None:
-        """Wait until the next question is due, or until the server closes the connection."""
+        """Wait until the next poll is due, or until the server closes the connection."""
         now = trio.current_time()
         interval = FAST_POLL_INTERVAL_SECONDS if self.is_fast_polling else self._interval
         # All probes wake at the same moments, which costs less than one after the other.
@@ -127,7 +127,7 @@ class ServerProbe:
         self._sleep_scope = trio.CancelScope(deadline=due)
         with self._sleep_scope:
             await self._connection.wait_closed()
-            # It may only have been an idle connection. If the next question fails, this was the
+            # It may only have been an idle connection. If the next poll fails, this was the
             # moment of the failure.
             self.silent_since = trio.current_time()
 
@@ -137,12 +137,11 @@ def _is_refused(reply: Reply) -> bool:
 
 
 class NodeProbe(ServerProbe):
-    """Asks a node for its figures.
+    """Polls a node with INFO and, in cluster mode, CLUSTER INFO.
 
-    ``lines`` is its last view of the cluster. Only one of the nodes is asked for it
-    (``is_view_source``), and the others only for the first time. ``own`` is the node's line in its
-    own view. ``writable_since`` is when the node began to accept writes, as far as it was observed,
-    and None while it does not accept them.
+    ``lines`` is the node's last CLUSTER NODES, and ``own`` its own line there. They are refreshed
+    only while ``is_view_source`` is set. ``writable_since`` is when the node was first seen to
+    accept writes, or None while it does not.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
-"""A list of lines of which one is chosen.
+"""A list widget with one selected line.
 
-It draws only lines that have changed. Textual's DataTable draws all of them anew, which would be
-most of what the idle view costs.
+It redraws only the lines that have changed. Textual's DataTable redraws all of them, which would
+dominate the CPU time of an idle view.
 """
 
 from __future__ import annotations

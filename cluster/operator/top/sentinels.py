@@ -30,7 +30,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 PROBE_INTERVAL_SECONDS: Final = 5.0
-"""Seconds between two questions to a sentinel, which also reports events by itself."""
+"""The interval between polls of a sentinel. It can be long, since sentinels also publish events."""
 RETRY_INTERVAL_SECONDS: Final = 0.5
 
 

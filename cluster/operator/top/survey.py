@@ -32,20 +32,21 @@ class Severity(IntEnum):
 
     GOOD = 0
     TRANSIENT = 1
-    """The server will leave this state by itself, as after a restart."""
+    """The state resolves without intervention, as after a restart."""
     BAD = 2
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """A node or a sentinel, and its last figures.
+    """The latest state and statistics of a node or a sentinel.
 
-    ``master`` is the address of the master that a replica follows. A failed master that was
-    replaced has the address of its successor there. ``slots`` is a set of slots, as in
-    `node/protocol/slots.py`. ``memory`` and ``memory_limit`` are in bytes, and ``lag`` is
-    how many bytes of its master's replication stream a replica has not received yet. ``silent`` is
-    how many seconds ago the server stopped answering, and ``uptime`` is in seconds. ``detail`` is
-    shown after the state: how long it has lasted, or its progress.
+    ``master`` is the address of a replica's master or, for a failed master that was replaced, of
+    its successor. ``slots`` is a bitmap, as in `node/protocol/slots.py`. ``memory``,
+    ``memory_limit`` and the replication ``lag`` are in bytes. ``silent`` is how many seconds ago
+    the server stopped answering, or None. ``detail`` is shown after the state: its duration or
+    progress.
+
+    The field names are the keys of `sentrio top --json`.
     """
 
     address: Address
@@ -68,7 +69,7 @@ class NodeStatus:
 
     @property
     def is_reachable(self) -> bool:
-        """Whether the figures are those of now."""
+        """Whether the server answers, so that the statistics are current."""
         return self.silent is None
 
 
@@ -142,7 +143,7 @@ class Survey:
 
     @property
     def verdict(self) -> tuple[str, Severity]:
-        """The state of the whole, as a few words."""
+        """A summary of the overall state in a few words, and its severity."""
         if uncovered := self.uncovered:
             return f"{uncovered} slots without a master", Severity.BAD
         if not any(node.is_reachable for node in self.masters):

@@ -1,4 +1,4 @@
-"""Decides what of a survey fits into a width, and formats it."""
+"""Chooses the columns of a survey that fit the terminal's width, and formats them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ GAP: Final = 2
 BAR_WIDTH: Final = 40
 MIN_BAR_WIDTH: Final = 6
 MIN_WIDE_COLUMNS: Final = 110
-"""Columns from which on the less important figures are shown."""
+"""The terminal width from which the less important statistics are shown."""
 OPTIONAL_COLUMNS: Final = ("role", "lag", "memory", "ops/s", "keys")
 """The columns that are left out if a terminal is too narrow, in this order."""
 UNITS: Final = ("", "K", "M", "G", "T", "P")
@@ -124,7 +124,7 @@ def _covers(slots: int, part: int, parts: int) -> bool:
 
 
 def _draw_number(node: NodeStatus, text: str) -> Text:
-    """Return a figure of a node that answers. Other figures would be out of date."""
+    """Return a statistic's cell. It is blank for an unreachable node, whose values are stale."""
     return Text(text if node.is_reachable and node.role is not ServerRole.SENTINEL else "")
 
 

@@ -42,7 +42,7 @@ async def await_result(pid: int, connected: socket.socket, log: EventCallback) -
 
 
 async def read_result(connected: socket.socket, log: EventCallback) -> Any:
-    """Do the same without signals."""
+    """Like :func:`await_result`, but without forwarding signals."""
     link = wrap(connected)
     try:
         return await link.read_result(log)
@@ -58,7 +58,7 @@ async def _forward_signals(signals: AsyncIterator[int], pid: int) -> None:
 class Foreground:
     """Shows a cluster until it stops.
 
-    ``tell`` prints an event. ``on_ready`` is called with a description of the cluster when it is
+    ``log`` prints an event. ``on_ready`` is called with a description of the cluster when it is
     ready.
     """
 
@@ -93,7 +93,7 @@ class Foreground:
 
     def show_table(self) -> None:
         """Show the live view, whose keys also kill and start processes. Raises ToolError."""
-        # Imported only now, because it takes long.
+        # Imported late, because Textual is slow to import.
         from sentrio.cluster.operator.top.app import Top, run_app
 
         last = ""

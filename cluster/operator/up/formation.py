@@ -17,8 +17,8 @@ RESUME_TIMEOUT_SECONDS: Final = 15.0
 """Seconds to wait until the nodes of a resumed cluster have connected to each other."""
 
 FORMATION_NODE_TIMEOUT_MS: Final = 2000
-"""The nodes' `cluster-node-timeout` while the cluster is formed, in milliseconds. They tell each
-other of changes within half of it, and serve clients only when it has passed.
+"""A short `cluster-node-timeout` that speeds up forming the cluster. Nodes gossip changes within
+half of it, and serve clients only after it has passed.
 """
 
 

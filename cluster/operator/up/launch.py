@@ -31,7 +31,7 @@ from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 
 DRAIN_TIMEOUT_SECONDS: Final = 10.0
-"""Seconds for the last answers, which some clients may not read."""
+"""How long to wait at exit for clients to read their final replies."""
 
 
 def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.socket]:
@@ -123,7 +123,7 @@ async def _supervise(
             control_socket = trio.socket.from_stdlib_socket(listener)
             nursery.start_soon(control.accept, control_socket)
             nursery.start_soon(control.serve, wrap(owner), lose_owner)
-            # The owner is to hear all events.
+            # Wait for the owner's request, so that it receives every event.
             await control.asked.wait()
             await supervisor.run()
             # Another `sentrio up` may start before the clients learn that this one has stopped.

@@ -19,7 +19,7 @@ from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.protocol.ports import MAX_PORT
 
 PORT_STEP: Final = 100
-"""The distance between the ports in use and the ones that are suggested instead."""
+"""The step between the port ranges that are tried when looking for a free one."""
 _LISTENING: Final = "0A"
 
 
@@ -81,9 +81,9 @@ def _describe(host: str, ports: Sequence[int], port: int, option: str, user: str
 
 
 def find_ports(host: str, ports: Sequence[int], min_offset: int = PORT_STEP) -> int:
-    """Return the first port of a free range like ``ports``, or 0 if there is none.
+    """Return the first port of a free range shaped like ``ports``, or 0 if there is none.
 
-    The range is at least ``least`` ports above.
+    The search starts ``min_offset`` ports above ``ports``.
     """
     for shift in range(min_offset, MAX_PORT - max(ports) + 1, PORT_STEP):
         if all(is_free(host, port + shift) for port in ports):

@@ -58,7 +58,7 @@ class ManagedProcess:
             return False
 
     def poll(self) -> bool:
-        """Return whether the process has ended since the last call."""
+        """Return whether the process has exited since the last call, and update ``ended``."""
         if self.ended or self.handle.poll() is None:
             return False
         self.ended = describe_end(self.handle.returncode)
@@ -112,10 +112,9 @@ def _die_with_parent() -> None:
 async def stop(
     processes: Sequence[ManagedProcess], limit: float = STOP_TIMEOUT_SECONDS
 ) -> list[ManagedProcess]:
-    """Stop all processes with SIGTERM, and kill those that are still running after ``limit``
-    seconds.
+    """Send SIGTERM to all processes, and SIGKILL to those still running after ``limit`` seconds.
 
-    Return the killed ones. If this call is cancelled, all processes are killed at once.
+    Return the killed processes. If this call is cancelled, all are killed immediately.
     """
     killed: list[ManagedProcess] = []
     try:

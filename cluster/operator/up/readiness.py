@@ -21,7 +21,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
 START_TIMEOUT_SECONDS: Final = 600.0
-"""Seconds until all nodes must answer. Loading a large dataset takes long."""
+"""How long nodes may take to answer. Loading a large dataset is slow."""
 POLL_INTERVAL_SECONDS: Final = 0.05
 
 
@@ -118,7 +118,7 @@ def check_nodes(topology: Topology, links: Mapping[str, str]) -> str:
 
 
 def check_sentinel(topology: Topology, monitored: Sequence[ReportedCluster], others: int) -> str:
-    """Return why a sentinel is not ready, or an empty text. It should know ``others`` others."""
+    """Return why a sentinel is not ready, or "". It must know ``others`` other sentinels."""
     for cluster in monitored:
         for finding in diagnose_sentinel(cluster, topology):
             return finding.text

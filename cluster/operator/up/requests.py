@@ -2,14 +2,14 @@
 
 | request | result |
 | --- | --- |
-| `processes` | all processes, and how those ended that have |
+| `processes` | all processes, with the exit status of any that have ended |
 | `status` | the same with the nodes' roles and slots: the document of `sentrio up --json` |
 | `options` | the options with which the cluster was started |
 | `ready` | as `status`, once the cluster is ready |
 | `start PORT`, `start all` | the addresses of the processes that had ended, and now run again |
 | `start PORT wait`, `start all wait` | the same, once they answer |
 | `kill PORT`, `kill all` | nothing, after SIGKILL |
-| `follow` | nothing, once the cluster has stopped. Until then, the client hears all events |
+| `follow` | nothing, once the cluster has stopped. Until then, the client receives all events |
 | `down` | nothing, once the cluster has stopped in an orderly way |
 """
 

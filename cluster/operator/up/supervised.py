@@ -11,7 +11,7 @@ from sentrio.cluster.operator.deployment.local.control import ask, connect
 from sentrio.node.client.address import Address
 
 POLL_INTERVAL_SECONDS: Final = 0.2
-"""Seconds between two looks whether the cluster has been formed."""
+"""The interval between checks whether the cluster has been formed."""
 
 
 class SupervisedProcesses:

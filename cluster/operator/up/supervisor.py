@@ -49,7 +49,7 @@ REPLY_TIMEOUT_SECONDS: Final = 5.0
 
 
 class ClusterSupervisor:
-    """Runs the cluster in ``folder``, and reports each event to ``tell``.
+    """Runs the cluster in ``folder``, and reports each event to ``log``.
 
     ``state`` is `starting`, `running` or `stopping`.
     """
@@ -117,9 +117,7 @@ class ClusterSupervisor:
             self._work.cancel()
 
     def poll(self) -> None:
-        """Report processes that have ended. They are not restarted, because their end is assumed to
-        be intended.
-        """
+        """Report processes that have exited. They are not restarted automatically."""
         for process in self.processes:
             if process.poll() and self.state == "running":
                 self.log(self._describe_end(process))
@@ -132,7 +130,7 @@ class ClusterSupervisor:
         return f"{process.address} {verb}{process.ended}. To start it again: {words}"
 
     def restart_exited(self, processes: Sequence[ManagedProcess]) -> list[ManagedProcess]:
-        """Start those of the processes that have ended, and return them. Raises ToolError."""
+        """Restart the ``processes`` that have exited, and return them. Raises ToolError."""
         self.poll()
         ended = [process for process in processes if process.ended]
         if ended and self.stopping:
@@ -153,7 +151,7 @@ class ClusterSupervisor:
             await await_router(self.pool, process)
 
     async def await_ready(self) -> str:
-        """Wait until the cluster is ready. Return an empty text, or why it does not become so."""
+        """Wait until the cluster is ready. Return "", or the reason why it is not."""
         deadline = trio.current_time() + READY_TIMEOUT_SECONDS
         while True:
             for process in self.processes:

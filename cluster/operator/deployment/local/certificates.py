@@ -1,7 +1,7 @@
-"""The certificates of `sentrio up --tls`, made by a small authority of its own.
+"""The certificates of `sentrio up --tls`, issued by a throwaway CA.
 
-The folder `tls` has the authority's certificate (`ca.crt`), and certificates with keys for servers
-and for clients. The authority's own key is not kept, so it cannot issue further ones.
+The folder `tls` has the CA certificate (`ca.crt`), and a certificate and key each for servers and
+for clients. The CA's key is discarded, so no further certificates can be issued.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from sentrio.node.system.network import Connector, SystemNetwork
 
 FOLDER: Final = "tls"
 AUTHORITY: Final = "ca.crt"
-# As the nodes and sentinels see them, each from its own folder.
+# The paths are relative to the folder of a node or sentinel.
 DIRECTIVES: Final = {
     "tls-cert-file": f"../{FOLDER}/server.crt",
     "tls-key-file": f"../{FOLDER}/server.key",
@@ -31,7 +31,7 @@ def prepare(folder: Path) -> None:
     home = folder / FOLDER
     if (home / AUTHORITY).exists():
         return
-    import trustme  # takes long, and is needed only once
+    import trustme  # slow to import, and needed only once
 
     home.mkdir(parents=True, exist_ok=True)
     authority = trustme.CA(organization_name="sentrio up")
@@ -55,6 +55,6 @@ def open_local_network(folder: Path, tls: bool) -> Connector:
 
 
 def describe_options(folder: Path, tls: bool) -> str:
-    """Return the options with which redis-cli and `sentrio top` connect, after a blank."""
+    """Return the TLS options for redis-cli and `sentrio top`, with a leading space."""
     path = folder.absolute() / FOLDER / AUTHORITY
     return f" --tls --cacert {shlex.quote(str(path))}" if tls else ""

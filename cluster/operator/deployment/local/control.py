@@ -39,14 +39,14 @@ from sentrio.node.client.errors import Unreachable
 from sentrio.node.system.network import SystemNetwork
 
 MAX_PATH_BYTES: Final = 103
-"""Bytes that every system accepts as the path of a Unix socket: macOS 103, Linux 107."""
+"""The portable limit on the path of a Unix socket: macOS allows 103 bytes, Linux 107."""
 PERMISSIONS: Final = 0o600
 BACKLOG: Final = 64
 SOCKETS_UNSUPPORTED: Final = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EPERM, errno.EINVAL)
-"""What file systems answer that have no sockets."""
+"""The errors from file systems that do not support sockets."""
 RECEIVE_BYTES: Final = 65536
 MAX_LINE_BYTES: Final = 1 << 20
-"""Bytes after which a connection is closed that sends no end of line."""
+"""A connection that sends a longer line is closed."""
 
 Handler = Callable[[Sequence[str]], Awaitable[object]]
 EventCallback = Callable[[str], None]
@@ -85,7 +85,7 @@ class ControlConnection:
         return line.decode(errors="replace") + "\n"
 
     async def ask(self, *words: str, log: EventCallback = ignore) -> Any:
-        """Send a request and return its result. Events go to ``tell``.
+        """Send a request and return its result. Events go to ``log``.
 
         Raises ToolError, also if the supervisor ends before it has answered.
         """
@@ -110,17 +110,17 @@ class ControlConnection:
 
 
 def find_error(code: int) -> type[Exception]:
-    """Return the error that has an exit code."""
+    """Return the exception class for an exit code."""
     known: dict[int, type[Exception]] = {EXIT_REFUSED: Refused, EXIT_UNREACHABLE: Unreachable}
     return known.get(code, Failed)
 
 
 @contextlib.contextmanager
 def socket_path(folder: Path) -> Iterator[str]:
-    """Return the socket's path, short enough for the system.
+    """Yield a path to the control socket that fits into MAX_PATH_BYTES.
 
-    If the whole path is too long, the folder is the working directory meanwhile. So nothing may be
-    awaited within the context.
+    If the absolute path is too long, the working directory is changed to ``folder`` for the
+    duration. So the caller must not await within the context.
     """
     path = folder.absolute() / SOCKET_NAME
     if len(os.fsencode(path)) <= MAX_PATH_BYTES:
@@ -131,7 +131,7 @@ def socket_path(folder: Path) -> Iterator[str]:
 
 
 def listen(folder: Path) -> socket.socket:
-    """Return the listening control socket. One that a killed supervisor has left is replaced.
+    """Create the listening control socket, replacing any left by a killed supervisor.
 
     The caller must have claimed the folder. Raises Refused.
     """
@@ -181,7 +181,7 @@ def connect(folder: Path) -> ControlConnection:
 
 
 def wrap(connected: socket.socket) -> ControlConnection:
-    """Return a link for a connected socket."""
+    """Wrap a connected socket in a ControlConnection."""
     connected.setblocking(False)
     return ControlConnection(trio.SocketStream(trio.socket.from_stdlib_socket(connected)))
 
@@ -189,7 +189,7 @@ def wrap(connected: socket.socket) -> ControlConnection:
 async def ask(folder: Path, *words: str, log: EventCallback = ignore) -> Any:
     """Send one request to the cluster in a folder, and return its result.
 
-    Events go to ``tell``. Raises NotRunning if it is not running, and other ToolErrors.
+    Events go to ``log``. Raises NotRunning if it is not running, and other ToolErrors.
     """
     link = connect(folder)
     try:
@@ -199,11 +199,14 @@ async def ask(folder: Path, *words: str, log: EventCallback = ignore) -> Any:
 
 
 class ControlServer:
-    """Answers requests. ``handlers`` get the words after a request's first one."""
+    """Serves the control socket.
+
+    ``handlers`` maps the first word of a request to a function that gets the remaining words.
+    """
 
     def __init__(self, handlers: Mapping[str, Handler]) -> None:
         self.asked = trio.Event()
-        """Set when the first request has arrived. Its client hears all later events."""
+        """Set when the first request has arrived. Its client receives all later events."""
         self._handlers = handlers
         self._listeners: set[trio.MemorySendChannel[str]] = set()
         self._unanswered = 0
@@ -228,7 +231,7 @@ class ControlServer:
                     client, _ = await listener.accept()
                     nursery.start_soon(self.serve, ControlConnection(trio.SocketStream(client)))
             except (trio.ClosedResourceError, OSError):
-                # The second, if the socket was closed while this task was not waiting for it.
+                # OSError means that the socket was closed between two calls of accept.
                 if listener.fileno() >= 0:
                     raise
 

@@ -1,4 +1,4 @@
-"""The folder of a cluster of `sentrio up`: what is in it, and that it has one user at a time.
+"""The folder of a cluster of `sentrio up`: its layout and its lock.
 
 | name | content |
 | --- | --- |
@@ -36,7 +36,7 @@ IGNORE_NAME: Final = ".gitignore"
 SENTINEL_PREFIX: Final = "sentinel-"
 ROUTER_HOME: Final = "router"
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
-"""The fields of a plan that belong to the data, and so are saved."""
+"""The plan's fields that are saved, because the data depends on them."""
 
 
 class FolderInUse(Refused):

@@ -26,7 +26,7 @@ NODE_COMMAND: Final = [*PROGRAM, "node"]
 SENTINEL_COMMAND: Final = [*PROGRAM, "sentinel"]
 ROUTER_COMMAND: Final = [*PROGRAM, "router"]
 ROUTER_PORT: Final = 6379
-"""Where clients look for a server. If the port is in use, the router takes the next free one."""
+"""The default port of Redis. If it is in use, the router takes the next free one."""
 ANY_PORT: Final = -1
 """The value of `ClusterPlan.router` until that port has been chosen."""
 TLS_ARGUMENTS: Final = (
@@ -82,7 +82,7 @@ class ClusterPlan:
 
     @property
     def ports(self) -> list[int]:
-        """The ports of the nodes, of their bus and of the sentinels, which all follow `port`."""
+        """The client, bus and sentinel ports, which are all derived from `port`."""
         nodes = [address.port for address in self.addresses]
         sentinels = [address.port for address in self.sentinel_addresses]
         return [*nodes, *(port + BUS_PORT_OFFSET for port in nodes), *sentinels]
@@ -108,11 +108,11 @@ class ClusterPlan:
         return Credentials(self.user, self.password)
 
     def connect_command(self, folder: Path) -> str:
-        """Return the command with which a person connects to the cluster in ``folder``."""
+        """Return the redis-cli command that connects to the cluster in ``folder``."""
         return f"redis-cli -c -p {self.port}{self._describe_login(folder)}"
 
     def router_command(self, folder: Path) -> str:
-        """Return the same for the router, where redis-cli needs not know of the cluster."""
+        """Return the redis-cli command that connects to the router, without cluster mode."""
         return f"redis-cli -p {self.router}{self._describe_login(folder)}"
 
     def _describe_login(self, folder: Path) -> str:
