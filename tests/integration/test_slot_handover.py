@@ -46,13 +46,13 @@ def reshard(
     pipeline = AsyncConnection.pipeline
 
     async def watched(
-        self: AsyncConnection, requests: Iterable[Sequence[Word]], **options: Any
+        self: AsyncConnection, requests: Iterable[Sequence[Word]], *args: Any, **options: Any
     ) -> Any:
         requests = list(requests)
         for words in requests:
             if "SETSLOT" in words:
                 steps.pop((cluster.node_at(self.address.port), str(words[3])), lambda: None)()
-        return await pipeline(self, requests, **options)
+        return await pipeline(self, requests, *args, **options)
 
     monkeypatch.setattr(AsyncConnection, "pipeline", watched)
     words = ["--to", target.id, "--slots", "0-0", "--key-by-key", "--yes"]

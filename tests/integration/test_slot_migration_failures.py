@@ -130,10 +130,11 @@ def test_a_replica_that_comes_during_an_import(shards: Cluster) -> None:
 def test_users_and_tls(tmp_path: Path, kinds: tuple[str, str]) -> None:
     """The link logs in as masteruser with masterauth, and speaks TLS as replication does."""
     certificates = Certificates(tmp_path / "certificates")
-    with make_cluster((), require_valkey() if REAL in kinds else None, WORDS) as cluster:
-        for kind in kinds:
+    commands = [require_valkey() if kind == REAL else node_command() for kind in kinds]
+    with make_cluster((), directives=WORDS) as cluster:
+        for kind, command in zip(kinds, commands, strict=True):
             cluster.add(
-                kind,
+                command,
                 *certificates.directives(free_port()),
                 *("--tls-cluster", "yes", "--tls-replication", "yes"),
                 *("--masteruser", "mover", "--masterauth", "secret"),
