@@ -208,7 +208,7 @@ def measure_database(db: Database) -> int:
     total = SLOT_MEMORY * (db.table.size - 1) + TIMED_MEMORY * db.volatile
     if isinstance(index := db.value_indexes.get(Hash), ExpiringHashes):
         total += index.keys.memory
-    for entry in map(db.table.seek, db.keys()):
+    for entry in map(db.table.get_entry, db.keys()):
         assert entry is not None
         total += entry_memory(entry)
     return total

@@ -109,7 +109,7 @@ class SlotIndex(KeyIndex):
             self._digits[~slot] = ONE
             self._used = -1
             grown += LIST_MEMORY
-        entry.index_place = len(entries)
+        entry.index_position = len(entries)
         entries.append(entry)
         self.memory += grown
         return grown
@@ -120,8 +120,8 @@ class SlotIndex(KeyIndex):
         assert entries is not None
         last = entries.pop()
         if last is not entry:
-            entries[entry.index_place] = last
-            last.index_place = entry.index_place
+            entries[entry.index_position] = last
+            last.index_position = entry.index_position
         grown = -PLACE_MEMORY
         if not entries:
             self._slots[slot] = None

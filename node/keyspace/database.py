@@ -101,7 +101,7 @@ class Database:
         self.value_indexes: dict[type, ValueIndex] = {}
         # An index of all keys in `table`, or None. A flush replaces it by an empty one.
         self.key_index: KeyIndex | None = None
-        self.expire_cursor = 0  # where active expiry continues, a position in `table.timed`
+        self.expire_cursor = 0  # where active expiry continues, a position in `table.expiring_key`
 
         # Fields that SWAPDB leaves in place.
         self.watches: dict[bytes, dict[Watch, None]] = {}  # by watched key; no empty dicts
@@ -318,7 +318,7 @@ class Database:
 
         ``words`` is a command's name followed by alternating keys and values, as in MSET.
         """
-        self.table.warm(words)
+        self.table.prefetch_keys(words)
         for at in range(1, len(words), 2):
             self.put(words[at], words[at + 1])
             self.changed(words[at], None, event_class, event)
@@ -367,7 +367,7 @@ class Database:
         if type(value) is not bytes:
             self._hold(key, value)
         if self.key_index is not None:
-            entry = self.table.seek(key)
+            entry = self.table.get_entry(key)
             assert entry is not None
             self.value_memory += self.key_index.add(entry)
         if self.blocking_keys:
@@ -392,7 +392,7 @@ class Database:
 
         Unless ``keep``, the value is only good for :meth:`Trash.discard`.
         """
-        entry = None if self.key_index is None else self.table.seek(key)
+        entry = None if self.key_index is None else self.table.get_entry(key)
         value = self.table.take(key, keep)
         if value is None:
             return None
@@ -536,7 +536,7 @@ class Database:
         """Add all keys to an empty ``index``, and keep it up to date from now on."""
         self.key_index = index
         for key in self.keys():
-            entry = self.table.seek(key)
+            entry = self.table.get_entry(key)
             assert entry is not None
             self.value_memory += index.add(entry)
 

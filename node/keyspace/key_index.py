@@ -15,7 +15,8 @@ class KeyIndex:
     """An index that contains all keys of a database.
 
     It belongs to the data: SWAPDB moves it, and FLUSHDB replaces it (:attr:`Database.key_index`).
-    Like a large value, it is freed incrementally. ``Entry.index_place`` is for the index's own use.
+    Like a large value, it is freed incrementally. ``Entry.index_position`` is for the index's own
+    use.
 
     memory   the index's size in bytes, without the entries; part of ``Database.value_memory``
     """

@@ -19,7 +19,7 @@ from sentrio.node.structures.table import Table, scan_buckets
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry, KeyTable, Note, Row
+    from sentrio.node.native.key_table import Entry, KeyInfo, KeyTable, Row
 
 
 MAX_RESERVED_SLOTS: Final = 1 << 20
@@ -54,15 +54,15 @@ def entry_memory(entry: Entry) -> int:
 class PlainEntry:
     """A key, its value and its metadata. ``place`` is the position in ``PlainTable``'s list."""
 
-    __slots__ = ("key", "value", "deadline", "clock", "place", "index_place")
+    __slots__ = ("key", "value", "deadline", "clock", "position", "index_position")
 
     def __init__(self, key: bytes, value: Value, clock: int) -> None:
         self.key = key
         self.value = value
         self.deadline: int | None = None
         self.clock = clock
-        self.place = -1
-        self.index_place = 0
+        self.position = -1
+        self.index_position = 0
 
     @property
     def memory(self) -> int:
@@ -72,12 +72,12 @@ class PlainEntry:
 class PlainTable:
     """A table in Python's own objects, which no compiler is needed for."""
 
-    __slots__ = ("memory", "_entries", "_timed")
+    __slots__ = ("memory", "_entries", "_expiring")
 
     def __init__(self, packer: Packer | None = None) -> None:
         self.memory = 0
         self._entries: Table[PlainEntry] = Table()
-        self._timed: list[PlainEntry] = []
+        self._expiring: list[PlainEntry] = []
 
     @property
     def size(self) -> int:
@@ -85,7 +85,7 @@ class PlainTable:
 
     @property
     def volatile(self) -> int:
-        return len(self._timed)
+        return len(self._expiring)
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -113,7 +113,7 @@ class PlainTable:
     def view(self, key: bytes) -> Value:
         return self._entries[key].value
 
-    def seek(self, key: bytes) -> PlainEntry | None:
+    def get_entry(self, key: bytes) -> PlainEntry | None:
         return self._entries.get(key)
 
     # Changing.
@@ -135,7 +135,7 @@ class PlainTable:
         return self.replace(key, value)
 
     def create(
-        self, kind: type[Packable], words: list[bytes], most: int, longest: int, now: int
+        self, kind: type[Packable], words: list[bytes], max_count: int, max_size: int, now: int
     ) -> int:
         return 0  # Nothing is packed.
 
@@ -146,10 +146,10 @@ class PlainTable:
         self.memory += _string_memory(value) - _string_memory(old)
         return None if type(old) is bytes else old
 
-    def warm(self, words: list[bytes]) -> None:
+    def prefetch_keys(self, words: list[bytes]) -> None:
         pass
 
-    def expect(self, requests: list[list[bytes]], at: int) -> None:
+    def prefetch_requests(self, requests: list[list[bytes]], at: int) -> None:
         pass
 
     def take(self, key: bytes, keep: bool) -> Value | None:
@@ -199,29 +199,29 @@ class PlainTable:
     def set_deadline(self, key: bytes, deadline: int) -> None:
         entry = self._entries[key]
         entry.deadline = max(0, deadline)
-        if entry.place < 0:
-            entry.place = len(self._timed)
-            self._timed.append(entry)
+        if entry.position < 0:
+            entry.position = len(self._expiring)
+            self._expiring.append(entry)
             self.memory += TIMED_MEMORY
 
     def drop_deadline(self, key: bytes) -> bool:
         entry = self._entries.get(key)
-        if entry is None or entry.place < 0:
+        if entry is None or entry.position < 0:
             return False
-        last = self._timed.pop()
+        last = self._expiring.pop()
         if last is not entry:
-            self._timed[entry.place] = last
-            last.place = entry.place
-        entry.place = -1
+            self._expiring[entry.position] = last
+            last.position = entry.position
+        entry.position = -1
         entry.deadline = None
         self.memory -= TIMED_MEMORY
         return True
 
     # Iteration and sampling.
 
-    def rows(self, slot: int, most: int) -> tuple[int, list[Row]]:
+    def rows(self, slot: int, max_count: int) -> tuple[int, list[Row]]:
         found: list[Row] = []
-        while slot < self.size and len(found) < most:
+        while slot < self.size and len(found) < max_count:
             found += [
                 (entry.key, entry.value, entry.deadline, entry.clock)
                 for entry in self._entries.buckets[slot].values()
@@ -230,37 +230,37 @@ class PlainTable:
         return slot, found
 
     def records(
-        self, slot: int, most: int, clock: int, compress: bool
+        self, slot: int, max_count: int, clock: int, compress: bool
     ) -> tuple[int, int, bytes, list[Row]]:
         # No key is simple here: the caller writes them all.
-        slot, rows = self.rows(slot, most)
+        slot, rows = self.rows(slot, max_count)
         return slot, 0, b"", rows
 
-    def requests(self, slot: int, most: int) -> tuple[int, int, bytes, list[Row]]:
-        return self.records(slot, most, -1, False)
+    def requests(self, slot: int, max_count: int) -> tuple[int, int, bytes, list[Row]]:
+        return self.records(slot, max_count, -1, False)
 
-    def keys(self, slot: int, most: int) -> tuple[int, list[bytes]]:
-        slot, rows = self.rows(slot, most)
+    def keys(self, slot: int, max_count: int) -> tuple[int, list[bytes]]:
+        slot, rows = self.rows(slot, max_count)
         return slot, [row[0] for row in rows]
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         buckets = self._entries.buckets
         return scan_buckets(buckets.__getitem__, self._entries.mask, self.size, cursor, count)
 
-    def timed(self, place: int) -> Note:
-        return _describe(self._timed[place])
+    def expiring_key(self, position: int) -> KeyInfo:
+        return _describe(self._expiring[position])
 
-    def sample(self, share: float, most: int) -> list[Note]:
-        slot = int(share * self.size)
-        found: list[Note] = []
+    def sample(self, fraction: float, max_count: int) -> list[KeyInfo]:
+        slot = int(fraction * self.size)
+        found: list[KeyInfo] = []
         for _ in range(self.size):
             found += map(_describe, self._entries.buckets[slot].values())
-            if len(found) >= most:
+            if len(found) >= max_count:
                 break
             slot = (slot + 1) % self.size
-        return found[:most]
+        return found[:max_count]
 
-    def pick(self, random: Random) -> bytes:
+    def random_key(self, random: Random) -> bytes:
         return self._entries.random_key(random)
 
 
@@ -269,7 +269,7 @@ def _string_memory(value: Value) -> int:
     return measure_string(value) if type(value) is bytes else 0
 
 
-def _describe(entry: PlainEntry) -> Note:
+def _describe(entry: PlainEntry) -> KeyInfo:
     return entry.key, entry.deadline, entry.clock
 
 
@@ -277,7 +277,7 @@ def _share(is_shared: bool) -> None:
     """Do nothing: reading an object writes to its memory anyway."""
 
 
-def copy_texts() -> None:
+def enter_fork_child() -> None:
     """Read all texts of the data as copies from now on, in a child that shares the memory.
 
     References would be counted in the texts' objects, and the system would copy those pages.
@@ -295,8 +295,8 @@ if USE_C:
     from sentrio.node.native import containers, key_table
 
     _table_type = key_table.KeyTable
-    share_tables = key_table.share
-    _copying.extend((key_table.copy_texts, containers.copy_texts))
+    share_tables = key_table.set_shared
+    _copying.extend((key_table.enter_fork_child, containers.enter_fork_child))
 
 
 def make_table(packer: Packer | None = None) -> KeyTable:

@@ -26,7 +26,7 @@ def random_listed_key(db: Database) -> bytes | None:
     if count_listed(db) == 0:
         return None
     for _ in range(MAX_DRAWS):
-        if found := select_listed(db, [db.table.pick(db.keyspace.random)]):
+        if found := select_listed(db, [db.table.random_key(db.keyspace.random)]):
             return found[0]
     return select_listed(db, list(db.keys()))[0]
 
@@ -39,7 +39,7 @@ def random_key(db: Database) -> bytes | None:
     if len(db) == 0:
         return None
     for _ in range(MAX_DRAWS):
-        key = db.table.pick(db.keyspace.random)
+        key = db.table.random_key(db.keyspace.random)
         if not db.conceals(key):
             return key
     return next(filterfalse(db.conceals, db.keys()))

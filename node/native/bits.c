@@ -28,7 +28,7 @@ static PyMethodDef module_functions[] = {
     PY_METHOD("find_near", geohash_find_near, METH_FASTCALL),
     PY_METHOD("find_run", hll_find_run, METH_FASTCALL),
     PY_METHOD("locate", hll_locate, METH_O),
-    PY_METHOD("raise_dense", hll_add_dense, METH_FASTCALL),
+    PY_METHOD("add_dense", hll_add_dense, METH_FASTCALL),
     PY_METHOD("read_estimate", hll_read_estimate, METH_O),
     {0},
 };

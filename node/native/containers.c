@@ -15,7 +15,7 @@
 #include "types/set.h"
 
 static PyMethodDef module_functions[] = {
-    PY_METHOD("copy_texts", cow_enter_child, METH_NOARGS),
+    PY_METHOD("enter_fork_child", cow_enter_child, METH_NOARGS),
     {0},
 };
 

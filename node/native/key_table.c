@@ -115,7 +115,7 @@ key_table_find_many(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 
 /* Prefetch what MSET needs. Every second argument is a key, starting with the second. */
 static PyObject *
-key_table_warm(KeyTable *self, PyObject *argv)
+key_table_prefetch_keys(KeyTable *self, PyObject *argv)
 {
     if (!PyList_Check(argv)) {
         PyErr_SetString(PyExc_TypeError, "expected a list of words");
@@ -137,7 +137,7 @@ key_table_warm(KeyTable *self, PyObject *argv)
 /* Prefetch the keys of up to TABLE_BATCH_KEYS requests, starting at an index in a list. This
    guesses that a request's key is its first argument. */
 static PyObject *
-key_table_expect(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
+key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 {
     if (!py_check_nargs(nargs, 2))
         return NULL;
@@ -172,7 +172,7 @@ key_table_expect(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 }
 
 static PyObject *
-key_table_seek(KeyTable *self, PyObject *key)
+key_table_get_entry(KeyTable *self, PyObject *key)
 {
     if (!table_check_key(key))
         return NULL;
@@ -395,12 +395,12 @@ static PyMethodDef key_table_methods[] = {
     PY_METHOD("find_many", key_table_find_many, METH_FASTCALL),
     PY_METHOD("stored", key_table_stored, METH_O),
     PY_METHOD("view", key_table_view, METH_O),
-    PY_METHOD("seek", key_table_seek, METH_O),
+    PY_METHOD("get_entry", key_table_get_entry, METH_O),
     PY_METHOD("put", key_table_put, METH_FASTCALL),
     PY_METHOD("create", load_from_command, METH_FASTCALL),
     PY_METHOD("replace", key_table_replace, METH_FASTCALL),
-    PY_METHOD("warm", key_table_warm, METH_O),
-    PY_METHOD("expect", key_table_expect, METH_FASTCALL),
+    PY_METHOD("prefetch_keys", key_table_prefetch_keys, METH_O),
+    PY_METHOD("prefetch_requests", key_table_prefetch_requests, METH_FASTCALL),
     PY_METHOD("take", key_table_take, METH_FASTCALL),
     PY_METHOD("drain", key_table_drain, METH_O),
     PY_METHOD("reserve", key_table_reserve, METH_O),
@@ -409,9 +409,9 @@ static PyMethodDef key_table_methods[] = {
     PY_METHOD("deadline", key_table_deadline, METH_O),
     PY_METHOD("set_deadline", key_table_set_deadline, METH_FASTCALL),
     PY_METHOD("drop_deadline", key_table_drop_deadline, METH_O),
-    PY_METHOD("timed", scan_expiring, METH_O),
+    PY_METHOD("expiring_key", scan_expiring, METH_O),
     PY_METHOD("sample", scan_sample, METH_VARARGS),
-    PY_METHOD("pick", scan_random_key, METH_O),
+    PY_METHOD("random_key", scan_random_key, METH_O),
     PY_METHOD("rows", scan_rows, METH_VARARGS),
     PY_METHOD("keys", scan_keys, METH_VARARGS),
     PY_METHOD("records", dump_records, METH_VARARGS),
@@ -448,15 +448,15 @@ static PyTypeObject key_table_type = {
 /* The module. */
 
 static PyObject *
-module_share(PyObject *Py_UNUSED(module), PyObject *flag)
+module_set_shared(PyObject *Py_UNUSED(module), PyObject *flag)
 {
     table_is_shared = flag == Py_True;
     Py_RETURN_NONE;
 }
 
 static PyMethodDef module_functions[] = {
-    PY_METHOD("copy_texts", cow_enter_child, METH_NOARGS),
-    PY_METHOD("share", module_share, METH_O),
+    PY_METHOD("enter_fork_child", cow_enter_child, METH_NOARGS),
+    PY_METHOD("set_shared", module_set_shared, METH_O),
     {0},
 };
 

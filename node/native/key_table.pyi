@@ -9,16 +9,16 @@ from random import Random
 from sentrio.node.structures.collection import Packable, Value
 from sentrio.node.structures.packer import Packer
 
-Note = tuple[bytes, int | None, int]
+KeyInfo = tuple[bytes, int | None, int]
 Row = tuple[bytes, Value, int | None, int]
 
-def share(is_shared: bool, /) -> None:
+def set_shared(is_shared: bool, /) -> None:
     """Note whether a child process shares the memory of all tables.
 
     Meanwhile, commands do not update access clocks, since that would copy the memory.
     """
 
-def copy_texts() -> None:
+def enter_fork_child() -> None:
     """Return copies of strings from now on, in a child process that shares the memory.
 
     A reference would be counted in the string's object, and the system would copy that page.
@@ -28,10 +28,11 @@ class Entry:
     """A key in a table.
 
     ``value`` is None if it is packed: ``KeyTable.view`` returns it then. ``memory``: its bytes,
-    without a value that is an object. ``index_place`` is for the key index, which may keep entries.
+    without a value that is an object. ``index_position`` is for the key index, which may keep
+    entries.
     """
 
-    index_place: int
+    index_position: int
     @property
     def key(self) -> bytes: ...
     @property
@@ -73,7 +74,7 @@ class KeyTable:
     def view(self, key: bytes, /) -> Value:
         """Return the value of an existing key, only for reading: a packed one remains packed."""
 
-    def seek(self, key: bytes, /) -> Entry | None: ...
+    def get_entry(self, key: bytes, /) -> Entry | None: ...
 
     # Changing.
 
@@ -88,7 +89,13 @@ class KeyTable:
         """
 
     def create(
-        self, kind: type[Packable], words: list[bytes], most: int, longest: int, now: object, /
+        self,
+        kind: type[Packable],
+        words: list[bytes],
+        max_count: int,
+        max_size: int,
+        now: object,
+        /,
     ) -> int:
         """Store the elements in a request, from the third word on, under its second word.
 
@@ -100,10 +107,10 @@ class KeyTable:
     def replace(self, key: bytes, value: Value, /) -> Value | None:
         """Do the same for an existing key, which keeps its deadline and clock."""
 
-    def warm(self, words: list[bytes], /) -> None:
+    def prefetch_keys(self, words: list[bytes], /) -> None:
         """Prepare for storing many keys: every second word, from the second one on."""
 
-    def expect(self, requests: list[list[bytes]], at: int, /) -> None:
+    def prefetch_requests(self, requests: list[list[bytes]], at: int, /) -> None:
         """Prepare for up to 32 requests, from ``at`` on. Their second words may be keys."""
 
     def take(self, key: bytes, keep: bool, /) -> Value | None:
@@ -145,7 +152,7 @@ class KeyTable:
 
     # Iteration and sampling.
 
-    def rows(self, slot: int, most: int, /) -> tuple[int, list[Row]]:
+    def rows(self, slot: int, max_count: int, /) -> tuple[int, list[Row]]:
         """Return about ``most`` keys with all that belongs to them, from a slot on.
 
         The first item is the slot to continue from, which is ``size`` at the end. The caller must
@@ -153,7 +160,7 @@ class KeyTable:
         """
 
     def records(
-        self, slot: int, most: int, clock: int, compress: bool, /
+        self, slot: int, max_count: int, clock: int, compress: bool, /
     ) -> tuple[int, int, bytes, list[Row]]:
         """Return keys from a slot on, those that are simple as records of an RDB file.
 
@@ -162,10 +169,10 @@ class KeyTable:
         file without them. ``compress``: whether long strings are compressed.
         """
 
-    def requests(self, slot: int, most: int, /) -> tuple[int, int, bytes, list[Row]]:
+    def requests(self, slot: int, max_count: int, /) -> tuple[int, int, bytes, list[Row]]:
         """Do the same, but write simple keys as the commands that recreate them."""
 
-    def keys(self, slot: int, most: int, /) -> tuple[int, list[bytes]]:
+    def keys(self, slot: int, max_count: int, /) -> tuple[int, list[bytes]]:
         """Return the keys alone, in the same order."""
 
     def scan(self, cursor: int, count: int, /) -> tuple[int, list[bytes]]:
@@ -176,14 +183,14 @@ class KeyTable:
         is returned at least once, even if slots are split or merged between two calls.
         """
 
-    def timed(self, place: int, /) -> Note:
+    def expiring_key(self, position: int, /) -> KeyInfo:
         """Return one of the ``volatile`` keys. The last one takes the place of a removed one."""
 
-    def sample(self, share: float, most: int, /) -> list[Note]:
+    def sample(self, fraction: float, max_count: int, /) -> list[KeyInfo]:
         """Return up to ``most`` keys of consecutive slots. A sparse table may yield fewer.
 
         ``share``, from 0 to below 1, is the place of the first slot.
         """
 
-    def pick(self, random: Random, /) -> bytes:
+    def random_key(self, random: Random, /) -> bytes:
         """Return a random key, each with the same probability. Raises IndexError without keys."""

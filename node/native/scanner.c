@@ -11,7 +11,7 @@
 #include "net/argument.h"
 #include "net/request_parser.h"
 
-/* Implement take_requests() and, with five arguments, take_placed_requests(). */
+/* Implement take_requests() and, with five arguments, take_requests_with_ends(). */
 static PyObject *
 scanner_take_requests(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
 {
@@ -81,7 +81,7 @@ scanner_key_slot(PyObject *Py_UNUSED(module), PyObject *key)
 
 static PyMethodDef module_functions[] = {
     PY_METHOD("take_requests", scanner_take_requests, METH_FASTCALL),
-    PY_METHOD("take_placed_requests", scanner_take_requests, METH_FASTCALL),
+    PY_METHOD("take_requests_with_ends", scanner_take_requests, METH_FASTCALL),
     PY_METHOD("encode_request", scanner_encode_request, METH_O),
     PY_METHOD("key_slot", scanner_key_slot, METH_O),
     {0},

@@ -25,10 +25,10 @@ class Argument(Buffer):
 def take_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]], /) -> int:
     """See `take_requests` in node/protocol/resp.py."""
 
-def take_placed_requests(
+def take_requests_with_ends(
     data: bytes, bulk_limit: int, requests: list[list[bytes]], ends: list[int], offset: int, /
 ) -> int:
-    """See `take_placed_requests` in node/protocol/resp.py."""
+    """See `take_requests_with_ends` in node/protocol/resp.py."""
 
 def encode_request(argv: list[bytes], /) -> bytes:
     """See `encode_request` in node/protocol/resp.py."""

@@ -12,7 +12,7 @@ import re
 from typing import Final
 
 from sentrio.node.persistence.aof_position import parse_position
-from sentrio.node.protocol.resp import take_placed_requests
+from sentrio.node.protocol.resp import take_requests_with_ends
 
 CACHED: Final = 1000
 LARGEST: Final = 1 << 40
@@ -80,7 +80,7 @@ class AofParser:
         is_usual = True  # all requests so far had the form in which servers write them
         while at < size:
             if is_usual:
-                at += take_placed_requests(data[at:], LARGEST, requests, ends, base + at)
+                at += take_requests_with_ends(data[at:], LARGEST, requests, ends, base + at)
                 if at == size:
                     break
             first = data[at]

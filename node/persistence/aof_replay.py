@@ -69,7 +69,7 @@ class Replay:
         unit = self._unit
         for at, (argv, end) in enumerate(zip(requests, ends, strict=True)):
             if not at % PREFETCH_BATCH:
-                self._session.db.table.expect(requests, at)
+                self._session.db.table.prefetch_requests(requests, at)
             command = engine.table.find_logged(argv)
             if type(command) is Error:
                 name = argv[0].decode(errors="backslashreplace")

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.keyspace.key_table import copy_texts
+from sentrio.node.keyspace.key_table import enter_fork_child
 from sentrio.node.system.log import NOTICE, ROLE_STARTING, VERBOSE
 from sentrio.node.system.scheduling import Scheduling
 
@@ -241,7 +241,7 @@ class Child(Component):
             self.processed = 0
             self._pipe = pipe
             self._report_ns = self._clock.monotonic_ns() + REPORT_NS
-            copy_texts()
+            enter_fork_child()
             for close in self.after_fork:
                 close()
             work()

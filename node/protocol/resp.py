@@ -356,10 +356,10 @@ def scan_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]]) -> 
     return begin
 
 
-def scan_placed_requests(
+def scan_requests_with_ends(
     data: bytes, bulk_limit: int, requests: list[list[bytes]], ends: list[int], offset: int
 ) -> int:
-    """The Python fallback for `take_placed_requests` of scanner.c."""
+    """The Python fallback for `take_requests_with_ends` of scanner.c."""
     before = len(requests)
     used = scan_requests(data, bulk_limit, requests)
     for at in range(before, len(requests)):
@@ -414,8 +414,8 @@ The arguments are the data, the largest size of an argument, and the list. Retur
 first byte that was not parsed: the start of a request that is incomplete, empty or not in canonical
 form."""
 
-take_placed_requests: Final[Callable[[bytes, int, list[list[bytes]], list[int], int], int]] = (
-    choose_version("take_placed_requests", scan_placed_requests)
+take_requests_with_ends: Final[Callable[[bytes, int, list[list[bytes]], list[int], int], int]] = (
+    choose_version("take_requests_with_ends", scan_requests_with_ends)
 )
 """Do the same as `take_requests`, and append the end of each request to a further list.
 

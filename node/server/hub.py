@@ -633,7 +633,7 @@ class Hub:
         until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
         for i, argv in enumerate(requests):
             if not i % PREFETCH_BATCH:
-                session.db.table.expect(requests, i)
+                session.db.table.prefetch_requests(requests, i)
             engine.execute(session, argv)
             if session.closing or session.killed:
                 return

@@ -39,11 +39,11 @@ def measure_dict(size: int) -> int:
     return 16 + ((size + 15) & ALIGNED if size <= 560 else (size + 23) & ALIGNED)
 
 
-def _measure_growth(most: int) -> list[int]:
-    """Return the memory of dicts with bytes keys that have grown to 0, 1, ... `most` entries."""
+def _measure_growth(max_count: int) -> list[int]:
+    """Return the memory of dicts with bytes keys after 0, 1, ... `max_count` insertions."""
     growing: dict[bytes, None] = {}
     sizes = [measure_dict(growing.__sizeof__())]
-    for count in range(1, most + 1):
+    for count in range(1, max_count + 1):
         growing[b"%d" % count] = None
         sizes.append(measure_dict(growing.__sizeof__()))
     return sizes
@@ -163,13 +163,14 @@ class Packable(Collection):
     """A collection that the key table may pack while it is small (:mod:`.packer`).
 
     The table may also let an unused object become another value: it replaces the elements in
-    `plain`. Until the first change, `memory` and `accounted` are those of the former value then.
+    `packable_elements`. Until the first change, `memory` and `accounted` are those of the former
+    value then.
     """
 
     __slots__ = ()
 
     @property
-    def plain(self) -> object:
+    def packable_elements(self) -> object:
         """The packed elements if they are all that there is to this value, or None."""
         raise NotImplementedError
 

@@ -25,7 +25,7 @@ and temporary."""
 def measure_room(source: dict[bytes, V] | Table[V]) -> int:
     """Return the memory of the map beyond an empty dict, in bytes, without keys and values."""
     if isinstance(source, Table):
-        return TABLE_BYTES + source.room
+        return TABLE_BYTES + source.allocated
     return measure_dict(source.__sizeof__()) - DICT_BYTES[0]
 
 

@@ -55,7 +55,7 @@ class PlainFields:
         return self._fields.mask if isinstance(self._fields, Table) else 1
 
     @property
-    def room(self) -> int:
+    def allocated(self) -> int:
         """Bytes beyond an empty object of this kind."""
         times = measure_dict(self._times.__sizeof__()) - DICT_BYTES[0]
         return self._objects + measure_room(self._fields) + times
@@ -70,7 +70,7 @@ class PlainFields:
         """Return a field's value, or the default."""
         return self._fields.get(name, default)
 
-    def put(self, name: bytes, text: bytes, keep_time: bool, /) -> int:
+    def put(self, name: bytes, text: bytes, keep_deadline: bool, /) -> int:
         """Set a field. Return -1 if it is new, or else the time that it no longer has, or 0."""
         fields = self._fields
         old = fields.get(name)
@@ -78,7 +78,7 @@ class PlainFields:
         self._objects += _measure(text)
         if old is not None:
             self._objects -= _measure(old)
-            return 0 if keep_time else self._times.pop(name, 0)
+            return 0 if keep_deadline else self._times.pop(name, 0)
         self._objects += _measure(name)
         if isinstance(fields, dict):
             self._fields = Table(fields) if len(fields) > SMALL else resized(fields)
@@ -107,11 +107,11 @@ class PlainFields:
         self._times = {}
         self._objects = 0
 
-    def time(self, name: bytes, /) -> int:
+    def deadline(self, name: bytes, /) -> int:
         """Return when a field expires, or 0."""
         return self._times.get(name, 0)
 
-    def set_time(self, name: bytes, time: int, /) -> int:
+    def set_deadline(self, name: bytes, time: int, /) -> int:
         """Set when a field expires, or 0 for never. Return the previous time.
 
         Raises KeyError if there is no such field.
@@ -132,7 +132,7 @@ class PlainFields:
         """Return the fields in a bucket, or in all."""
         return list(chain.from_iterable(self._buckets(bucket)))
 
-    def texts(self, bucket: int, /) -> list[bytes]:
+    def values(self, bucket: int, /) -> list[bytes]:
         """Return the values in a bucket, or in all."""
         return [text for each in self._buckets(bucket) for text in each.values()]
 
@@ -140,7 +140,7 @@ class PlainFields:
         """Return each field in a bucket, or in all, followed by its value."""
         return [word for each in self._buckets(bucket) for pair in each.items() for word in pair]
 
-    def draw(self, share: float, /) -> bytes | None:
+    def draw(self, fraction: float, /) -> bytes | None:
         """Return the field, or None, at a place from 0 to below 1; all fields have equal shares.
 
         Raises IndexError if there are no fields.
@@ -149,7 +149,7 @@ class PlainFields:
         rows = max(map(len, buckets))
         if not rows:
             raise IndexError("random field of an empty hash")
-        place, row = divmod(int(share * len(buckets) * rows), rows)
+        place, row = divmod(int(fraction * len(buckets) * rows), rows)
         return nth_key(buckets[place], row) if row < len(buckets[place]) else None
 
     def copy(self) -> PlainFields:

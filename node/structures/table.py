@@ -190,8 +190,8 @@ class Table(Generic[V]):
     Insertions and deletions must use the methods. An iterator must be exhausted before the next
     change.
 
-    `count` is the number of entries. `room` is the memory of the buckets beyond an empty one, in
-    bytes, without keys and values; it is always up to date.
+    `count` is the number of entries. `allocated` is the memory of the buckets beyond an empty one,
+    in bytes, without keys and values; it is always up to date.
 
     `counts` repeats the number of entries of each bucket in one compact array, so that random picks
     do not touch buckets in vain. In a large table each of those would be a cache miss.
@@ -206,7 +206,7 @@ class Table(Generic[V]):
         "grow_at",
         "mask",
         "peak",
-        "room",
+        "allocated",
         "shrink_at",
         "size",
         "worn",
@@ -221,7 +221,7 @@ class Table(Generic[V]):
         self.grow_at = LOAD
         self.shrink_at = 0
         self.peak = 0
-        self.room = 0
+        self.allocated = 0
         self.worn = False
         if source:
             self._fill(source)
@@ -338,7 +338,7 @@ class Table(Generic[V]):
         self.counts = vec[i32]([0])
         self.count = 0
         self.mask = 1
-        self.room = 0
+        self.allocated = 0
         self.worn = False
         self._resize(1)
 
@@ -364,9 +364,9 @@ class Table(Generic[V]):
                 if is_spacious(bucket, after):
                     bucket = self.buckets[i] = {**bucket}
                     after = bucket.__sizeof__()
-                self.room += measure_dict(after) - measure_dict(size)
+                self.allocated += measure_dict(after) - measure_dict(size)
         elif len(bucket) <= SMALL:
-            self.room += DICT_STEP[len(bucket)]
+            self.allocated += DICT_STEP[len(bucket)]
         else:
             self._measure_all()  # practically impossible
         self.count += 1
@@ -379,7 +379,7 @@ class Table(Generic[V]):
         self.worn = True
         bucket = self.buckets[i]
         if not len(bucket):
-            self.room -= measure_dict(bucket.__sizeof__()) - DICT_BYTES[0]
+            self.allocated -= measure_dict(bucket.__sizeof__()) - DICT_BYTES[0]
             self.buckets[i] = {}
         self.count -= 1
         self.counts[i] -= 1
@@ -388,13 +388,13 @@ class Table(Generic[V]):
 
     def _measure_all(self) -> None:
         """Compute the counts and the memory of all buckets."""
-        room = SLOT_BYTES * (len(self.buckets) - 1) - DICT_BYTES[0]
+        allocated = SLOT_BYTES * (len(self.buckets) - 1) - DICT_BYTES[0]
         counts = vec[i32]()
         for bucket in self.buckets:
             counts = append(counts, i32(len(bucket)))
-            room += measure_dict(bucket.__sizeof__())
+            allocated += measure_dict(bucket.__sizeof__())
         self.counts = counts
-        self.room = room
+        self.allocated = allocated
 
     # Growth and shrinkage, one bucket at a time.
 
@@ -419,7 +419,7 @@ class Table(Generic[V]):
         self.buckets[source] = lower
         self.counts[source] = i32(len(lower))
         self.counts = append(self.counts, i32(len(upper)))
-        self.room += (
+        self.allocated += (
             measure_dict(lower.__sizeof__())
             + measure_dict(upper.__sizeof__())
             - measure_dict(bucket.__sizeof__())
@@ -439,7 +439,7 @@ class Table(Generic[V]):
         merged = {**bucket, **moved}
         self.buckets[target] = merged
         self.counts[target] = i32(len(merged))
-        self.room += (
+        self.allocated += (
             measure_dict(merged.__sizeof__())
             - measure_dict(bucket.__sizeof__())
             - measure_dict(moved.__sizeof__())
@@ -537,10 +537,10 @@ class Table(Generic[V]):
             bucket = self.buckets[0]
             self.buckets[0] = {}
             self.counts[0] = 0
-            self.room = 0
+            self.allocated = 0
         else:
             bucket = self.buckets.pop()
             self._unlink_last()
-            self.room -= measure_dict(bucket.__sizeof__()) + SLOT_BYTES
+            self.allocated -= measure_dict(bucket.__sizeof__()) + SLOT_BYTES
         self.count -= len(bucket)
         return bucket

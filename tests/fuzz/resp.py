@@ -15,7 +15,7 @@ def check(data: bytes) -> None:
         return
     step, data = data[0] + 1, data[1:]
     results = []
-    for scan in (resp.take_placed_requests, resp.scan_placed_requests):
+    for scan in (resp.take_requests_with_ends, resp.scan_requests_with_ends):
         requests: list[list[bytes]] = []
         ends: list[int] = []
         results.append((scan(data, BULK_LIMIT, requests, ends, 0), requests, ends))

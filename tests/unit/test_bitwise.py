@@ -69,7 +69,7 @@ def test_both_versions_are_equal() -> None:
     dense = bytearray(12304), bytearray(12304)
     for number in range(30_000):
         element = b"%d" % number
-        assert bitwise.raise_dense(dense[0], element) == bitwise.PYTHON_FALLBACKS[3](
+        assert bitwise.add_dense(dense[0], element) == bitwise.PYTHON_FALLBACKS[3](
             dense[1], element
         )
     assert dense[0] == dense[1]

@@ -40,7 +40,7 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
     size = len(tables[0])
     volatile = tables[0].volatile
     assert (len(tables[1]), tables[1].volatile) == (size, volatile)
-    timed = [ask(tables, "timed", place) for place in range(volatile)]
+    timed = [ask(tables, "expiring_key", place) for place in range(volatile)]
     listed = []
     for table, slot_memory in zip(tables, (SLOT_MEMORY, 0), strict=True):
         end, rows = table.rows(0, size + 1)
@@ -59,8 +59,8 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
             assert len(sample) == len(set(sample)) <= most
             assert notes.issuperset(sample)
         if size:
-            assert table.pick(draw) in table
-        entries = [table.seek(row[0]) for row in rows]
+            assert table.random_key(draw) in table
+        entries = [table.get_entry(row[0]) for row in rows]
         memory = sum(entry.memory for entry in entries if entry is not None)
         memory += slot_memory * (table.size - 1) + volatile * TIMED_MEMORY
         assert table.memory == memory
@@ -100,9 +100,9 @@ def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
         if action < (0.4 if growing else 0.1):
             if ask(tables, "put", key, value, now, draw.random() < 0.3) is True and len(key) % 2:
                 for table, index in zip(tables, indexes, strict=True):
-                    entry = table.seek(key)
+                    entry = table.get_entry(key)
                     assert entry is not None
-                    entry.index_place = step
+                    entry.index_position = step
                     index[key] = entry
         elif action < 0.5:
             ask(tables, "replace", key, value)
@@ -120,17 +120,17 @@ def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
             words = [b"MGET", *draw.choices(names, k=draw.randrange(40))]
             found = ask(tables, "find_many", words, now, draw.random() < 0.5)
             assert found == [ask(tables, "find", name, now, False) for name in words[1:]]
-            ask(tables, "warm", words)
+            ask(tables, "prefetch_keys", words)
             for method in ("stored", "deadline", "clock", "__contains__"):
                 ask(tables, method, key)
         if step % 2000 == 0 or step == 11_999:
             compare(tables, draw)
             for table, index in zip(tables, indexes, strict=True):
                 for key, entry in index.items():
-                    assert table.seek(key) is entry
+                    assert table.get_entry(key) is entry
                     assert (entry.key, entry.value) == (key, table.stored(key))
-            assert [entry.index_place for entry in indexes[0].values()] == [
-                entry.index_place for entry in indexes[1].values()
+            assert [entry.index_position for entry in indexes[0].values()] == [
+                entry.index_position for entry in indexes[1].values()
             ]
     assert len(tables[0]) > 100
     assert tables[0].volatile > 10
@@ -186,7 +186,7 @@ def test_large_arrays_grow_and_shrink() -> None:
     assert all(table.find(key, 0, False) == key for key in keys)
     for key in keys[10_000:]:
         table.drop_deadline(key)
-    assert sorted(table.timed(place)[0] for place in range(10_000)) == sorted(keys[:10_000])
+    assert sorted(table.expiring_key(place)[0] for place in range(10_000)) == sorted(keys[:10_000])
     for key in keys[10_000:]:
         table.take(key, False)
     assert all(table.find(key, 0, False) == key for key in keys[:10_000])
@@ -235,10 +235,10 @@ def test_requests_that_name_no_key() -> None:
     table.put(b"key", b"value", 0, False)
     requests = [[b"PING"], [b"GET", b"key"], [b"GET", b"x" * 1000], [b"SET", b"other", b"value"]]
     for at in (0, 3, 4, 100):
-        table.expect(requests * 20, at)
+        table.prefetch_requests(requests * 20, at)
     for wrong in ((requests, -1), (b"", 0), (requests, "")):
         with pytest.raises(TypeError):
-            cast("Any", table).expect(*wrong)
+            cast("Any", table).prefetch_requests(*wrong)
 
 
 @pytest.mark.needs_c
@@ -269,11 +269,11 @@ def test_bad_arguments() -> None:
         with pytest.raises(ValueError, match="from 0 to below 1"):
             table.sample(share, 1)
     with pytest.raises(ValueError, match="from 0 to below 1"):
-        table.pick(Unfair())
+        table.random_key(Unfair())
     with pytest.raises(IndexError):
         table.rows(-1, 1)
     with pytest.raises(IndexError):
-        table.timed(0)
+        table.expiring_key(0)
     with pytest.raises(OverflowError):
         table.set_deadline(b"key", 1 << 63)
     with pytest.raises(TypeError):

@@ -40,10 +40,10 @@ def check(db: Database) -> None:
     """Assert the invariants of a database."""
     table = db.table
     size = 0
-    timed = {table.timed(place) for place in range(table.volatile)}
+    timed = {table.expiring_key(place) for place in range(table.volatile)}
     assert len(timed) == db.volatile
     for key, value, deadline, clock in db.rows():
-        entry = table.seek(key)
+        entry = table.get_entry(key)
         assert entry is not None
         assert (entry.key, entry.value) == (key, value)
         assert table.stored(key) == value
@@ -68,7 +68,7 @@ def test_random_changes_keep_the_invariants(seed: int, implementation: Implement
         if action < 0.5:
             model[key] = b"v" * rng.randrange(100)
             keep = rng.random() < 0.3
-            if not keep or db.table.seek(key) is None:
+            if not keep or db.table.get_entry(key) is None:
                 deadlines.pop(key, None)
             db.put(key, model[key], keep)
         elif action < 0.8 or (step // 2000) % 2 == 1:

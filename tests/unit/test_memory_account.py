@@ -36,7 +36,7 @@ def server() -> Iterator[LocalServer]:
 def check(server: LocalServer) -> None:
     for db in server.keyspace.databases:
         assert db.memory == measure_database(db)
-        for entry in map(db.table.seek, db.keys()):
+        for entry in map(db.table.get_entry, db.keys()):
             value = None if entry is None else entry.value
             assert not isinstance(value, Collection) or value.accounted == value.memory, entry
 

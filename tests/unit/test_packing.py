@@ -39,7 +39,7 @@ DEBUG = ("--enable-debug-command", "yes")
 
 def count_objects(db: Database) -> int:
     """Return how many collections are objects in the table."""
-    entries = map(db.table.seek, db.keys())
+    entries = map(db.table.get_entry, db.keys())
     return sum(isinstance(entry.value, Collection) for entry in entries if entry is not None)
 
 
@@ -298,12 +298,12 @@ def test_a_hash_that_a_command_holds_remains_the_same() -> None:
 def test_entries_of_an_index_are_packed_in_place() -> None:
     """The index of a cluster's slots holds entries, so they cannot be replaced."""
     db = fill(Keyspace(1, TYPES, Limits()), IN_USE)
-    entries = list(map(db.table.seek, db.keys()))
+    entries = list(map(db.table.get_entry, db.keys()))
     fill(db.keyspace, 3 * IN_USE)
     assert count_objects(db) == IN_USE
     for entry in entries:
         assert entry is not None
-        assert db.table.seek(entry.key) is entry
+        assert db.table.get_entry(entry.key) is entry
         value = db.table.stored(entry.key)
         assert isinstance(value, Hash)
         assert value.get(b"number") == entry.key
@@ -373,7 +373,7 @@ def test_damaged_fields_are_refused() -> None:
             refused += 1
             assert len(copy) == 0
             continue
-        assert len(copy.names(ALL)) == len(copy.texts(ALL)) == len(copy)
+        assert len(copy.names(ALL)) == len(copy.values(ALL)) == len(copy)
         for name in copy.names(ALL):
             copy.delete(name)
             copy.put(name, b"other", False)
@@ -392,14 +392,14 @@ def test_damaged_members_are_refused(prefix: bytes) -> None:
     refused = 0
     for _ in range(5_000):
         copy = make_members()
-        copy.form = HASHTABLE
+        copy.encoding = HASHTABLE
         try:
             copy.unpack(damage(packed, draw))
         except ValueError:
             refused += 1
             assert len(copy) == 0
             continue
-        copy.form = LISTPACK
+        copy.encoding = LISTPACK
         assert len(copy.names(ALL)) == len(copy)
         for name in copy.names(ALL):
             copy.remove(name)
@@ -440,7 +440,7 @@ def test_damaged_elements_are_refused() -> None:
     packed = pack(List.from_elements(Limits(), elements))
     whole = make_elements()
     whole.unpack(packed)
-    assert whole.part(0) == elements
+    assert whole.node_values(0) == elements
     refused = 0
     for _ in range(5_000):
         copy = make_elements()
@@ -451,9 +451,9 @@ def test_damaged_elements_are_refused() -> None:
             assert len(copy) == 0
             continue
         count = len(copy)
-        assert len(copy.part(0)) == len(copy.range(0, count)) == count
+        assert len(copy.node_values(0)) == len(copy.range(0, count)) == count
         assert len([copy.pop_right(-2) for _ in range(count)]) == count
-        assert copy.weight == make_elements().weight
+        assert copy.listpack_size == make_elements().listpack_size
     assert 500 < refused < 4_500
     with pytest.raises(TypeError, match="no elements yet"):
         whole.unpack(packed)

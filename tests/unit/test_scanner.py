@@ -10,10 +10,10 @@ from sentrio.node.protocol.resp import (
     RequestParser,
     encode_request,
     make_argument,
-    scan_placed_requests,
     scan_requests,
-    take_placed_requests,
+    scan_requests_with_ends,
     take_requests,
+    take_requests_with_ends,
 )
 from sentrio.node.system.compilation import USE_C
 
@@ -50,7 +50,7 @@ def test_both_scanners_find_the_same() -> None:
         limit = draw.choice((2, 19, 20, 1 << 40))
         assert scan(take_requests, data, limit) == scan(scan_requests, data, limit), data
         ends: tuple[list[int], list[int]] = ([5], [5])
-        assert take_placed_requests(data, limit, [], ends[0], 7) == scan_placed_requests(
+        assert take_requests_with_ends(data, limit, [], ends[0], 7) == scan_requests_with_ends(
             data, limit, [], ends[1], 7
         )
         assert ends[0] == ends[1]

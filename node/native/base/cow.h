@@ -23,7 +23,7 @@ cow_bytes_ref(PyObject *bytes)
     return Py_NewRef(bytes);
 }
 
-/* copy_texts() in Python: make cow_bytes_ref() return copies from now on. */
+/* enter_fork_child() in Python: make cow_bytes_ref() return copies from now on. */
 PyObject *cow_enter_child(PyObject *module, PyObject *ignored);
 
 #endif

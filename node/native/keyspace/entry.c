@@ -167,7 +167,7 @@ static PyGetSetDef entry_getters[] = {
 };
 
 static PyMemberDef entry_members[] = {
-    {"index_place", T_INT, offsetof(Entry, index_position), 0, NULL},
+    {"index_position", T_INT, offsetof(Entry, index_position), 0, NULL},
     {0},
 };
 

@@ -61,7 +61,7 @@ static PyObject *
 packing_container_of(PyObject *value)
 {
     static PyObject *name;
-    if (name == NULL && (name = PyUnicode_InternFromString("plain")) == NULL)
+    if (name == NULL && (name = PyUnicode_InternFromString("packable_elements")) == NULL)
         return NULL;
     return PyObject_GetAttr(value, name);
 }

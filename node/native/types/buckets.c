@@ -577,6 +577,6 @@ PyGetSetDef buckets_getters[] = {
 };
 
 PyMemberDef buckets_members[] = {
-    {"room", T_PYSSIZET, offsetof(Buckets, allocated), READONLY, NULL},
+    {"allocated", T_PYSSIZET, offsetof(Buckets, allocated), READONLY, NULL},
     {0},
 };

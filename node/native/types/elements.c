@@ -235,7 +235,7 @@ elements_range(Quicklist *self, PyObject *const *args, Py_ssize_t nargs)
 }
 
 static PyObject *
-elements_part(Quicklist *self, PyObject *number)
+elements_node_values(Quicklist *self, PyObject *number)
 {
     Py_ssize_t at;
     if (!py_read_ssize(number, &at))
@@ -455,7 +455,7 @@ static PyMethodDef elements_methods[] = {
     PY_METHOD("get", elements_get, METH_O),
     PY_METHOD("set", elements_set, METH_FASTCALL),
     PY_METHOD("range", elements_range, METH_FASTCALL),
-    PY_METHOD("part", elements_part, METH_O),
+    PY_METHOD("node_values", elements_node_values, METH_O),
     PY_METHOD("encode", elements_encode, METH_FASTCALL),
     PY_METHOD("trim", elements_trim, METH_FASTCALL),
     PY_METHOD("insert", elements_insert, METH_FASTCALL),
@@ -470,12 +470,12 @@ static PyMethodDef elements_methods[] = {
 
 static PyMemberDef elements_members[] = {
     {"compact", T_BOOL, offsetof(Quicklist, compact), 0, NULL},
-    {"weight", T_LONGLONG, offsetof(Quicklist, listpack_size), READONLY, NULL},
+    {"listpack_size", T_LONGLONG, offsetof(Quicklist, listpack_size), READONLY, NULL},
     {0},
 };
 
 static PyGetSetDef elements_getters[] = {
-    PY_GETTER("room", elements_get_allocated),
+    PY_GETTER("allocated", elements_get_allocated),
     PY_GETTER("size", elements_get_node_count),
     {0},
 };

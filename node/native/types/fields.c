@@ -293,7 +293,7 @@ fields_delete(Buckets *self, PyObject *name)
 }
 
 static PyObject *
-fields_time(Buckets *self, PyObject *name)
+fields_deadline(Buckets *self, PyObject *name)
 {
     FieldsPosition position;
     if (!fields_find(self, name, &position))
@@ -302,7 +302,7 @@ fields_time(Buckets *self, PyObject *name)
 }
 
 static PyObject *
-fields_set_time(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
+fields_set_deadline(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
 {
     FieldsPosition position;
     if (nargs != 2) {
@@ -357,7 +357,7 @@ fields_list_values(Buckets *self, PyObject *number, int with_names)
 }
 
 static PyObject *
-fields_texts(Buckets *self, PyObject *number)
+fields_values(Buckets *self, PyObject *number)
 {
     return fields_list_values(self, number, 0);
 }
@@ -403,10 +403,10 @@ static PyMethodDef fields_methods[] = {
     PY_METHOD("put", fields_put, METH_FASTCALL),
     PY_METHOD("fill", fields_fill, METH_O),
     PY_METHOD("delete", fields_delete, METH_O),
-    PY_METHOD("time", fields_time, METH_O),
-    PY_METHOD("set_time", fields_set_time, METH_FASTCALL),
+    PY_METHOD("deadline", fields_deadline, METH_O),
+    PY_METHOD("set_deadline", fields_set_deadline, METH_FASTCALL),
     PY_METHOD("names", fields_names, METH_O),
-    PY_METHOD("texts", fields_texts, METH_O),
+    PY_METHOD("values", fields_values, METH_O),
     PY_METHOD("entries", fields_entries, METH_O),
     PY_METHOD("draw", fields_draw, METH_O),
     PY_METHOD("copy", fields_copy, METH_NOARGS),

@@ -9,7 +9,7 @@
 
 #include "base/platform.h"
 
-/* find_near(keys, members, longitude, latitude, radius, found, plain) */
+/* find_near(packed_scores, members, longitude, latitude, radius, found, plain) */
 PyObject *geohash_find_near(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
 #endif

@@ -53,7 +53,7 @@ hll_add_dense(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nar
     Py_ssize_t size;
     if (nargs != 2 || !PyByteArray_Check(args[0])
         || PyByteArray_GET_SIZE(args[0]) != HLL_DENSE_BYTES) {
-        PyErr_SetString(PyExc_TypeError, "raise_dense takes the bytearray of a dense HyperLogLog");
+        PyErr_SetString(PyExc_TypeError, "add_dense takes the bytearray of a dense HyperLogLog");
         return NULL;
     }
     if (PyBytes_AsStringAndSize(args[1], &data, &size) < 0)

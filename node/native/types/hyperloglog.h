@@ -17,7 +17,7 @@
 /* locate(element): return the element's register, shifted left by 6, plus its rank. */
 PyObject *hll_locate(PyObject *module, PyObject *element);
 
-/* raise_dense(value, element): add an element, and return whether a register has changed. */
+/* add_dense(value, element): add an element, and return whether a register has changed. */
 PyObject *hll_add_dense(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
 /* find_run(value, index): find the sparse run that holds a register. */

@@ -94,7 +94,7 @@ members_add_all(Buckets *self, PyObject *members)
 
 /* Return the size of the longest member, and how many members precede the first non-integer. */
 static PyObject *
-members_survey(Buckets *self, PyObject *Py_UNUSED(ignored))
+members_summarize(Buckets *self, PyObject *Py_UNUSED(ignored))
 {
     Py_ssize_t max_size = 0, integers = 0;
     int are_integers = 1;
@@ -210,7 +210,7 @@ static PyMethodDef members_methods[] = {
     PY_METHOD("combine", members_combine, METH_FASTCALL),
     PY_METHOD("merge", members_merge, METH_FASTCALL),
     PY_METHOD("count", members_count, METH_FASTCALL),
-    PY_METHOD("survey", members_survey, METH_NOARGS),
+    PY_METHOD("summarize", members_summarize, METH_NOARGS),
     PY_METHOD("copy", members_copy, METH_NOARGS),
     PY_METHOD("unpack", members_unpack, METH_O),
     PY_METHOD("drain", members_drain, METH_O),
@@ -219,8 +219,8 @@ static PyMethodDef members_methods[] = {
 };
 
 static PyMemberDef members_members[] = {
-    {"room", T_PYSSIZET, offsetof(Buckets, allocated), READONLY, NULL},
-    {"form", T_INT, offsetof(Buckets, encoding), 0, NULL},
+    {"allocated", T_PYSSIZET, offsetof(Buckets, allocated), READONLY, NULL},
+    {"encoding", T_INT, offsetof(Buckets, encoding), 0, NULL},
     {0},
 };
 

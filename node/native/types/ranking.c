@@ -210,7 +210,7 @@ ranking_entries(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
 }
 
 static PyObject *
-ranking_keys(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
+ranking_packed_scores(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
 {
     size_t start, stop;
     if (!zset_args_read_range(self->count, args, nargs, &start, &stop))
@@ -268,7 +268,7 @@ static PyMethodDef ranking_methods[] = {
     PY_METHOD("last_score", ranking_last_score, METH_NOARGS),
     PY_METHOD("members", ranking_members, METH_FASTCALL),
     PY_METHOD("entries", ranking_entries, METH_FASTCALL),
-    PY_METHOD("keys", ranking_keys, METH_FASTCALL),
+    PY_METHOD("packed_scores", ranking_packed_scores, METH_FASTCALL),
     PY_METHOD("__sizeof__", ranking_sizeof, METH_NOARGS),
     {0},
 };
@@ -279,7 +279,7 @@ static PyMemberDef ranking_attributes[] = {
 };
 
 static PyGetSetDef ranking_getters[] = {
-    PY_GETTER("room", ranking_get_allocated),
+    PY_GETTER("allocated", ranking_get_allocated),
     {0},
 };
 

@@ -189,7 +189,7 @@ scores_members(ScoreArray *self, PyObject *const *args, Py_ssize_t nargs)
 }
 
 static PyObject *
-scores_keys(ScoreArray *self, PyObject *const *args, Py_ssize_t nargs)
+scores_packed_scores(ScoreArray *self, PyObject *const *args, Py_ssize_t nargs)
 {
     size_t start, stop;
     if (!zset_args_read_range(self->count, args, nargs, &start, &stop))
@@ -388,7 +388,7 @@ static PyMethodDef scores_methods[] = {
     PY_METHOD("first_score", scores_first_score, METH_NOARGS),
     PY_METHOD("last_score", scores_last_score, METH_NOARGS),
     PY_METHOD("members", scores_members, METH_FASTCALL),
-    PY_METHOD("keys", scores_keys, METH_FASTCALL),
+    PY_METHOD("packed_scores", scores_packed_scores, METH_FASTCALL),
     PY_METHOD("entries", scores_entries, METH_FASTCALL),
     PY_METHOD("items", scores_items, METH_NOARGS),
     PY_METHOD("as_dict", scores_as_dict, METH_NOARGS),
@@ -403,7 +403,7 @@ static PyMethodDef scores_methods[] = {
 };
 
 static PyGetSetDef scores_getters[] = {
-    PY_GETTER("room", scores_get_allocated),
+    PY_GETTER("allocated", scores_get_allocated),
     {0},
 };
 

@@ -201,7 +201,7 @@ class Expiration(Component):
                     cursor = volatile
                 cursor -= 1
                 position = cursor
-            key, deadline, _ = table.timed(position)
+            key, deadline, _ = table.expiring_key(position)
             assert deadline is not None
             if deadline <= now:
                 if db.conceals(key):

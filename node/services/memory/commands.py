@@ -100,7 +100,7 @@ class Memory(Component):
             return None
         if isinstance(value, Packable):
             value.measure()
-        entry = ctx.db.table.seek(name)
+        entry = ctx.db.table.get_entry(name)
         assert entry is not None
         return entry_memory(entry) + (0 if ctx.db.deadline(name) is None else TIMED_MEMORY)
 

@@ -30,7 +30,7 @@ from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Note
+    from sentrio.node.native.key_table import KeyInfo
     from sentrio.node.server.server import Server
 
 POOL_SIZE: Final = 16
@@ -330,14 +330,14 @@ class Eviction(Component):
             if len(pool) > POOL_SIZE:
                 del pool[0]
 
-    def _sample(self, db: Database, count: int) -> list[Note]:
+    def _sample(self, db: Database, count: int) -> list[KeyInfo]:
         """Return up to ``count`` random keys that may be evicted, possibly with duplicates."""
         random = db.keyspace.random.random
         if self._volatile:
             if db.volatile <= count:
-                found = [db.table.timed(place) for place in range(db.volatile)]
+                found = [db.table.expiring_key(place) for place in range(db.volatile)]
             else:
-                found = [db.table.timed(int(random() * db.volatile)) for _ in range(count)]
+                found = [db.table.expiring_key(int(random() * db.volatile)) for _ in range(count)]
         else:
             found = db.table.sample(random(), count)
         if db.key_index is not None and db.key_index.concealed:

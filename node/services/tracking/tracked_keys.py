@@ -55,7 +55,7 @@ class TrackedKeys:
     @property
     def memory(self) -> int:
         """The bytes that the table occupies, approximately."""
-        return self._table.room + self._key_bytes + self.items * READER_MEMORY
+        return self._table.allocated + self._key_bytes + self.items * READER_MEMORY
 
     # Clients.
 

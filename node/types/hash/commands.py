@@ -386,7 +386,7 @@ def hkeys(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def hvals(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Hash)
-    return [] if value is None else _without_expired(ctx.db, argv[1], value).fields.texts(ALL)
+    return [] if value is None else _without_expired(ctx.db, argv[1], value).fields.values(ALL)
 
 
 @GROUP.command(

@@ -53,7 +53,7 @@ class FieldDeadlines:
     @property
     def memory(self) -> int:
         """The memory of this object, in bytes."""
-        return BASE_BYTES + self.ranking.room
+        return BASE_BYTES + self.ranking.allocated
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
         """Iterate over pairs (time, field), in the order of times."""

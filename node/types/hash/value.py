@@ -53,7 +53,7 @@ class Hash(Packable):
         return NO_DEADLINE if deadlines is None else deadlines.min_deadline
 
     @property
-    def plain(self) -> Fields | None:
+    def packable_elements(self) -> Fields | None:
         """The fields if they are all that there is to this hash, or None."""
         return self.fields if self.compact and self.deadlines is None else None
 
@@ -61,7 +61,7 @@ class Hash(Packable):
         """Calculate `memory` anew."""
         deadlines = self.deadlines
         deadline_bytes = 0 if deadlines is None else deadlines.memory
-        self.memory = BASE_BYTES + self.fields.room + deadline_bytes
+        self.memory = BASE_BYTES + self.fields.allocated + deadline_bytes
 
     @staticmethod
     def from_entries(limits: Limits, entries: list[bytes]) -> Hash:
@@ -73,7 +73,7 @@ class Hash(Packable):
             len(fields) <= limits.hash_max_listpack_entries
             and max_length <= limits.hash_max_listpack_value
         )
-        result.memory = BASE_BYTES + fields.room
+        result.memory = BASE_BYTES + fields.allocated
         return result
 
     def __len__(self) -> int:
@@ -133,12 +133,12 @@ class Hash(Packable):
 
     def deadline(self, field: bytes) -> int | None:
         """Return when a field expires, in Unix milliseconds, or None if it does not."""
-        return None if self.deadlines is None else self.fields.time(field) or None
+        return None if self.deadlines is None else self.fields.deadline(field) or None
 
     def set_deadline(self, field: bytes, time: int) -> None:
         """Let a field, which must exist, expire at `time`."""
         time = max(1, time)  # 0 would mean that it does not expire
-        old = self.fields.set_time(field, time)
+        old = self.fields.set_deadline(field, time)
         if old == time:
             return
         deadlines = self.deadlines
@@ -154,7 +154,7 @@ class Hash(Packable):
         """Let a field not expire and return whether it would have."""
         if self.deadlines is None or field not in self.fields:
             return False
-        old = self.fields.set_time(field, 0)
+        old = self.fields.set_deadline(field, 0)
         if not old:
             return False
         self.deadlines.discard(field, old)
@@ -163,7 +163,7 @@ class Hash(Packable):
 
     def is_expired(self, field: bytes, now: int) -> bool:
         """Return whether a field has expired by `now`."""
-        return self.min_deadline <= now and 0 < self.fields.time(field) <= now
+        return self.min_deadline <= now and 0 < self.fields.deadline(field) <= now
 
     def expired_fields(self, now: int, limit: int) -> list[bytes]:
         """Return up to `limit` fields that have expired by `now`, in the order of their times."""
@@ -188,7 +188,7 @@ class Hash(Packable):
 
     def values(self) -> Iterator[bytes]:
         fields = self.fields
-        return chain.from_iterable(map(fields.texts, range(fields.size)))
+        return chain.from_iterable(map(fields.values, range(fields.size)))
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         return chain.from_iterable(map(self._pairs, range(self.fields.size)))
@@ -248,5 +248,5 @@ class Hash(Packable):
             self.deadlines = None
         fields = self.fields
         fields.drain(budget)
-        self.memory = BASE_BYTES + fields.room
+        self.memory = BASE_BYTES + fields.allocated
         return not len(fields)

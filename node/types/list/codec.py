@@ -96,7 +96,7 @@ def _choose_encoding(value: List, nodes: int) -> List:
         value.compact = False
     elif fill < 0:
         limit = SIZE_LIMITS[-fill - 1] if fill >= -5 else SIZE_LIMITS[-1]
-        value.compact = value.elements.weight <= limit
+        value.compact = value.elements.listpack_size <= limit
     else:
         value.compact = value.count <= max(fill, 1)
     return value

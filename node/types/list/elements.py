@@ -26,16 +26,16 @@ if TYPE_CHECKING:
 class PlainElements:
     """Elements in Python's own objects, which no compiler is needed for.
 
-    ``compact`` is true while the encoding is a listpack, and ``weight`` is the size of a listpack
-    with all elements.
+    ``compact`` is true while the encoding is a listpack, and ``listpack_size`` is the size of a
+    listpack with all elements.
     """
 
-    __slots__ = ("compact", "weight", "room", "_elements")
+    __slots__ = ("compact", "listpack_size", "allocated", "_elements")
 
     def __init__(self) -> None:
         self.compact = True
-        self.weight = HEADER
-        self.room = 0  # bytes beyond an empty object of this kind
+        self.listpack_size = HEADER
+        self.allocated = 0  # bytes beyond an empty object of this kind
         self._elements: list[bytes] | deque[bytes] = []
 
     def __len__(self) -> int:
@@ -48,7 +48,7 @@ class PlainElements:
 
         Redis does this by the length of the new elements alone, not by their size in a listpack.
         """
-        if self.weight + size > _max_listpack_bytes(fill) or (
+        if self.listpack_size + size > _max_listpack_bytes(fill) or (
             fill >= 0 and len(self) + count > max(fill, 1)
         ):
             self.compact = False
@@ -62,18 +62,18 @@ class PlainElements:
         if self.compact or not self._elements:
             return
         if fill < 0:
-            self.compact = self.weight <= _max_listpack_bytes(fill) // 2
+            self.compact = self.listpack_size <= _max_listpack_bytes(fill) // 2
         else:
             self.compact = len(self) <= max(fill, 1) // 2
 
     def _account(self, value: bytes, sign: int) -> None:
-        self.weight += sign * measure_entry(value)
-        self.room += sign * (((len(value) + OBJECT_BYTES) & ALIGNED) + 8)
+        self.listpack_size += sign * measure_entry(value)
+        self.allocated += sign * (((len(value) + OBJECT_BYTES) & ALIGNED) + 8)
 
     # The ends.
 
     def push_left(self, value: bytes, fill: int, /) -> int | None:
-        """Add the first element. Return ``room``, or None if it is the same as before."""
+        """Add the first element. Return ``allocated``, or None if it is the same as before."""
         self._convert_before_insert(len(value), 1, fill)
         self._elements.insert(0, value)
         return self._added(value)
@@ -88,10 +88,10 @@ class PlainElements:
         self._account(value, 1)
         if len(self._elements) > SMALL and isinstance(self._elements, list):
             self._elements = deque(self._elements)
-        return self.room
+        return self.allocated
 
     def pop_left(self, fill: int, /) -> bytes | tuple[bytes, int]:
-        """Remove and return the first element. If ``room`` has changed, return both.
+        """Remove and return the first element. If ``allocated`` has changed, return both.
 
         Raises IndexError if there are no elements.
         """
@@ -106,7 +106,7 @@ class PlainElements:
         del self._elements[index]
         self._account(value, -1)
         self._convert_after_shrink(fill)
-        return value, self.room
+        return value, self.allocated
 
     def extend(self, values: Sequence[bytes], left: bool, fill: int, /) -> None:
         """Add several elements to an end, one after the other."""
@@ -151,7 +151,7 @@ class PlainElements:
         """The number of parts in which all elements can be read."""
         return 1
 
-    def part(self, number: int, /) -> list[bytes]:
+    def node_values(self, number: int, /) -> list[bytes]:
         """Return the elements of a part."""
         return list(self._elements)
 
@@ -175,8 +175,8 @@ class PlainElements:
 
     def _replace(self, elements: list[bytes]) -> None:
         """Have these elements instead of others."""
-        self.weight = HEADER
-        self.room = 0
+        self.listpack_size = HEADER
+        self.allocated = 0
         for value in elements:
             self._account(value, 1)
         self._elements = deque(elements) if len(elements) > SMALL else elements
@@ -242,15 +242,16 @@ class PlainElements:
         """Return an independent object with the same elements and encoding."""
         other = PlainElements()
         other.compact = self.compact
-        other.weight = self.weight
-        other.room = self.room
+        other.listpack_size = self.listpack_size
+        other.allocated = self.allocated
         other._elements = self._elements.copy()
         return other
 
     def drain(self, budget: int, /) -> None:
         """Remove ``budget`` elements, or all if there are fewer.
 
-        Elements that remain are only good for this: the encoding and ``weight`` do not count then.
+        Elements that remain are only good for this: the encoding and ``listpack_size`` do not count
+        then.
         """
         for _ in range(min(budget, len(self))):
             self._account(self._elements.pop(), -1)

@@ -62,25 +62,25 @@ class List(Packable):
         return "listpack" if self.elements.compact else "quicklist"
 
     @property
-    def plain(self) -> Elements | None:
+    def packable_elements(self) -> Elements | None:
         """The elements if they can be packed, or None."""
         elements = self.elements
         return elements if elements.compact else None
 
     def measure(self) -> None:
-        self.memory = BASE_BYTES + self.elements.room
+        self.memory = BASE_BYTES + self.elements.allocated
 
     # The ends.
 
     def push_left(self, value: bytes) -> None:
-        room = self.elements.push_left(value, self.limits.list_max_listpack_size)
-        if room is not None:
-            self.memory = BASE_BYTES + room
+        allocated = self.elements.push_left(value, self.limits.list_max_listpack_size)
+        if allocated is not None:
+            self.memory = BASE_BYTES + allocated
 
     def push_right(self, value: bytes) -> None:
-        room = self.elements.push_right(value, self.limits.list_max_listpack_size)
-        if room is not None:
-            self.memory = BASE_BYTES + room
+        allocated = self.elements.push_right(value, self.limits.list_max_listpack_size)
+        if allocated is not None:
+            self.memory = BASE_BYTES + allocated
 
     def extend_left(self, values: Sequence[bytes]) -> None:
         """Push several values one after the other; the last one becomes the first element."""
@@ -103,8 +103,8 @@ class List(Packable):
         return found if isinstance(found, bytes) else self._popped(found)
 
     def _popped(self, found: tuple[bytes, int]) -> bytes:
-        value, room = found
-        self.memory = BASE_BYTES + room
+        value, allocated = found
+        self.memory = BASE_BYTES + allocated
         return value
 
     # Elements and ranges.
@@ -112,7 +112,7 @@ class List(Packable):
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over the elements, with not too many objects at a time."""
         elements = self.elements
-        return chain.from_iterable(map(elements.part, range(elements.size)))
+        return chain.from_iterable(map(elements.node_values, range(elements.size)))
 
     def get(self, index: int) -> bytes | None:
         """Return an element, or None if the index is out of range."""

@@ -35,15 +35,15 @@ class PlainMembers(PlainFields):
     ``form`` is the encoding. The owner sets it.
     """
 
-    __slots__ = ("form",)
+    __slots__ = ("encoding",)
 
     def __init__(self) -> None:
         super().__init__()
-        self.form = INTSET
+        self.encoding = INTSET
 
     def add(self, member: bytes, /) -> int:
         """Add a member. Return ``form``, or -1 if it was there already."""
-        return self.form if self.put(member, b"", False) < 0 else -1
+        return self.encoding if self.put(member, b"", False) < 0 else -1
 
     def add_all(self, members: list[bytes], /) -> None:
         """Add several members."""
@@ -54,9 +54,9 @@ class PlainMembers(PlainFields):
         """Remove a member and return whether it existed."""
         return self.delete(member) >= 0
 
-    def pop(self, share: float, /) -> bytes | None:
+    def pop(self, fraction: float, /) -> bytes | None:
         """Remove and return the member, or None, that ``draw`` returns."""
-        member = self.draw(share)
+        member = self.draw(fraction)
         if member is not None:
             self.delete(member)
         return member
@@ -64,7 +64,7 @@ class PlainMembers(PlainFields):
     def names(self, bucket: int, /) -> list[bytes]:
         """Return the members in a bucket, or in all; those of an intset are in ascending order."""
         names = super().names(bucket)
-        return sorted(names, key=int) if self.form == INTSET and bucket == ALL else names
+        return sorted(names, key=int) if self.encoding == INTSET and bucket == ALL else names
 
     def combine(self, operation: int, others: list[PlainMembers], /) -> list[bytes]:
         """Return the members of this set or any other, of all, or of this set alone.
@@ -74,7 +74,9 @@ class PlainMembers(PlainFields):
         if operation == UNION:
             every = [self, *others]
             found = list(dict.fromkeys(chain.from_iterable([each.names(ALL) for each in every])))
-            return sorted(found, key=int) if all(each.form == INTSET for each in every) else found
+            return (
+                sorted(found, key=int) if all(each.encoding == INTSET for each in every) else found
+            )
         found = self.names(ALL)
         for other in others:
             found = [name for name in found if (name in other) is (operation == INTERSECTION)]
@@ -90,7 +92,7 @@ class PlainMembers(PlainFields):
         """Return the number of members that ``combine`` returns, but at most ``most``."""
         return min(most, len(self.combine(operation, others)))
 
-    def survey(self) -> tuple[int, int]:
+    def summarize(self) -> tuple[int, int]:
         """Return the longest size, and how many members precede the first that is no integer."""
         names = super().names(ALL)
         return max(map(len, names), default=0), len(list(takewhile(is_integer, names)))
@@ -98,7 +100,7 @@ class PlainMembers(PlainFields):
     def copy(self) -> PlainMembers:
         """Return independent members."""
         other = PlainMembers()
-        other.form = self.form
+        other.encoding = self.encoding
         self._copy_to(other)
         return other
 

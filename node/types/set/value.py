@@ -57,18 +57,18 @@ class Set(Packable):
 
     @property
     def form(self) -> int:
-        return self.elements.form
+        return self.elements.encoding
 
     @form.setter
     def form(self, form: int) -> None:
-        self.elements.form = form
+        self.elements.encoding = form
 
     @property
-    def plain(self) -> Members | None:
-        return None if self.elements.form == HASHTABLE else self.elements
+    def packable_elements(self) -> Members | None:
+        return None if self.elements.encoding == HASHTABLE else self.elements
 
     def measure(self) -> None:
-        self.memory = BASE_BYTES + self.elements.room
+        self.memory = BASE_BYTES + self.elements.allocated
 
     def __len__(self) -> int:
         return len(self.elements)
@@ -96,7 +96,7 @@ class Set(Packable):
             return False
         if form != HASHTABLE:
             self._convert_after_add(member, form)
-        self.memory = BASE_BYTES + elements.room
+        self.memory = BASE_BYTES + elements.allocated
         return True
 
     def _convert_after_add(self, member: bytes, form: int) -> None:
@@ -109,20 +109,20 @@ class Set(Packable):
                 if count > min(limits.set_max_intset_entries, MAX_INTSET_ENTRIES):
                     self.form = HASHTABLE
                 return
-            elements.form = LISTPACK
+            elements.encoding = LISTPACK
             # A listpack would hold the integers as strings of up to 20 characters.
             max_length = limits.set_max_listpack_value
             if max_length < 20 and any(len(other) > max_length for other in elements.names(ALL)):
-                elements.form = HASHTABLE
+                elements.encoding = HASHTABLE
                 return
         if count > limits.set_max_listpack_entries or len(member) > limits.set_max_listpack_value:
-            elements.form = HASHTABLE
+            elements.encoding = HASHTABLE
 
     def update(self, members: Iterable[bytes]) -> int:
         """Add all members and return how many are new."""
         elements = self.elements
         before = len(elements)
-        if before and elements.form != HASHTABLE:
+        if before and elements.encoding != HASHTABLE:
             for member in members:
                 self.add(member)
         else:
@@ -150,15 +150,15 @@ class Set(Packable):
     def _finish_bulk_add(self) -> None:
         """Measure the first members, and choose the encoding as if they had been added in turn."""
         elements = self.elements
-        self.memory = BASE_BYTES + elements.room
-        elements.form = choose_encoding(self.limits, elements, elements.form)
+        self.memory = BASE_BYTES + elements.allocated
+        elements.encoding = choose_encoding(self.limits, elements, elements.encoding)
 
     def remove(self, member: bytes) -> bool:
         """Remove a member and return whether it existed."""
         elements = self.elements
         if not elements.remove(member):
             return False
-        self.memory = BASE_BYTES + elements.room
+        self.memory = BASE_BYTES + elements.allocated
         return True
 
     def members(self) -> list[bytes]:
@@ -168,7 +168,7 @@ class Set(Packable):
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over the members in the same order, with not too many objects at a time."""
         elements = self.elements
-        if elements.size <= MAX_BUCKETS_PER_READ or elements.form == INTSET:
+        if elements.size <= MAX_BUCKETS_PER_READ or elements.encoding == INTSET:
             return iter(elements.names(ALL))
         return chain.from_iterable(map(elements.names, range(elements.size)))
 
@@ -193,13 +193,13 @@ class Set(Packable):
         while True:
             member = elements.pop(rng.random())
             if member is not None:
-                self.memory = BASE_BYTES + elements.room
+                self.memory = BASE_BYTES + elements.allocated
                 return member
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Return the next cursor (0 at the end) and about `count` members, or all if compact."""
         elements = self.elements
-        if elements.form != HASHTABLE:
+        if elements.encoding != HASHTABLE:
             return 0, elements.names(ALL)
         return scan_buckets(elements.names, elements.mask, elements.size, cursor, count)
 
@@ -211,8 +211,8 @@ class Set(Packable):
         """
         elements = self.elements
         count = len(elements)
-        if count <= self.limits.set_max_intset_entries and elements.survey()[1] == count:
-            elements.form = INTSET
+        if count <= self.limits.set_max_intset_entries and elements.summarize()[1] == count:
+            elements.encoding = INTSET
 
     def copy(self) -> Set:
         other = Set(self.limits)
@@ -241,7 +241,7 @@ def choose_encoding(limits: Limits, elements: Members, form: int) -> int:
         limits.set_max_intset_entries, limits.set_max_listpack_entries
     ):
         return HASHTABLE
-    max_length, integers = elements.survey()
+    max_length, integers = elements.summarize()
     if form == INTSET:
         if integers > min(limits.set_max_intset_entries, MAX_INTSET_ENTRIES):
             return HASHTABLE

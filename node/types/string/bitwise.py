@@ -90,7 +90,7 @@ def _locate_element(element: bytes) -> int:
     return (hashed & 16383) << 6 | (rest & -rest).bit_length()
 
 
-def _raise_dense(value: bytearray, element: bytes) -> bool:
+def _add_dense(value: bytearray, element: bytes) -> bool:
     found = _locate_element(element)
     count = found & 63
     bit = (found >> 6) * 6
@@ -147,7 +147,7 @@ PYTHON_FALLBACKS: Final[tuple[Callable[..., object], ...]] = (
     _count,
     _combine,
     _locate_element,
-    _raise_dense,
+    _add_dense,
     _find_run,
     _read_estimate,
 )
@@ -161,9 +161,9 @@ combine_bits: Callable[[int, list[bytes | bytearray], int], bytes] = _combine
 # locate_element(element): return the register of an element of a HyperLogLog, shifted by six bits,
 # and the value that the register has at least.
 locate_element: Callable[[bytes], int] = _locate_element
-# raise_dense(value, element): let that register of a dense HyperLogLog be at least as high. Return
+# add_dense(value, element): let that register of a dense HyperLogLog be at least as high. Return
 # whether it changes.
-raise_dense: Callable[[bytearray, bytes], bool] = _raise_dense
+add_dense: Callable[[bytearray, bytes], bool] = _add_dense
 # find_run(value, index): find the run of a sparse HyperLogLog that contains a register. Return its
 # place, that of the run before it, shifted by 20 bits, and its first register, shifted by 40; or -1
 # if there is none.
@@ -178,6 +178,6 @@ if USE_C:
     count_bits = bits.count
     combine_bits = bits.combine
     locate_element = bits.locate
-    raise_dense = bits.raise_dense
+    add_dense = bits.add_dense
     find_run = bits.find_run
     read_estimate = bits.read_estimate

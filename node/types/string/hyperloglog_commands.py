@@ -9,7 +9,7 @@ from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STRING, REPLICA_ROLE, Database
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
-from sentrio.node.types.string.bitwise import raise_dense, read_estimate
+from sentrio.node.types.string.bitwise import add_dense, read_estimate
 from sentrio.node.types.string.hyperloglog import (
     DENSE,
     EMPTY,
@@ -97,7 +97,7 @@ def _add_to_dense(db: Database, argv: list[bytes], value: bytes | bytearray) -> 
         db.replace(argv[1], target)
     changes = 0
     for at in range(2, len(argv)):
-        if raise_dense(target, argv[at]):
+        if add_dense(target, argv[at]):
             changes += 1
     if not changes:
         return 0

@@ -132,7 +132,7 @@ def _list_scores(value: SortedSet) -> list[bytes]:
     """Return the alternating members and scores, in order."""
     entries: list[bytes] = []
     count = len(value)
-    scores = array("d", value.scores.keys(0, count)).tolist()
+    scores = array("d", value.scores.packed_scores(0, count)).tolist()
     for at, member in enumerate(value.scores.members(0, count)):
         entries.append(member)
         entries.append(_format_score(scores[at]))

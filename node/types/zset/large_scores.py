@@ -36,9 +36,9 @@ class LargeScores:
         self.map.fill(scores)
 
     @property
-    def room(self) -> int:
+    def allocated(self) -> int:
         """The memory of this object, in bytes."""
-        return BASE_BYTES + self.map.room + self.ranking.overhead
+        return BASE_BYTES + self.map.allocated + self.ranking.overhead
 
     def copy(self) -> LargeScores:
         other = LargeScores({})
@@ -72,9 +72,9 @@ class LargeScores:
     # Changes.
 
     def put(self, score: float, member: bytes) -> int:
-        """Set a member's score. Return SAME, MOVED, or, for a new member, `room`."""
-        room = _put(self.ranking, self.map, score, member)
-        return room if room <= UPDATED else BASE_BYTES + room
+        """Set a member's score. Return SAME, MOVED, or, for a new member, `allocated`."""
+        allocated = _put(self.ranking, self.map, score, member)
+        return allocated if allocated <= UPDATED else BASE_BYTES + allocated
 
     def take(self, score: float, member: bytes) -> None:
         self.ranking.take(score, member)
@@ -113,5 +113,5 @@ class LargeScores:
     def entries(self, start: int, stop: int) -> list[Entry]:
         return self.ranking.entries(start, stop)
 
-    def keys(self, start: int, stop: int) -> bytes:
-        return self.ranking.keys(start, stop)
+    def packed_scores(self, start: int, stop: int) -> bytes:
+        return self.ranking.packed_scores(start, stop)

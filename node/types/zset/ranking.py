@@ -30,7 +30,7 @@ FULL: Final = -1
 UNCHANGED: Final = 0
 UPDATED: Final = 1
 """What ``put`` returns if there is no room for another member, if a member has this score already,
-or if its score has changed. For a new member it returns ``room``, which is larger."""
+or if its score has changed. For a new member it returns ``allocated``, which is larger."""
 
 CHUNK_SIZE: Final = 512
 """So many entries are read at once."""
@@ -43,11 +43,11 @@ def _measure(entries: list[Entry]) -> int:
 class PlainRanking:
     """A ranking of Python's own objects, which no compiler is needed for."""
 
-    __slots__ = ("_entries", "room")
+    __slots__ = ("_entries", "allocated")
 
     def __init__(self) -> None:
         self._entries: SortedList[Entry] = SortedList()
-        self.room = 0  # bytes, with the members
+        self.allocated = 0  # bytes, with the members
 
     @property
     def overhead(self) -> int:
@@ -60,19 +60,19 @@ class PlainRanking:
     def fill(self, source: dict[bytes, float], /) -> None:
         """Add the members of a dict to none. This is fastest if they are in order."""
         self._entries.update([(score, member) for member, score in source.items()])
-        self.room = _measure(list(self._entries))
+        self.allocated = _measure(list(self._entries))
 
     def copy(self) -> PlainRanking:
         """Return an independent ranking with the same members."""
         other = PlainRanking()
         other._entries = self._entries.copy()
-        other.room = self.room
+        other.allocated = self.allocated
         return other
 
     def insert(self, score: float, member: bytes, /) -> bool:
         """Add a member, which must be new. Return True: there is room for it."""
         self._entries.add((score, member))
-        self.room += _measure([(score, member)])
+        self.allocated += _measure([(score, member)])
         return True
 
     def take(self, score: float, member: bytes, /) -> None:
@@ -103,13 +103,13 @@ class PlainRanking:
         except MemoryError:
             scores.delete(member)
             raise
-        return scores.room + self.overhead
+        return scores.allocated + self.overhead
 
     def cut(self, start: int, stop: int, /) -> list[Entry]:
         """Remove and return the entries with the ranks from ``start`` to before ``stop``."""
         entries = self.entries(start, stop)
         del self._entries[start:stop]
-        self.room -= _measure(entries)
+        self.allocated -= _measure(entries)
         return entries
 
     def drop_last(self, count: int, /) -> None:
@@ -157,7 +157,7 @@ class PlainRanking:
         """Return the members of the same entries."""
         return [member for _, member in self.entries(start, stop)]
 
-    def keys(self, start: int, stop: int, /) -> bytes:
+    def packed_scores(self, start: int, stop: int, /) -> bytes:
         """Return the scores of the same entries: the bytes of an array of doubles."""
         return array("d", [score for score, _ in self.entries(start, stop)]).tobytes()
 

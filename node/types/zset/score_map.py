@@ -39,9 +39,9 @@ class PlainScoreMap:
         return self._fields.mask
 
     @property
-    def room(self) -> int:
+    def allocated(self) -> int:
         """Bytes beyond an empty object of this kind, with the members."""
-        return self._fields.room
+        return self._fields.allocated
 
     def __len__(self) -> int:
         return len(self._fields)
@@ -75,12 +75,12 @@ class PlainScoreMap:
         """Return the members in a bucket, or in all."""
         return self._fields.names(bucket)
 
-    def draw(self, share: float, /) -> bytes | None:
+    def draw(self, fraction: float, /) -> bytes | None:
         """Return the member, or None, at a place from 0 to below 1; all have equal shares.
 
         Raises IndexError if there are no members.
         """
-        return self._fields.draw(share)
+        return self._fields.draw(fraction)
 
     def copy(self) -> PlainScoreMap:
         """Return an independent map with the same members."""

@@ -50,7 +50,7 @@ class PlainScores:
         self._member_bytes = 0  # bytes of all members
 
     @property
-    def room(self) -> int:
+    def allocated(self) -> int:
         """Bytes beyond an empty object of this kind."""
         objects = sum([(len(member) + OBJECT_BYTES) & ALIGNED for member in self._scores])
         table = measure_dict(self._scores.__sizeof__()) - DICT_BYTES[0]
@@ -113,14 +113,14 @@ class PlainScores:
         self._scores[member] = score
 
     def put(self, score: float, member: bytes, /) -> int:
-        """Set a member's score. Return SAME, MOVED, FULL, or, for a new member, `room`."""
+        """Set a member's score. Return SAME, MOVED, FULL, or, for a new member, `allocated`."""
         old = self._scores.get(member)
         if old == score:
             return UNCHANGED
         if old is not None:
             self.move(old, score, member)
             return UPDATED
-        return self.room if self.insert(score, member) else FULL
+        return self.allocated if self.insert(score, member) else FULL
 
     def cut(self, start: int, stop: int, /) -> list[Entry]:
         """Remove and return the entries with the ranks from ``start`` to before ``stop``."""
@@ -168,7 +168,7 @@ class PlainScores:
         """Return the members with the ranks from ``start`` to before ``stop``."""
         return [member for _, member in self._entries[start:stop]]
 
-    def keys(self, start: int, stop: int, /) -> bytes:
+    def packed_scores(self, start: int, stop: int, /) -> bytes:
         """Return the scores of the same members: the bytes of an array of doubles."""
         return array("d", [score for score, _ in self._entries[start:stop]]).tobytes()
 

@@ -79,13 +79,13 @@ class SortedSet(Packable):
             self.compact = False
 
     @property
-    def plain(self) -> Scores | None:
+    def packable_elements(self) -> Scores | None:
         """The members in one block if they are all that there is to this value, or None."""
         scores = self.scores
         return None if not self.compact or isinstance(scores, LargeScores) else scores
 
     def measure(self) -> None:
-        self.memory = BASE_BYTES + self.scores.room
+        self.memory = BASE_BYTES + self.scores.allocated
 
     def score(self, member: bytes) -> float | None:
         return self.scores.get(member)
@@ -107,15 +107,15 @@ class SortedSet(Packable):
                 # A listpack stores whole numbers as integers, so -0 loses its sign there.
                 score = 0.0
         if isinstance(scores, LargeScores):
-            room = scores.put(score, member)
+            allocated = scores.put(score, member)
         else:
-            room = _put(scores, score, member)
-            if room == FULL:
+            allocated = _put(scores, score, member)
+            if allocated == FULL:
                 scores = self.scores = LargeScores(scores.as_dict())
-                room = scores.put(score, member)
-        if room <= UPDATED:
-            return room
-        self.memory = BASE_BYTES + room
+                allocated = scores.put(score, member)
+        if allocated <= UPDATED:
+            return allocated
+        self.memory = BASE_BYTES + allocated
         return ADDED
 
     def remove(self, member: bytes) -> bool:
@@ -125,7 +125,7 @@ class SortedSet(Packable):
         if score is None:
             return False
         scores.take(score, member)
-        self.memory = BASE_BYTES + scores.room
+        self.memory = BASE_BYTES + scores.allocated
         return True
 
     def pop_min(self, count: int = 1) -> list[Entry]:
@@ -150,7 +150,7 @@ class SortedSet(Packable):
             self.delete(start, stop)
             return entries
         entries = scores.cut(start, stop)
-        self.memory = BASE_BYTES + scores.room
+        self.memory = BASE_BYTES + scores.allocated
         return entries
 
     def delete(self, start: int, stop: int) -> int:
@@ -267,7 +267,7 @@ class SortedSet(Packable):
         """
         scores = self.scores
         start, stop = scores.count_below(low), scores.count_below(beyond)
-        return scores.keys(start, stop), scores.members(start, stop)
+        return scores.packed_scores(start, stop), scores.members(start, stop)
 
     def items(self) -> Iterable[tuple[bytes, float]]:
         """Return all pairs (member, score) in no particular order."""

@@ -219,7 +219,7 @@ def test_memory_of_a_flushed_database_is_counted_until_it_is_free() -> None:
 def make_entry(key: bytes) -> Entry:
     table = make_table()
     table.put(key, b"", 0, False)
-    entry = table.seek(key)
+    entry = table.get_entry(key)
     assert entry is not None
     return entry
 

@@ -237,7 +237,7 @@ def test_collections_are_packed_at_once() -> None:
     keyspace = Keyspace(1, TYPES, Limits())
     table = keyspace.databases[0].table
     assert table.load(written, 0, NOW, 0, -1, None) == (len(written), 6)
-    assert all(entry.value is None for entry in map(table.seek, table.keys(0, 9)[1]) if entry)
+    assert all(entry.value is None for entry in map(table.get_entry, table.keys(0, 9)[1]) if entry)
     check_account(keyspace.databases[0])
 
 

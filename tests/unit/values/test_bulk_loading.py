@@ -93,7 +93,7 @@ def check_list(elements: list[bytes]) -> None:
     made = List.from_elements(LIMITS, list(elements))
     assert list(made) == list(expected)
     assert (len(made), made.memory) == (len(expected), expected.memory)
-    assert made.elements.weight == expected.elements.weight
+    assert made.elements.listpack_size == expected.elements.listpack_size
 
 
 @pytest.mark.parametrize("size", SIZES)

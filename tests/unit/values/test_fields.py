@@ -51,9 +51,9 @@ def test_random_changes(make: Callable[[], Fields], names: int, seed: int) -> No
             time = draw.choice([0, 1, (1 << 46) - 1])
             if old is None:
                 with pytest.raises(KeyError):
-                    fields.set_time(name, time)
+                    fields.set_deadline(name, time)
             else:
-                assert fields.set_time(name, time) == old[1]
+                assert fields.set_deadline(name, time) == old[1]
                 model[name] = old[0], time
         else:
             assert fields.delete(name) == (-1 if old is None else old[1])
@@ -64,13 +64,13 @@ def test_random_changes(make: Callable[[], Fields], names: int, seed: int) -> No
             copies.append((fields.copy(), model.copy()))
     copies.append((fields, model))
     for each, expected in copies:
-        assert {name: (each.get(name), each.time(name)) for name in expected} == expected
+        assert {name: (each.get(name), each.deadline(name)) for name in expected} == expected
         assert sorted(each.names(ALL)) == sorted(expected)
         words = each.entries(ALL)
         assert dict(zip(words[::2], words[1::2], strict=True)) == {
             name: text for name, (text, _) in expected.items()
         }
-        assert words[1::2] == each.texts(ALL)
+        assert words[1::2] == each.values(ALL)
         parts = [name for bucket in range(each.size) for name in each.names(bucket)]
         assert parts == each.names(ALL) == words[::2]
         assert each.get(b"no such field") is None
@@ -78,7 +78,7 @@ def test_random_changes(make: Callable[[], Fields], names: int, seed: int) -> No
         while len(each):
             before = len(each)
             assert each.drain(10) == before - len(each) > 0
-        assert each.room == make().room
+        assert each.allocated == make().allocated
         assert each.put(b"after", b"", False) == -1
 
 
@@ -90,9 +90,9 @@ def test_memory(make: Callable[[], Fields], count: int) -> None:
     assert fields.fill([b"field:%08d" % (number // 2) for number in range(2 * count)]) == (
         14 if count else 0
     )
-    assert fields.room == pytest.approx(measure(fields) - empty, rel=0.02, abs=64)
+    assert fields.allocated == pytest.approx(measure(fields) - empty, rel=0.02, abs=64)
     if make is not PLAIN:
-        assert fields.room <= 40 * count + 64
+        assert fields.allocated <= 40 * count + 64
 
 
 def test_order_of_a_small_hash(make: Callable[[], Fields]) -> None:

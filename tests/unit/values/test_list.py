@@ -52,8 +52,8 @@ def check(value: List, model: list[bytes]) -> None:
     assert len(value) == value.count == count
     assert value.range(0, count) == model
     assert value.encode(0, count) == encode(model, 2)
-    assert value.elements.weight == HEADER + sum(map(measure_entry, model))
-    assert value.memory == BASE_BYTES + value.elements.room
+    assert value.elements.listpack_size == HEADER + sum(map(measure_entry, model))
+    assert value.memory == BASE_BYTES + value.elements.allocated
 
 
 class Script:
@@ -296,8 +296,8 @@ def test_bad_arguments() -> None:
         with pytest.raises(IndexError):
             elements.trim(start, stop, -2)
     with pytest.raises(IndexError):
-        elements.part(1)
-    assert elements.part(0) == [b"one"]
+        elements.node_values(1)
+    assert elements.node_values(0) == [b"one"]
 
 
 @pytest.mark.parametrize(
@@ -339,7 +339,7 @@ def test_encoding_by_what_a_command_brings() -> None:
     value = fill([b"x" * 100] * 81)
     assert value.encoding() == "listpack"
     # The existing elements count with their listpack overhead, added ones by their bytes alone.
-    assert value.elements.weight == 7 + 81 * 103
+    assert value.elements.listpack_size == 7 + 81 * 103
 
 
 @pytest.mark.parametrize(("size", "limit"), [(0, 1), (1, 1), (5, 5), (128, 128)])

@@ -45,7 +45,7 @@ def test_random_changes(make: Callable[[], Members], names: int, seed: int) -> N
     """Compare with a set of Python after each kind of change."""
     draw = Random(f"{names} {seed}")
     members = make()
-    members.form = HASHTABLE
+    members.encoding = HASHTABLE
     model: set[bytes] = set()
     known = draw_names(draw, names)
     copies = []
@@ -71,11 +71,11 @@ def test_random_changes(make: Callable[[], Members], names: int, seed: int) -> N
         assert sorted(each.names(ALL)) == sorted(expected)
         parts = [name for bucket in range(each.size) for name in each.names(bucket)]
         assert parts == each.names(ALL)
-        assert each.form == HASHTABLE
+        assert each.encoding == HASHTABLE
         while len(each):
             count = len(each)
             assert 1 <= each.drain(10) == count - len(each)
-        assert each.room == make().room
+        assert each.allocated == make().allocated
 
 
 @pytest.mark.parametrize("count", [0, 1, 100, 128, 129, 1000, 5000])
@@ -83,17 +83,17 @@ def test_many_at_once(make: Callable[[], Members], count: int) -> None:
     """They take as much memory as if they were added in turn, however many are equal."""
     names = draw_names(Random(count), count + 1)
     members = make()
-    members.form = HASHTABLE
+    members.encoding = HASHTABLE
     members.add_all(names)
-    assert members.survey() == (max(map(len, names)), 0)
+    assert members.summarize() == (max(map(len, names)), 0)
     single = make()
     for name in names:
         single.add(name)
     assert sorted(members.names(ALL)) == sorted(names)
-    assert members.room == single.room
-    assert members.room == pytest.approx(measure(members) - measure(make()), rel=0.02, abs=300)
+    assert members.allocated == single.allocated
+    assert members.allocated == pytest.approx(measure(members) - measure(make()), rel=0.02, abs=300)
     repeated = make()
-    repeated.form = HASHTABLE
+    repeated.encoding = HASHTABLE
     repeated.add_all([b"same"] * 10 * count + [b"other"])
     assert len(repeated) == min(count, 1) + 1
     assert repeated.size == 1
@@ -111,7 +111,7 @@ def test_no_room_is_left_for_former_members(make: Callable[[], Members]) -> None
     repeated.add_all(names[:500] * 100)
     for members in (removed, repeated):
         assert len(members) == 500
-        assert members.room < 4 * few.room
+        assert members.allocated < 4 * few.allocated
 
 
 def test_integers_are_in_order(make: Callable[[], Members]) -> None:
@@ -120,10 +120,10 @@ def test_integers_are_in_order(make: Callable[[], Members]) -> None:
         bits = [draw.choice([3, 10, 31, 63]) for _ in range(count)]
         numbers = {draw.randrange(-(1 << size), 1 << size) for size in bits}
         members = make()
-        assert members.form == INTSET
+        assert members.encoding == INTSET
         members.add_all([b"%d" % number for number in numbers])
         assert members.names(ALL) == [b"%d" % number for number in sorted(numbers)]
-        assert members.survey()[1] == len(numbers)
+        assert members.summarize()[1] == len(numbers)
 
 
 def draw_set(draw: Random, make: Callable[[], Members], form: int) -> tuple[Members, set[bytes]]:
@@ -132,13 +132,13 @@ def draw_set(draw: Random, make: Callable[[], Members], form: int) -> tuple[Memb
     if form != INTSET:
         names |= {b"x" * draw.randrange(245, 265) for _ in range(size // 9)}
     members = make()
-    members.form = form
+    members.encoding = form
     members.add_all(list(names))
     return members, names
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("form", [INTSET, HASHTABLE])
+@pytest.mark.parametrize("encoding", [INTSET, HASHTABLE])
 @pytest.mark.parametrize("seed", range(150))
 def test_operations(make: Callable[[], Members], form: int, seed: int) -> None:
     draw = Random(seed)
@@ -156,11 +156,11 @@ def test_operations(make: Callable[[], Members], form: int, seed: int) -> None:
             assert found == sorted(expected, key=int)
         assert sorted(found) == sorted(expected)
         merged = first.merge(operation, others)
-        merged.form = HASHTABLE
+        merged.encoding = HASHTABLE
         single = make()
         single.add_all(found)
         assert sorted(merged.names(ALL)) == sorted(expected)
-        assert merged.room == single.room
+        assert merged.allocated == single.allocated
         for most in (1, 5, 100_000):
             assert first.count(operation, others, most) == min(len(expected), most)
     assert sorted(first.names(ALL)) == sorted(names)
@@ -171,7 +171,7 @@ def test_the_order_of_a_small_result(make: Callable[[], Members]) -> None:
     sets = []
     for text in ("zebra", "brick", "quartz"):
         members = make()
-        members.form = HASHTABLE
+        members.encoding = HASHTABLE
         members.add_all([letter.encode() for letter in text])
         sets.append(members)
     assert b"".join(sets[0].combine(UNION, sets[1:])) == b"zebraickqut"

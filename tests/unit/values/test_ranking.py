@@ -45,7 +45,7 @@ def check(ranking: Ranking, entries: list[Entry], draw: Random) -> None:
         stop = start + draw.choice([0, 1, 10, 1000, count])
         assert ranking.entries(start, stop) == entries[start:stop]
         assert ranking.members(start, stop) == [member for _, member in entries[start:stop]]
-        keys = array("d", ranking.keys(start, stop)).tolist()
+        keys = array("d", ranking.packed_scores(start, stop)).tolist()
         assert keys == [score for score, _ in entries[start:stop]]
     if entries:
         assert (ranking.first_score(), ranking.last_score()) == (entries[0][0], entries[-1][0])
@@ -118,7 +118,7 @@ def test_changes_with_a_map(make: Callable[[], Ranking], names: int) -> None:
         old = model.get(member)
         change = ranking.put(scores, score, member)
         if old is None:
-            assert change == scores.room + ranking.overhead > UPDATED
+            assert change == scores.allocated + ranking.overhead > UPDATED
         else:
             assert change == (UNCHANGED if old == score else UPDATED)
         if change != UNCHANGED:
@@ -146,7 +146,7 @@ def test_memory(make: Callable[[], Ranking], size: int) -> None:
     for ranking in (at_once, one_by_one):
         size = measure(ranking)
         held = texts if make is not PLAIN else 0
-        assert ranking.room == pytest.approx(size + held - empty, rel=0.05, abs=512)
+        assert ranking.allocated == pytest.approx(size + held - empty, rel=0.05, abs=512)
 
 
 @pytest.mark.needs_c

@@ -86,7 +86,7 @@ def test_memory(size: int) -> None:
     for member in members:
         one_by_one.put(0.5, member)
     for scores in (at_once, one_by_one):
-        assert scores.room == pytest.approx(measure(scores) - empty, rel=0.05, abs=512)
+        assert scores.allocated == pytest.approx(measure(scores) - empty, rel=0.05, abs=512)
 
 
 @pytest.mark.needs_c

@@ -42,7 +42,7 @@ def check(scores: Scores, model: dict[bytes, float]) -> None:
     assert len(scores) == count
     assert scores.entries(0, count) == entries
     assert scores.members(0, count) == [member for _, member in entries]
-    assert array("d", scores.keys(0, count)).tolist() == [score for score, _ in entries]
+    assert array("d", scores.packed_scores(0, count)).tolist() == [score for score, _ in entries]
     assert scores.as_dict() == model
     wire = scores.encode(0, count, False)
     assert wire == encode(scores.members(0, count), 2)
@@ -74,7 +74,7 @@ def test_random_changes(make: Callable[[], Scores], names: int, seed: int) -> No
             elif len(model) == SMALL:
                 assert change == FULL
             else:
-                assert change == scores.room > UPDATED
+                assert change == scores.allocated > UPDATED
             if change in (UNCHANGED, FULL):  # Even the sign of zero is the same.
                 continue
             model[member] = score
@@ -124,7 +124,7 @@ def test_random_changes(make: Callable[[], Scores], names: int, seed: int) -> No
             last = each.members(0, max(before - 7, 0))
             each.drop_last(7)
             assert each.members(0, before) == last
-        assert each.room == make().room
+        assert each.allocated == make().allocated
         assert each.insert(1.0, b"after")
 
 
@@ -137,9 +137,9 @@ def test_memory(make: Callable[[], Scores], count: int) -> None:
     empty = measure(scores)
     for number in range(count):
         assert scores.insert(number / 7, b"member:%08d" % number)
-    assert scores.room == pytest.approx(measure(scores) - empty, rel=0.03, abs=64)
+    assert scores.allocated == pytest.approx(measure(scores) - empty, rel=0.03, abs=64)
     if make is not PLAIN:
-        assert scores.room <= 27 * count + 128
+        assert scores.allocated <= 27 * count + 128
 
 
 def test_there_is_room_for_few_members(make: Callable[[], Scores]) -> None:

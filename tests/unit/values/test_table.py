@@ -33,9 +33,9 @@ def check(table: Table[Any]) -> None:
     assert table.mask & (table.mask + 1) == 0
     assert SPARSE * (table.size - 1) <= table.count <= 2 * LOAD * table.size + LOAD
     empty = Table[int]().buckets[0]
-    assert table.room == SLOT_BYTES * (table.size - 1) - measure_dict(empty.__sizeof__()) + sum(
-        measure_dict(bucket.__sizeof__()) for bucket in table.buckets
-    )
+    assert table.allocated == SLOT_BYTES * (table.size - 1) - measure_dict(
+        empty.__sizeof__()
+    ) + sum(measure_dict(bucket.__sizeof__()) for bucket in table.buckets)
     for number, bucket in enumerate(table.buckets):
         for key in bucket:
             address = hash(key) & table.mask
@@ -289,7 +289,7 @@ def test_dicts_of_keys_that_come_and_go_are_made_anew(size: int) -> None:
         table[there[at]] = None
     check(table)
     # The smallest dicts are not rebuilt, and a bucket may have shrunk since its dict was built.
-    assert table.room < SPACIOUS * size * 1.25
+    assert table.allocated < SPACIOUS * size * 1.25
 
 
 def test_pop_bucket_leaves_an_intact_table() -> None:
