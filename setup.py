@@ -71,7 +71,7 @@ CORE = [
     "sentrio/node/engine/transaction.py",
     "sentrio/node/keyspace/*.py",
     "sentrio/node/lua/conversion.py",
-    "sentrio/node/migration/shipment.py",
+    "sentrio/node/migration/key_transfer.py",
     "sentrio/node/persistence/aof_parser.py",
     "sentrio/node/persistence/aof_replay.py",
     "sentrio/node/persistence/aof_writer.py",

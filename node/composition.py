@@ -18,7 +18,7 @@ from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.migration.migration import Migration
 from sentrio.node.persistence import dump
 from sentrio.node.persistence.aof import AppendOnlyFile
-from sentrio.node.persistence.child import Child
+from sentrio.node.persistence.child import ForkChild
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.replication.history import History
@@ -77,7 +77,7 @@ KEY_GROUPS: Final[Sequence[Group]] = (commands.GROUP, dump.GROUP, expiry_command
 class NodeComponents(NamedTuple):
     """The components of a data node that an extension, such as cluster mode, builds on."""
 
-    child: Child
+    child: ForkChild
     debugging: Debugging
     migration: Migration
     pause: Pause
@@ -99,7 +99,7 @@ def compose(
     network: Network,
     extend: Callable[[Server, NodeComponents], Sequence[Component]] | None = None,
     files: Files = SYSTEM_FILES,
-    make_child: Callable[[Server], Child] = Child,
+    make_child: Callable[[Server], ForkChild] = ForkChild,
     seed: int | None = None,
     exit_process: Callable[[int], object] = os._exit,
     types: Sequence[DataType] = DATA_TYPES,
@@ -120,7 +120,10 @@ def compose(
 
 
 def _make_components(
-    server: Server, types: Sequence[DataType], child: Child, exit_process: Callable[[int], object]
+    server: Server,
+    types: Sequence[DataType],
+    child: ForkChild,
+    exit_process: Callable[[int], object],
 ) -> tuple[list[Component], NodeComponents]:
     """Construct the components, each after its dependencies.
 
@@ -148,13 +151,13 @@ def _make_components(
     snapshots = Snapshots(server, child)
     loading = Loading(server, snapshots)
     aof = AppendOnlyFile(server, child, loading, history, exit_process)
-    server.shutdown_hooks += [snapshots.stop_child, aof.finish, snapshots.save_finally]
+    server.shutdown_hooks += [snapshots.stop_child, aof.finish, snapshots.save_on_shutdown]
     child.after_fork.append(telemetry.abandon)
     replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)
 
     debugging.add(b"aof-flush-sleep", 3, 3, aof.delay_flushes)
     debugging.add(b"change-repl-id", 2, 2, replication.change_id)
-    debugging.add(b"loadaof", 2, sys.maxsize, aof.load_again)
+    debugging.add(b"loadaof", 2, sys.maxsize, aof.debug_loadaof)
     debugging.add(b"object", 3, 4, dump.describe_object)
     debugging.add(b"reload", 2, sys.maxsize, loading.reload)
 

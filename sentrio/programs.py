@@ -27,7 +27,7 @@ from sentrio.node.config import (
 from sentrio.node.config.syntax import SENTINEL_FLAG
 from sentrio.node.engine.component import find_component
 from sentrio.node.keyspace.data_type import DataType
-from sentrio.node.persistence.child import KIND_REWRITE, KIND_SLOTS, KIND_SNAPSHOT, Child
+from sentrio.node.persistence.child import KIND_REWRITE, KIND_SLOTS, KIND_SNAPSHOT, ForkChild
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server import process
 from sentrio.node.server.oom_score import CHILD, MASTER, REPLICA, OomScore
@@ -333,7 +333,7 @@ def maintain_process_attributes(server: Server, mode: str) -> None:
     score = OomScore(config, log, lambda: REPLICA if log.role == ROLE_REPLICA else MASTER)
     if mode in ("sentinel", "router"):
         return
-    child = find_component(server.engine.components, Child)
+    child = find_component(server.engine.components, ForkChild)
     child.after_fork += [
         lambda: title.show(_CHILD_TITLES[child.kind]),
         lambda: score.set(CHILD),

@@ -18,7 +18,7 @@ from sentrio.node.config import make_config
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
-from sentrio.node.keyspace.key_table import TIMED_MEMORY, entry_memory
+from sentrio.node.keyspace.key_table import DEADLINE_MEMORY, entry_memory
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.compilation import USE_C
 from sentrio.node.system.files import SYSTEM_FILES, Files
@@ -205,7 +205,7 @@ def read_log(reader: hiredis.Reader) -> list[list[bytes]]:
 
 def measure_database(db: Database) -> int:
     """Return the memory that a database should have, calculated from its entries."""
-    total = SLOT_MEMORY * (db.table.size - 1) + TIMED_MEMORY * db.volatile
+    total = SLOT_MEMORY * (db.table.size - 1) + DEADLINE_MEMORY * db.volatile
     if isinstance(index := db.value_indexes.get(Hash), ExpiringHashes):
         total += index.keys.memory
     for entry in map(db.table.get_entry, db.keys()):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.persistence.dataset import Intake, Unloadable, write_dataset
+from sentrio.node.persistence.dataset import DatasetError, RecordInserter, write_dataset
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.rdb.format import (
     RdbError,
@@ -35,11 +35,11 @@ def load(data: bytes, keyspace: Keyspace, policy: str, *, alone: bool, step: int
     ``alone``: the table reads nothing itself.
     """
     reader = RdbReader(CODECS, keyspace.limits)
-    intake = Intake(keyspace, NOW, policy, sizes=reader.sizes)
+    inserter = RecordInserter(keyspace, NOW, policy, sizes=reader.sizes)
     assert reader.feed(data[:9]) == []
-    reader.take_simple = None if alone else intake.take_simple
+    reader.bulk_load = None if alone else inserter.bulk_load
     for at in range(9, len(data), step):
-        intake.take(reader.feed(data[at : at + step]))
+        inserter.insert(reader.feed(data[at : at + step]))
     check_end(reader)
 
 
@@ -59,7 +59,7 @@ def load_both_ways(file: bytes, limits: Limits, step: int) -> list[object]:
         keyspace.now = NOW
         try:
             load(file, keyspace, "noeviction", alone=alone, step=step)
-        except (RdbError, Unloadable) as error:
+        except (RdbError, DatasetError) as error:
             found.append((type(error), str(error)))
             continue
         values = {}

@@ -79,14 +79,14 @@ class SlotIndex(KeyIndex):
 
     def __init__(
         self,
-        concealed: ConcealedSlots | None = None,
+        hidden_count: ConcealedSlots | None = None,
         select_foreign: Callable[[int], int] = _select_none,
     ) -> None:
         """``select_foreign`` returns which of some slots another shard serves, both as bits."""
         super().__init__()
         self.mark = b""
         # The indexes of all databases share this object.
-        self._concealed = ConcealedSlots() if concealed is None else concealed
+        self._concealed = ConcealedSlots() if hidden_count is None else hidden_count
         self._select_foreign = select_foreign
         # None for a slot that has no keys. Indexes without any keys share one list.
         self._slots: list[list[Entry] | None] = unused_slots()
@@ -131,15 +131,15 @@ class SlotIndex(KeyIndex):
         self.memory += grown
         return grown
 
-    def conceals(self, key: bytes) -> bool:
+    def is_hidden(self, key: bytes) -> bool:
         return self._concealed.bits != 0 and key_slot(key) in self._concealed
 
     @property
-    def is_concealing(self) -> bool:
+    def has_hidden_keys(self) -> bool:
         return self._concealed.bits != 0
 
     @property
-    def concealed(self) -> int:
+    def hidden_count(self) -> int:
         return self.count_all(iterate_slots(self._concealed.bits))
 
     def count_unlisted(self) -> int:
@@ -160,7 +160,7 @@ class SlotIndex(KeyIndex):
         used = self.used()
         return used & self._concealed.bits | self._select_foreign(used)
 
-    def fresh(self) -> SlotIndex:
+    def new_empty(self) -> SlotIndex:
         return SlotIndex(self._concealed, self._select_foreign)
 
     def drain(self, budget: int) -> bool:

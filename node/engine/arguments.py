@@ -198,10 +198,10 @@ def find_typed_for_write(db: Database, key: bytes, kind: type[C]) -> C | None:
 def find_untouched(db: Database, key: bytes) -> Value | None:
     """Return the value at ``key``, counting a hit or a miss, without marking the key as used."""
     keyspace = db.keyspace
-    touching = keyspace.touching
-    keyspace.touching = False
+    touches_keys = keyspace.touches_keys
+    keyspace.touches_keys = False
     value = db.find(key)
-    keyspace.touching = touching
+    keyspace.touches_keys = touches_keys
     return value
 
 

@@ -60,8 +60,7 @@ from sentrio.node.engine.session import (
 from sentrio.node.engine.statistics import EngineStatistics
 from sentrio.node.engine.suspension import Suspension
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
-from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.keyspace.keyspace import Statistics as KeyspaceStatistics
+from sentrio.node.keyspace.keyspace import Keyspace, KeyspaceStatistics
 from sentrio.node.protocol.resp import (
     BULK_HEADS,
     CACHED_LENGTHS,
@@ -324,7 +323,7 @@ class Engine:
     def _execute_gated(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Run a command of a session whose ``gate`` is not 0."""
         if session.gate & GATE_NO_TOUCH and command.name != b"touch":
-            self.keyspace.touching = False
+            self.keyspace.touches_keys = False
         transaction = session.transaction
         request = self.meter.measure_if_large(session, argv) if session.gate & GATE_LARGE else 0
         self.gated = session
@@ -335,7 +334,7 @@ class Engine:
         else:
             reply = self.call(session, command, argv)
         self.gated = None
-        self.keyspace.touching = True
+        self.keyspace.touches_keys = True
         size = self.reply(session, reply)
         if request or size > self.meter.large_reply:
             self.meter.report(session, command, argv, request, size)
@@ -407,12 +406,12 @@ class Engine:
                 self.blocking.end(wait, refusal)
                 return
         session.resumed = True
-        touching = self.keyspace.touching
-        self.keyspace.touching = not session.gate & GATE_NO_TOUCH
+        touches_keys = self.keyspace.touches_keys
+        self.keyspace.touches_keys = not session.gate & GATE_NO_TOUCH
         self.gated = session
         reply = self.call(session, wait.command, wait.argv)
         self.gated = None
-        self.keyspace.touching = touching
+        self.keyspace.touches_keys = touches_keys
         session.resumed = False
         if reply is not NO_REPLY and session.blocked is wait:
             wait.command.nanoseconds += wait.spent

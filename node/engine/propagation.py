@@ -152,7 +152,7 @@ class Propagation(KeyspaceObserver):
 
         Not within a transaction, or while slots are being imported.
         """
-        return self._unit is None and not self._keyspace.is_concealing
+        return self._unit is None and not self._keyspace.has_hidden_keys
 
     @property
     def unit_size(self) -> int:

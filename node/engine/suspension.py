@@ -160,11 +160,11 @@ class Suspension:
             return
         engine = self.engine
         keyspace = engine.keyspace
-        now, touching, gated = keyspace.now, keyspace.touching, engine.gated
+        now, touches_keys, gated = keyspace.now, keyspace.touches_keys, engine.gated
         keyspace.inhibit_expiry(SCRIPT_SUSPENDED, True)
         self._main.switch(_PAUSED)
         keyspace.inhibit_expiry(SCRIPT_SUSPENDED, False)
-        keyspace.now, keyspace.touching, engine.gated = now, touching, gated
+        keyspace.now, keyspace.touches_keys, engine.gated = now, touches_keys, gated
 
     def resume(self) -> None:
         """Continue the suspended handler until it pauses or ends. Then reply to its client."""
@@ -184,7 +184,7 @@ class Suspension:
         self._running = session.running
         session.running = None
         engine.gated = None
-        engine.keyspace.touching = True
+        engine.keyspace.touches_keys = True
         engine.refresh()
         wait.spent += engine.ended_ns - began
         if outcome is _PAUSED:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.component import Component
     from sentrio.node.engine.engine import Engine
 
-ELEMENTS_PER_REQUEST: Final = 64
+MAX_ELEMENTS_PER_REQUEST: Final = 64
 """How many elements a request of a rewritten file adds at most (AOF_REWRITE_ITEMS_PER_CMD)."""
 
 
@@ -39,7 +39,7 @@ def batch_requests(
         batch_requests(b"HSET", key, ([field, text] for field, text in value.items()))
     """
     left = iter(elements)
-    while batch := list(islice(left, ELEMENTS_PER_REQUEST)):
+    while batch := list(islice(left, MAX_ELEMENTS_PER_REQUEST)):
         argv = [command, key]
         for words in batch:
             argv += words
@@ -54,7 +54,7 @@ def _get_encoding(value: Collection) -> str:
     return value.encoding()
 
 
-def _keep_whole(key: bytes, value: Value) -> tuple[Value, list[list[bytes]]]:
+def _already_portable(key: bytes, value: Value) -> tuple[Value, list[list[bytes]]]:
     return value, []
 
 
@@ -128,7 +128,7 @@ class DataType:
         self.make_index = make_index
         self.copy: Callable[[Any], Value] = copy or _copy_collection
         self.encoding: Callable[[Any], str] = encoding or _get_encoding
-        self.make_portable: _MakePortable = make_portable or _keep_whole
+        self.make_portable: _MakePortable = make_portable or _already_portable
         self.packed_kind = packed_kind
         self.list_elements = list_elements
         self.list_buckets = list_buckets

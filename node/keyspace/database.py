@@ -105,7 +105,7 @@ class Database:
 
         # Fields that SWAPDB leaves in place.
         self.watches: dict[bytes, dict[Watch, None]] = {}  # by watched key; no empty dicts
-        self.has_observers = False  # :meth:`_report` has work
+        self.has_observers = False  # :meth:`_report_change` has work
         # The keys that clients are blocked on, and how many of these clients also need to know when
         # the key is deleted or replaced. `Blocking` has the clients.
         self.blocking_keys: dict[bytes, int] = {}
@@ -139,7 +139,7 @@ class Database:
         Counts a hit or a miss, and updates the key's access clock.
         """
         keyspace = self.keyspace
-        value = self._find(key, keyspace.present, keyspace.touching and keyspace.lru)
+        value = self._find(key, keyspace.boxed_now, keyspace.touches_keys and keyspace.lru)
         if value is None:
             value = self._find_expired(key)
             if value is None:
@@ -148,7 +148,7 @@ class Database:
                     keyspace.emit(self, key, EVENT_KEY_MISS, b"keymiss")
                 return None
         if keyspace.lfu:
-            self._count_use(key)
+            self._update_lfu(key)
         keyspace.statistics.hits += 1
         return value
 
@@ -157,7 +157,7 @@ class Database:
         keyspace = self.keyspace
         if not keyspace.lru:
             return [self.find(words[at]) for at in range(1, len(words))]
-        found = self.table.find_many(words, keyspace.present, keyspace.touching)
+        found = self.table.find_many(words, keyspace.boxed_now, keyspace.touches_keys)
         for at in range(len(found)):
             if found[at] is None:
                 found[at] = self.find(words[at + 1])
@@ -171,16 +171,16 @@ class Database:
         Updates the key's access clock, but counts neither a hit nor a miss.
         """
         keyspace = self.keyspace
-        value = self._find(key, keyspace.present, keyspace.touching and keyspace.lru)
+        value = self._find(key, keyspace.boxed_now, keyspace.touches_keys and keyspace.lru)
         if value is None:
             value = self._find_expired(key)
         if keyspace.lfu and value is not None:
-            self._count_use(key)
+            self._update_lfu(key)
         return value
 
     def peek(self, key: bytes) -> Value | None:
         """Return the value of ``key``, or None. Neither count nor record the access."""
-        value = self.table.find(key, self.keyspace.present, False)
+        value = self.table.find(key, self.keyspace.boxed_now, False)
         return self._find_expired(key) if value is None else value
 
     def stored(self, key: bytes) -> Value | None:
@@ -196,11 +196,11 @@ class Database:
             self.expire(key)
         return self.table.stored(key) if keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE else None
 
-    def _count_use(self, key: bytes) -> None:
+    def _update_lfu(self, key: bytes) -> None:
         """Update the LFU counter of a key that a command uses."""
         keyspace = self.keyspace
-        if keyspace.touching and not keyspace.is_shared:
-            self.table.set_clock(key, keyspace.lfu_used(self.table.clock(key)))
+        if keyspace.touches_keys and not keyspace.is_shared:
+            self.table.set_clock(key, keyspace.lfu_incremented(self.table.clock(key)))
 
     def is_expired(self, key: bytes) -> bool:
         """Return whether ``key`` has expired but is still stored."""
@@ -224,7 +224,7 @@ class Database:
         self.keyspace.pending = True
         self.keyspace.report_deletion(self, request)
         if self.has_observers:
-            self._report(key)
+            self._report_change(key)
         self.notify(event_class, event, key)
         self.delete_if_empty(key, value)
 
@@ -233,12 +233,12 @@ class Database:
         self.keyspace.statistics.evicted += 1
         self._delete_automatically(key, EVENT_EVICTED, b"evicted", self.keyspace.evict_command)
 
-    def delete_all(self, keys: list[bytes], announce: bool) -> None:
+    def delete_all(self, keys: list[bytes], emit_events: bool) -> None:
         """Delete existing ``keys`` because their slot is emptied. Log this as one request.
 
-        Watches fail and caches are invalidated. Events are emitted only with ``announce``.
+        Watches fail and caches are invalidated. Events are emitted only with ``emit_events``.
         """
-        event_class = EVENT_GENERIC if announce else 0
+        event_class = EVENT_GENERIC if emit_events else 0
         for key in keys:
             self.delete(key)
             self.changed(key, None, event_class, b"del")
@@ -252,7 +252,7 @@ class Database:
         self.delete(key)
         keyspace.pending = True
         if self.has_observers:
-            self._report(key)
+            self._report_change(key)
         keyspace.report_deletion(self, [command, key])
         if keyspace.notify_flags & event_class:
             keyspace.emit(self, key, event_class, event)
@@ -268,8 +268,8 @@ class Database:
         keyspace = self.keyspace
         counter = -1
         if keyspace.lfu:
-            counter = self.table.clock(key) if key in self.table else keyspace.lfu_fresh()
-        old = self.table.put(key, value, keyspace.present, keep_ttl)
+            counter = self.table.clock(key) if key in self.table else keyspace.lfu_initial()
+        old = self.table.put(key, value, keyspace.boxed_now, keep_ttl)
         if old is False:
             # The key has expired.
             if keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
@@ -282,20 +282,20 @@ class Database:
                     self.set_deadline(key, deadline)
                 return
             self.expire(key)  # even if it was only hidden: the log needs the deletion
-            counter = keyspace.lfu_fresh()
-            old = self.table.put(key, value, keyspace.present, keep_ttl)
+            counter = keyspace.lfu_initial()
+            old = self.table.put(key, value, keyspace.boxed_now, keep_ttl)
         if old is True:
             if keyspace.lfu:
                 self.table.set_clock(key, counter)
             self._added(key, value)
             return
         if keyspace.lfu:
-            used = keyspace.lfu_used(counter) if keyspace.touching else counter
+            used = keyspace.lfu_incremented(counter) if keyspace.touches_keys else counter
             self.table.set_clock(key, used)
         if self.blocking_keys and self.blocking_keys.get(key):
             self.signal_ready(key)
         if old is not None or type(value) is not bytes:
-            self._exchanged(key, cast("Value | None", old), value)
+            self._account_replacement(key, cast("Value | None", old), value)
 
     def create(
         self, kind: type[Packable], words: list[bytes], max_count: int, max_size: int
@@ -306,10 +306,10 @@ class Database:
         ``KeyTable.create``. The caller must call :meth:`changed` afterwards.
         """
         keyspace = self.keyspace
-        count = self.table.create(kind, words, max_count, max_size, keyspace.present)
+        count = self.table.create(kind, words, max_count, max_size, keyspace.boxed_now)
         if count:
             if keyspace.lfu:
-                self.table.set_clock(words[1], keyspace.lfu_fresh())
+                self.table.set_clock(words[1], keyspace.lfu_initial())
             self._added(words[1], b"")  # The table accounts for it, as for a string.
         return count
 
@@ -323,7 +323,7 @@ class Database:
             self.put(words[at], words[at + 1])
             self.changed(words[at], None, event_class, event)
 
-    def _exchanged(self, key: bytes, old: Value | None, value: Value) -> None:
+    def _account_replacement(self, key: bytes, old: Value | None, value: Value) -> None:
         """Account for a value that has replaced another one. ``old`` is None if that was bytes."""
         if old is value:
             return
@@ -335,9 +335,9 @@ class Database:
         elif old is not None:
             self.value_memory -= object_memory(old)
         if type(value) is not bytes:
-            self._hold(key, value)
+            self._account_value(key, value)
 
-    def _hold(self, key: bytes, value: Value) -> None:
+    def _account_value(self, key: bytes, value: Value) -> None:
         """Account for a new value that is not bytes."""
         memory = object_memory(value)
         self.value_memory += memory
@@ -353,7 +353,7 @@ class Database:
         """
         old = self.table.replace(key, value)
         if old is not None or type(value) is not bytes:
-            self._exchanged(key, old, value)
+            self._account_replacement(key, old, value)
 
     def add(self, key: bytes, value: Value) -> bool:
         """Store ``value`` under ``key``. Return False if the key exists, even if it has expired."""
@@ -365,7 +365,7 @@ class Database:
     def _added(self, key: bytes, value: Value) -> None:
         """Account for a new key, and tell those that wait for it."""
         if type(value) is not bytes:
-            self._hold(key, value)
+            self._account_value(key, value)
         if self.key_index is not None:
             entry = self.table.get_entry(key)
             assert entry is not None
@@ -424,7 +424,7 @@ class Database:
             self.value_memory += value.memory - value.accounted
             value.accounted = value.memory
         if self.has_observers:
-            self._report(key)
+            self._report_change(key)
         if keyspace.notify_flags & event_class:
             keyspace.emit(self, key, event_class, event)
 
@@ -434,7 +434,7 @@ class Database:
             self.keyspace.ready.append((self, key))
             self.keyspace.pending = True
 
-    def adjusted(self, key: bytes, value: Collection, dirty: int = 1) -> None:
+    def changed_quietly(self, key: bytes, value: Collection, dirty: int = 1) -> None:
         """Record a change that is no reason to fail transactions, such as one of consumer groups.
 
         There is no event, either.
@@ -444,7 +444,7 @@ class Database:
         keyspace.pending = True
         self.account(value)
         if keyspace.lrm:
-            self._note_change_time(key)
+            self._update_lrm_clock(key)
 
     def account(self, value: Collection) -> None:
         """Account for the memory of a value that has changed in a way that clients cannot see."""
@@ -542,11 +542,11 @@ class Database:
 
     def __len__(self) -> int:
         """Return the number of keys that are not concealed, including expired ones."""
-        return self.count - (0 if self.key_index is None else self.key_index.concealed)
+        return self.count - (0 if self.key_index is None else self.key_index.hidden_count)
 
-    def conceals(self, key: bytes) -> bool:
+    def is_hidden(self, key: bytes) -> bool:
         """Return whether clients must not see ``key`` yet, see :class:`.key_index.KeyIndex`."""
-        return self.key_index is not None and self.key_index.conceals(key)
+        return self.key_index is not None and self.key_index.is_hidden(key)
 
     def keys(self) -> Iterator[bytes]:
         """Iterate over all keys, including expired ones. The database must not change meanwhile."""
@@ -573,19 +573,19 @@ class Database:
     # Observers of single keys.
 
     def update_observers(self) -> None:
-        """Decide whether changes need :meth:`_report`. Call this when a reason comes or goes."""
+        """Recompute `has_observers`, after watches, observers or the eviction policy changed."""
         keyspace = self.keyspace
         self.has_observers = keyspace.lrm or bool(keyspace.key_observers) or bool(self.watches)
 
-    def _report(self, key: bytes) -> None:
+    def _report_change(self, key: bytes) -> None:
         """Report that ``key`` has changed to its clock, its watches and the observers."""
         if self.keyspace.lrm:
-            self._note_change_time(key)
+            self._update_lrm_clock(key)
         if key in self.watches:
             fail_watches(self, key)
         for observer in self.keyspace.key_observers:
             observer.key_changed(self, key)
 
-    def _note_change_time(self, key: bytes) -> None:
+    def _update_lrm_clock(self, key: bytes) -> None:
         if key in self.table:
             self.table.set_clock(key, self.keyspace.clock)

@@ -34,17 +34,17 @@ class KeyIndex:
         """Remove an existing key. Return the change of ``memory``, which is usually negative."""
         raise NotImplementedError
 
-    def conceals(self, key: bytes) -> bool:
+    def is_hidden(self, key: bytes) -> bool:
         """Return whether clients must not see ``key`` yet. It neither expires nor is evicted."""
         return False
 
     @property
-    def is_concealing(self) -> bool:
+    def has_hidden_keys(self) -> bool:
         """Whether there are, or may soon be, such keys."""
         return False
 
     @property
-    def concealed(self) -> int:
+    def hidden_count(self) -> int:
         """The number of such keys."""
         return 0
 
@@ -59,7 +59,7 @@ class KeyIndex:
         """Return the keys that those commands show."""
         return keys
 
-    def fresh(self) -> KeyIndex:
+    def new_empty(self) -> KeyIndex:
         """Return an empty index of the same kind."""
         raise NotImplementedError
 

@@ -28,7 +28,7 @@ MAX_RESERVED_SLOTS: Final = 1 << 20
 ENTRY_MEMORY: Final = 57
 """The bytes that a key takes in the compiled table, besides its name and its value."""
 
-TIMED_MEMORY: Final = 18
+DEADLINE_MEMORY: Final = 18
 """The bytes that a deadline takes there."""
 
 PREFETCH_BATCH: Final = 32
@@ -175,7 +175,7 @@ class PlainTable:
         data: bytes,
         at: int,
         now: int,
-        earliest: int,
+        min_deadline: int,
         clock: int,
         entries: list[Entry] | None,
     ) -> tuple[int, int]:
@@ -202,7 +202,7 @@ class PlainTable:
         if entry.position < 0:
             entry.position = len(self._expiring)
             self._expiring.append(entry)
-            self.memory += TIMED_MEMORY
+            self.memory += DEADLINE_MEMORY
 
     def drop_deadline(self, key: bytes) -> bool:
         entry = self._entries.get(key)
@@ -214,7 +214,7 @@ class PlainTable:
             last.position = entry.position
         entry.position = -1
         entry.deadline = None
-        self.memory -= TIMED_MEMORY
+        self.memory -= DEADLINE_MEMORY
         return True
 
     # Iteration and sampling.
@@ -248,13 +248,13 @@ class PlainTable:
         return scan_buckets(buckets.__getitem__, self._entries.mask, self.size, cursor, count)
 
     def expiring_key(self, position: int) -> KeyInfo:
-        return _describe(self._expiring[position])
+        return _key_info(self._expiring[position])
 
     def sample(self, fraction: float, max_count: int) -> list[KeyInfo]:
         slot = int(fraction * self.size)
         found: list[KeyInfo] = []
         for _ in range(self.size):
-            found += map(_describe, self._entries.buckets[slot].values())
+            found += map(_key_info, self._entries.buckets[slot].values())
             if len(found) >= max_count:
                 break
             slot = (slot + 1) % self.size
@@ -269,11 +269,11 @@ def _string_memory(value: Value) -> int:
     return measure_string(value) if type(value) is bytes else 0
 
 
-def _describe(entry: PlainEntry) -> KeyInfo:
+def _key_info(entry: PlainEntry) -> KeyInfo:
     return entry.key, entry.deadline, entry.clock
 
 
-def _share(is_shared: bool) -> None:
+def _ignore_shared(is_shared: bool) -> None:
     """Do nothing: reading an object writes to its memory anyway."""
 
 
@@ -282,21 +282,21 @@ def enter_fork_child() -> None:
 
     References would be counted in the texts' objects, and the system would copy those pages.
     """
-    for begin in _copying:
+    for begin in _fork_child_hooks:
         begin()
 
 
-_copying: Final[list[Callable[[], None]]] = []
+_fork_child_hooks: Final[list[Callable[[], None]]] = []
 
-share_tables: Callable[[bool], None] = _share
+set_tables_shared: Callable[[bool], None] = _ignore_shared
 _table_type: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
 
 if USE_C:
     from sentrio.node.native import containers, key_table
 
     _table_type = key_table.KeyTable
-    share_tables = key_table.set_shared
-    _copying.extend((key_table.enter_fork_child, containers.enter_fork_child))
+    set_tables_shared = key_table.set_shared
+    _fork_child_hooks.extend((key_table.enter_fork_child, containers.enter_fork_child))
 
 
 def make_table(packer: Packer | None = None) -> KeyTable:

@@ -8,9 +8,9 @@ from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import (
     CLOCK_MASK,
+    DEADLINE_MEMORY,
     ENTRY_MEMORY,
-    TIMED_MEMORY,
-    share_tables,
+    set_tables_shared,
 )
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.keyspace.replacement import clear, exchange, move_to_trash
@@ -18,7 +18,7 @@ from sentrio.node.keyspace.trash import Trash
 from sentrio.node.structures.collection import Limits
 
 
-class Statistics:
+class KeyspaceStatistics:
     """Counters of the keyspace since the server's start or CONFIG RESETSTAT."""
 
     __slots__ = (
@@ -50,12 +50,12 @@ class Keyspace:
         "types",
         "limits",
         "packer",
-        "present",
+        "boxed_now",
         "_now",
         "lfu",
         "lru",
         "lrm",
-        "touching",
+        "touches_keys",
         "is_shared",
         "dirty",
         "pending",
@@ -83,7 +83,7 @@ class Keyspace:
         self.packer = types.make_packer(limits)
 
         self._now = 0
-        self.present: object = 0
+        self.boxed_now: object = 0
 
         # Access clocks of keys.
         # What they hold: exactly one of these is true (`use_policy`).
@@ -92,9 +92,9 @@ class Keyspace:
         self.lfu = False  # LFU counters
         self.lfu_log_factor = 10
         self.lfu_decay_minutes = 1
-        self.touching = True  # False while a command must not update access clocks (NO-TOUCH)
-        self.is_shared = False  # see `share`
-        share_tables(False)  # perhaps a former server of this process ended during a save
+        self.touches_keys = True  # False while a command must not update access clocks (NO-TOUCH)
+        self.is_shared = False  # see `set_shared`
+        set_tables_shared(False)  # perhaps a former server of this process ended during a save
 
         # Changes, which the engine settles after each command.
         self.dirty = 0  # number of changes since the start (``server.dirty``); never decreases
@@ -119,7 +119,7 @@ class Keyspace:
         # The list is never changed, but replaced.
         self.libraries: list[bytes] = []
         self.trash = Trash()
-        self.statistics = Statistics()
+        self.statistics = KeyspaceStatistics()
         self.random = random.Random(seed)
         self.databases = [Database(self, i) for i in range(count)]
 
@@ -127,14 +127,14 @@ class Keyspace:
     def now(self) -> int:
         """The time in Unix milliseconds, which the engine sets between two commands.
 
-        `present` is the same as an object, since the key tables take it with each request.
+        `boxed_now` is the same as an object, since the key tables take it with each request.
         """
         return self._now
 
     @now.setter
     def now(self, now: int) -> None:
         self._now = now
-        self.present = now
+        self.boxed_now = now
 
     @property
     def clock(self) -> int:
@@ -147,10 +147,10 @@ class Keyspace:
         return sum([db.count for db in self.databases])
 
     @property
-    def is_concealing(self) -> bool:
+    def has_hidden_keys(self) -> bool:
         """Whether there are, or may soon be, keys that clients must not see yet."""
         index = self.databases[0].key_index
-        return index is not None and index.is_concealing
+        return index is not None and index.has_hidden_keys
 
     @property
     def blocking_keys(self) -> int:
@@ -160,7 +160,9 @@ class Keyspace:
     @property
     def tables_memory(self) -> int:
         """The bytes of :attr:`used_memory` that the key tables occupy."""
-        return sum([db.count * ENTRY_MEMORY + db.volatile * TIMED_MEMORY for db in self.databases])
+        return sum(
+            [db.count * ENTRY_MEMORY + db.volatile * DEADLINE_MEMORY for db in self.databases]
+        )
 
     @property
     def used_memory(self) -> int:
@@ -170,13 +172,13 @@ class Keyspace:
             used += db.memory
         return used
 
-    def share(self, is_shared: bool) -> None:
+    def set_shared(self, is_shared: bool) -> None:
         """Note whether a child process shares the memory.
 
         Then reading updates no access clocks, since each changed page would be copied.
         """
         self.is_shared = is_shared
-        share_tables(is_shared)
+        set_tables_shared(is_shared)
 
     def inhibit_expiry(self, reason: int, on: bool) -> None:
         """Add or remove a reason, such as LOADING_DATA, not to delete expired keys."""
@@ -249,7 +251,7 @@ class Keyspace:
         other.now = self.now
         for db, fresh in zip(self.databases, other.databases, strict=True):
             if db.key_index is not None:
-                fresh.key_index = db.key_index.fresh()
+                fresh.key_index = db.key_index.new_empty()
         return other
 
     def swap(self, first: int, second: int) -> None:
@@ -274,11 +276,11 @@ class Keyspace:
         for db in other.databases:
             if db.count:
                 move_to_trash(db, self.trash)
-        self.trash.announce()
+        self.trash.notify_added()
 
     # The LFU counter: 16 bits of minutes, 8 bits of a logarithmic count (Redis's evict.c).
 
-    def lfu_fresh(self) -> int:
+    def lfu_initial(self) -> int:
         """Return the counter of a new key: LFU_INIT_VAL, so that it is not evicted at once."""
         return (self.now // 60000 & 0xFFFF) << 8 | 5
 
@@ -290,7 +292,7 @@ class Keyspace:
         minutes = (self.now // 60000 - (counter >> 8)) & 0xFFFF
         return max(0, count - minutes // self.lfu_decay_minutes)
 
-    def lfu_used(self, counter: int) -> int:
+    def lfu_incremented(self, counter: int) -> int:
         """Return ``counter`` after one more access."""
         count = self.lfu_decayed(counter)
         if count < 255:

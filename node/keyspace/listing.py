@@ -40,6 +40,6 @@ def random_key(db: Database) -> bytes | None:
         return None
     for _ in range(MAX_DRAWS):
         key = db.table.random_key(db.keyspace.random)
-        if not db.conceals(key):
+        if not db.is_hidden(key):
             return key
-    return next(filterfalse(db.conceals, db.keys()))
+    return next(filterfalse(db.is_hidden, db.keys()))

@@ -18,9 +18,9 @@ def clear(db: Database) -> int:
     if count:
         fail_replaced_watches(db, None)
         move_to_trash(db, keyspace.trash)
-        keyspace.trash.announce()
+        keyspace.trash.notify_added()
         if db.key_index is not None:
-            db.key_index = db.key_index.fresh()
+            db.key_index = db.key_index.new_empty()
     db.use_table(make_table(keyspace.packer))
     db.value_memory = 0
     db.value_indexes = {}

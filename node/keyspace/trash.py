@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sentrio.node.native.key_table import KeyTable
 
 # Collections with more elements than this are freed incrementally (LAZYFREE_THRESHOLD).
-LAZY_FREE_SIZE: Final = 64
+LAZYFREE_THRESHOLD: Final = 64
 
 KEYS_PER_STEP: Final = 16
 """The number of keys that are freed in one step."""
@@ -30,12 +30,12 @@ class Trash:
     freed    the number of objects that have been freed completely
     """
 
-    __slots__ = ("memory", "freed", "on_filled", "_items")
+    __slots__ = ("memory", "freed", "on_added", "_items")
 
     def __init__(self) -> None:
         self.memory = 0
         self.freed = 0
-        self.on_filled: list[Callable[[], None]] = []  # called after something was added
+        self.on_added: list[Callable[[], None]] = []  # called after something was added
         # Freed from right to left.
         self._items: deque[Collection | DiscardedTable | KeyIndex | ValueIndex] = deque()
 
@@ -44,20 +44,20 @@ class Trash:
 
     def discard(self, value: Value) -> None:
         """Free a value that no key holds any more: at once if small, otherwise incrementally."""
-        if isinstance(value, Collection) and len(value) > LAZY_FREE_SIZE:
+        if isinstance(value, Collection) and len(value) > LAZYFREE_THRESHOLD:
             self._items.append(value)
             self.memory += value.accounted
-            self.announce()
+            self.notify_added()
 
-    def announce(self) -> None:
+    def notify_added(self) -> None:
         """Tell the component that frees the trash that there is some."""
-        for notify in self.on_filled:
+        for notify in self.on_added:
             notify()
 
     def discard_database(self, table: KeyTable, index: KeyIndex | None, memory: int) -> None:
         """Add all data of a database, with its index. Together they occupy ``memory`` bytes.
 
-        The caller must call :meth:`announce` afterwards.
+        The caller must call :meth:`notify_added` afterwards.
         """
         self.memory += memory
         rest = memory if index is None else memory - index.memory
@@ -115,7 +115,7 @@ class DiscardedTable:
         """Return a small value's number of elements. Put a large value aside and return 0."""
         self.memory -= value.accounted
         size = len(value)
-        if size <= LAZY_FREE_SIZE:
+        if size <= LAZYFREE_THRESHOLD:
             return size
         self._trash.defer(value, value.accounted)
         return 0

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from mypy_extensions import mypyc_attr
 
-from sentrio.node.rdb.format import VERSION_WRITTEN
+from sentrio.node.rdb.format import DEFAULT_VERSION
 from sentrio.node.structures.collection import Collection
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ class ValueIndex:
 
     __slots__ = ("memory", "rdb_version", "expires")
 
-    def __init__(self, rdb_version: int = VERSION_WRITTEN, expires: bool = False) -> None:
+    def __init__(self, rdb_version: int = DEFAULT_VERSION, expires: bool = False) -> None:
         self.memory = 0
         self.rdb_version = rdb_version
         self.expires = expires

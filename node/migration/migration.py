@@ -1,7 +1,7 @@
 """MIGRATE: moves keys to another server without blocking this one.
 
 Redis serves no clients until the target has replied. Here only the client that sent MIGRATE waits,
-while a task exchanges data with the target (:mod:`.shipment` implements the protocol). To all
+while a task exchanges data with the target (:mod:`.key_transfer` implements the protocol). To all
 clients, a migration looks like one atomic step at the moment when it ends:
 
 - While keys are being moved, a guard postpones every request that accesses one of them, even to
@@ -46,7 +46,7 @@ from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED, REPLICA_ROLE, Database
-from sentrio.node.migration.shipment import Shipment, find_present
+from sentrio.node.migration.key_transfer import KeyTransfer, find_existing
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError, Status
 from sentrio.node.replication.replica_restrictions import READ_ONLY
 from sentrio.node.server.waiting import wait_for_script
@@ -64,35 +64,35 @@ MISPLACED_KEY: Final = (
 CONNECT_FAILED: Final = Error(b"IOERR error or timeout connecting to the client")
 WRITE_FAILED: Final = Error(b"IOERR error or timeout writing to target instance")
 READ_FAILED: Final = Error(b"IOERR error or timeout reading to target instance")
-BROKEN: Final = Error(b"ERR internal error in 'migrate', see the server's log")
+INTERNAL_ERROR: Final = Error(b"ERR internal error in 'migrate', see the server's log")
 
-USUAL_TIMEOUT: Final = 1000  # milliseconds, if the given timeout is not positive
+DEFAULT_TIMEOUT_MS: Final = 1000  # milliseconds, if the given timeout is not positive
 # Unacknowledged bytes beyond which the task waits for replies before it sends more.
-WINDOW: Final = 1 << 20
+MAX_IN_FLIGHT_BYTES: Final = 1 << 20
 # Bytes written at a time. The timeout applies to each such write.
-SLICE: Final = 64 * 1024
-READ_SIZE: Final = 64 * 1024
+WRITE_CHUNK_BYTES: Final = 64 * 1024
+READ_CHUNK_BYTES: Final = 64 * 1024
 
 # How long the server may block while it waits for the target's reply, in milliseconds.
-PATIENCE: Final = 2
+INLINE_TIMEOUT_MS: Final = 2
 
-# Results of `Line.hurry`: all requests have been answered, replies are missing, or the connection
-# is broken.
+# Results of `TargetConnection.exchange_inline`: all requests have been answered, replies are
+# missing, or the connection is broken.
 ANSWERED: Final = 0
 UNANSWERED: Final = 1
 LOST: Final = 2
 
 # Idle connections are cached for the next migration to the same target.
-IDLE_SECONDS: Final = 10.0
-MOST_IDLE: Final = 64
+CONNECTION_TTL_SECONDS: Final = 10.0
+MAX_IDLE_CONNECTIONS: Final = 64
 
 # Commands that affect all keys, or shut down the server.
-SWEEPING: Final = frozenset((b"flushall", b"flushdb", b"swapdb", b"shutdown"))
+GLOBAL_COMMANDS: Final = frozenset((b"flushall", b"flushdb", b"swapdb", b"shutdown"))
 # The options that log in to the target, with the number of their arguments.
 AUTH_OPTIONS: Final = {b"auth": 1, b"auth2": 2}
 
 
-class Failure(Exception):
+class TargetError(Exception):
     """The connection to the target is unusable. With ``final``, a retry would not help.
 
     ``reply`` is the client's error if there is no retry.
@@ -104,13 +104,13 @@ class Failure(Exception):
         self.final = final
 
 
-class Line:
+class TargetConnection:
     """A connection to a target.
 
     ``selected`` is its current database, -1 if unknown. ``valkey``: the target is known to read
     Valkey's payloads. ``timeout`` (seconds) applies to each step.
-    ``quick`` is true while the target replies within ``PATIENCE``, so that :meth:`hurry` is worth
-    trying.
+    ``is_fast`` is true while the target replies within ``INLINE_TIMEOUT_MS``, so that
+    :meth:`exchange_inline` is worth trying.
     """
 
     __slots__ = (
@@ -119,9 +119,9 @@ class Line:
         "timeout",
         "selected",
         "valkey",
-        "used",
+        "last_used",
         "pollable",
-        "quick",
+        "is_fast",
         "_poll",
         "_fd",
     )
@@ -132,68 +132,68 @@ class Line:
         self.timeout = timeout
         self.selected = -1
         self.valkey = False
-        self.used = 0.0  # trio's clock, in seconds
+        self.last_used = 0.0  # trio's clock, in seconds
         self._fd = -1
         if isinstance(stream, trio.SocketStream):
             self._fd = stream.socket.fileno()
             self._poll = select.poll()
             self._poll.register(self._fd, select.POLLIN)
         self.pollable = self._fd >= 0
-        self.quick = self.pollable
+        self.is_fast = self.pollable
 
-    def hurry(self, shipment: Shipment, unsent: list[bytes]) -> int:
+    def exchange_inline(self, transfer: KeyTransfer, unsent: list[bytes]) -> int:
         """Send a portion and briefly wait for its replies. Return ANSWERED, UNANSWERED or LOST.
 
         ``unsent`` receives the part of the portion that could not be sent.
         """
         try:
-            unsent += shipment.load()
+            unsent += transfer.next_batch()
             while unsent:
                 sent = os.write(self._fd, unsent[0])
                 unsent[0] = unsent[0][sent:]
                 if unsent[0]:
                     return UNANSWERED
                 del unsent[0]
-            while shipment.sent and not shipment.complete:
-                if not self._poll.poll(PATIENCE):
-                    self.quick = False
+            while transfer.sent and not transfer.complete:
+                if not self._poll.poll(INLINE_TIMEOUT_MS):
+                    self.is_fast = False
                     return UNANSWERED
-                data = os.read(self._fd, READ_SIZE)
+                data = os.read(self._fd, READ_CHUNK_BYTES)
                 if not data:
                     return LOST
-                shipment.receive(data)
+                transfer.receive(data)
         except BlockingIOError:
             return UNANSWERED
         except OSError:
             return LOST
-        return ANSWERED if shipment.complete else UNANSWERED
+        return ANSWERED if transfer.complete else UNANSWERED
 
-    async def send(self, piece: bytes) -> None:
-        """Send ``piece``. Raises Failure."""
-        for part in _cut(piece):
+    async def send(self, chunk: bytes) -> None:
+        """Send ``chunk``. Raises Failure."""
+        for part in _split(chunk):
             try:
                 with trio.fail_after(self.timeout):
                     await self.stream.send_all(part)
             except trio.TooSlowError:
-                raise Failure(WRITE_FAILED, final=True) from None
+                raise TargetError(WRITE_FAILED, final=True) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError):
-                raise Failure(WRITE_FAILED, final=False) from None
+                raise TargetError(WRITE_FAILED, final=False) from None
 
     async def receive(self) -> bytes:
         """Return the next bytes from the target. Raises Failure."""
         try:
             with trio.fail_after(self.timeout):
-                data = await self.stream.receive_some(READ_SIZE)
+                data = await self.stream.receive_some(READ_CHUNK_BYTES)
         except trio.TooSlowError:
-            raise Failure(READ_FAILED, final=True) from None
+            raise TargetError(READ_FAILED, final=True) from None
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            raise Failure(READ_FAILED, final=False) from None
+            raise TargetError(READ_FAILED, final=False) from None
         if not data:
-            raise Failure(READ_FAILED, final=False)
+            raise TargetError(READ_FAILED, final=False)
         return bytes(data)
 
 
-class Order:
+class MigrateOptions:
     """The arguments of a MIGRATE other than the keys. Raises ReplyError.
 
     Passwords in ``argv`` are redacted, since the slow log and MONITOR may show it.
@@ -224,7 +224,7 @@ class Order:
                 raise ReplyError(SYNTAX_ERROR)
         timeout = integer(argv[5])
         self.target_db = integer(argv[4])
-        self.timeout = (timeout if timeout > 0 else USUAL_TIMEOUT) / 1000
+        self.timeout = (timeout if timeout > 0 else DEFAULT_TIMEOUT_MS) / 1000
         self.host = argv[1].decode(errors="surrogateescape")
         self.port = int(argv[2]) if argv[2].isdigit() and len(argv[2]) < 6 else 0
 
@@ -246,25 +246,37 @@ def find_keys(argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
     return [(3, flags)]
 
 
-class Job:
+class MigrateJob:
     """A migration in progress.
 
     ``wait`` is the record of its blocked client, or None if there is none or it has disconnected.
-    ``on_end`` is called with the reply. ``line`` is the connection on which the migration has
-    begun, if any; ``unsent`` has to be sent on it first. ``tries`` is the number of attempts left.
+    ``on_end`` is called with the reply. ``connection`` is the connection on which the migration has
+    begun, if any; ``unsent`` has to be sent on it first. ``attempts_left`` is the number of
+    attempts left.
     """
 
-    __slots__ = ("order", "shipment", "wait", "on_end", "reply", "line", "unsent", "tries")
+    __slots__ = (
+        "options",
+        "transfer",
+        "wait",
+        "on_end",
+        "reply",
+        "connection",
+        "unsent",
+        "attempts_left",
+    )
 
-    def __init__(self, order: Order, shipment: Shipment, wait: Wait | None = None) -> None:
-        self.order = order
-        self.shipment = shipment
+    def __init__(
+        self, options: MigrateOptions, transfer: KeyTransfer, wait: Wait | None = None
+    ) -> None:
+        self.options = options
+        self.transfer = transfer
         self.wait = wait
         self.on_end: Callable[[Reply], None] | None = None
-        self.reply: Reply = BROKEN
-        self.line: Line | None = None
+        self.reply: Reply = INTERNAL_ERROR
+        self.connection: TargetConnection | None = None
         self.unsent: list[bytes] = []
-        self.tries = 2
+        self.attempts_left = 2
         if wait is not None:
             wait.unblockable = False
             wait.on_end = self.forget_client
@@ -287,11 +299,13 @@ class Migration(Component):
         self._log = server.log
         self.asking = server.config.boolean("cluster-enabled")
         self._nursery: trio.Nursery | None = None
-        self._jobs: dict[Job, None] = {}
+        self._jobs: dict[MigrateJob, None] = {}
         # Migrations that end after the current pause of clients.
-        self._held: list[Job] = []
-        self._under_way: dict[bytes, None] = {}  # keys being moved, in any database
-        self._idle: dict[tuple[str, int], list[Line]] = {}  # cached connections by address
+        self._paused_jobs: list[MigrateJob] = []
+        self._migrating_keys: dict[bytes, None] = {}  # keys being moved, in any database
+        self._idle: dict[
+            tuple[str, int], list[TargetConnection]
+        ] = {}  # cached connections by address
         self._idle_count = 0
 
     def groups(self) -> Sequence[Group]:
@@ -310,13 +324,13 @@ class Migration(Component):
         """True while any migration is in progress."""
         return bool(self._jobs)
 
-    def is_under_way(self, name: bytes) -> bool:
+    def is_key_migrating(self, name: bytes) -> bool:
         """Return whether a key is being moved, in any database. It exists here until the end."""
-        return name in self._under_way
+        return name in self._migrating_keys
 
-    def list_under_way(self) -> list[bytes]:
+    def migrating_keys(self) -> list[bytes]:
         """Return all keys that are being moved."""
-        return list(self._under_way)
+        return list(self._migrating_keys)
 
     # The command.
 
@@ -346,33 +360,39 @@ class Migration(Component):
     )
     def migrate(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK when all existing keys are at the target, or NOKEY if none exists."""
-        order = Order(argv)
+        options = MigrateOptions(argv)
         if self.engine.cluster is not None:
-            order.host, order.port = self.engine.cluster.find_address(ctx, order.host, order.port)
-        names = find_present(ctx.db, order.names)
+            options.host, options.port = self.engine.cluster.find_address(
+                ctx, options.host, options.port
+            )
+        names = find_existing(ctx.db, options.names)
         if not names:
             return NO_KEY
-        shipment = self._pack(ctx.db, names, order)
+        transfer = self._make_transfer(ctx.db, names, options)
         if ctx.deny_blocking or self._nursery is None:
-            return self._settle(ctx, order, shipment, self._deliver_at_once(order, shipment))
-        line = self._take_idle(order)
+            return self._finish_inline(
+                ctx, options, transfer, self._transfer_blocking(options, transfer)
+            )
+        connection = self._take_idle(options)
         unsent: list[bytes] = []
         outcome = UNANSWERED
-        if line is not None:
-            shipment.begin(line.selected, line.valkey)
-            if line.quick:
-                outcome = line.hurry(shipment, unsent)
+        if connection is not None:
+            transfer.begin(connection.selected, connection.valkey)
+            if connection.is_fast:
+                outcome = connection.exchange_inline(transfer, unsent)
                 if outcome == ANSWERED:
-                    return self._settle(ctx, order, shipment, self._end_exchange(line, shipment))
-        job = Job(order, shipment, self.engine.blocking.wait(ctx, argv, 0, NO_REPLY))
+                    return self._finish_inline(
+                        ctx, options, transfer, self._end_exchange(connection, transfer)
+                    )
+        job = MigrateJob(options, transfer, self.engine.blocking.wait(ctx, argv, 0, NO_REPLY))
         if outcome == UNANSWERED:
-            job.line = line
+            job.connection = connection
             job.unsent = unsent
-        elif line is not None:
-            self._close_soon(line)
-            job.tries -= 1
-            if shipment.answered or shipment.error is not None:
-                job.tries = 0
+        elif connection is not None:
+            self._close_soon(connection)
+            job.attempts_left -= 1
+            if transfer.answered or transfer.error is not None:
+                job.attempts_left = 0
         self._begin(job)
         return NO_REPLY
 
@@ -382,39 +402,43 @@ class Migration(Component):
         ``on_end`` is called with the reply when the keys have moved, before postponed requests are
         executed. Return False if none of the keys exists, or no task can run.
         """
-        order = Order(argv)
-        names = find_present(db, order.names)
+        options = MigrateOptions(argv)
+        names = find_existing(db, options.names)
         if not names or self._nursery is None:
             return False
-        job = Job(order, self._pack(db, names, order))
+        job = MigrateJob(options, self._make_transfer(db, names, options))
         job.on_end = on_end
         self._begin(job)
         return True
 
-    def _pack(self, db: Database, names: list[bytes], order: Order) -> Shipment:
-        return Shipment(
+    def _make_transfer(
+        self, db: Database, names: list[bytes], options: MigrateOptions
+    ) -> KeyTransfer:
+        return KeyTransfer(
             db,
             names,
-            order.target_db,
-            credentials=order.credentials,
-            replace=order.replace,
+            options.target_db,
+            credentials=options.credentials,
+            replace=options.replace,
             asking=self.asking,
         )
 
-    def _begin(self, job: Job) -> None:
+    def _begin(self, job: MigrateJob) -> None:
         """Start the task of a migration, and guard its keys."""
         if not self._jobs:
             self.engine.guards.add(STAGE_MIGRATION, self.guard)
             self._hub.urgent.add(self)
         self._jobs[job] = None
-        for name in job.shipment.keys:
-            self._under_way[name] = None
+        for name in job.transfer.keys:
+            self._migrating_keys[name] = None
         assert self._nursery is not None
-        self._nursery.start_soon(self._carry, job)
+        self._nursery.start_soon(self._run_job, job)
 
-    def _settle(self, ctx: Session, order: Order, shipment: Shipment, reply: Reply) -> Reply:
+    def _finish_inline(
+        self, ctx: Session, options: MigrateOptions, transfer: KeyTransfer, reply: Reply
+    ) -> Reply:
         """Finish a migration within its command. Raises ReplyError."""
-        moved = [] if order.copy else shipment.remove_moved()
+        moved = [] if options.copy else transfer.remove_moved()
         if moved:
             ctx.propagate(b"DEL", *moved)
         if type(reply) is Error:
@@ -428,34 +452,34 @@ class Migration(Component):
         return self.engine.blocking.postpone_if(session, command, argv, self._touches)
 
     def _touches(self, command: Command, argv: list[bytes]) -> bool:
-        if command.name in SWEEPING:
+        if command.name in GLOBAL_COMMANDS:
             return True
         try:
             positions = command.key_positions(argv)
         except ValueError:
             return False  # the handler will reject its arguments
-        return any(argv[at] in self._under_way for at in positions)
+        return any(argv[at] in self._migrating_keys for at in positions)
 
     # The end of a migration.
 
-    def _conclude(self, job: Job) -> None:
+    def _finish_job(self, job: MigrateJob) -> None:
         """Delete the moved keys, reply to the client, and resume postponed requests."""
         engine = self.engine
-        still = engine.keyspace.expiry_inhibitors
-        if still & CLIENTS_PAUSED:
-            self._held.append(job)
+        inhibitors = engine.keyspace.expiry_inhibitors
+        if inhibitors & CLIENTS_PAUSED:
+            self._paused_jobs.append(job)
             return
         engine.refresh()
         reply = job.reply
-        if not job.order.copy and still & REPLICA_ROLE:
+        if not job.options.copy and inhibitors & REPLICA_ROLE:
             reply = READ_ONLY
         else:
-            moved = [] if job.order.copy else job.shipment.remove_moved()
+            moved = [] if job.options.copy else job.transfer.remove_moved()
             if moved:
-                engine.propagation.log_background(job.shipment.db, [b"DEL", *moved])
+                engine.propagation.log_background(job.transfer.db, [b"DEL", *moved])
         del self._jobs[job]
-        for name in job.shipment.keys:
-            self._under_way.pop(name, None)
+        for name in job.transfer.keys:
+            self._migrating_keys.pop(name, None)
         if not self._jobs:
             engine.guards.remove(self.guard)
             self._hub.urgent.discard(self)
@@ -466,13 +490,13 @@ class Migration(Component):
         engine.blocking.resume_postponed()
 
     def tick(self, now_ns: int) -> None:
-        held = self._held
-        if held and not self.engine.keyspace.expiry_inhibitors & CLIENTS_PAUSED:
-            self._held = []
-            for job in held:
-                self._conclude(job)
+        jobs = self._paused_jobs
+        if jobs and not self.engine.keyspace.expiry_inhibitors & CLIENTS_PAUSED:
+            self._paused_jobs = []
+            for job in jobs:
+                self._finish_job(job)
         if self._idle:
-            self._close_idle(trio.current_time() - IDLE_SECONDS)
+            self._close_idle(trio.current_time() - CONNECTION_TTL_SECONDS)
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS
@@ -488,137 +512,139 @@ class Migration(Component):
             finally:
                 self._nursery = None
 
-    async def _carry(self, job: Job) -> None:
+    async def _run_job(self, job: MigrateJob) -> None:
         """Run a migration from connecting to its end."""
         try:
-            job.reply = await self._deliver(job)
+            job.reply = await self._transfer(job)
         except Exception:
             self.engine.statistics.unexpected += 1
             self._log.warning(f"Unexpected error in a migration:\n{traceback.format_exc()}")
         await wait_for_script(self.engine)
-        self._conclude(job)
+        self._finish_job(job)
 
-    async def _deliver(self, job: Job) -> Reply:
+    async def _transfer(self, job: MigrateJob) -> Reply:
         """Send all keys and read the replies. Return the client's reply.
 
         A cached connection may have been closed by the target long ago. So if a connection breaks
         before the target has answered for any key, there is a second attempt.
         """
-        order = job.order
-        shipment = job.shipment
+        options = job.options
+        transfer = job.transfer
         reply = READ_FAILED
-        while job.tries:
-            line = job.line
-            job.line = None
-            if line is None:
+        while job.attempts_left:
+            connection = job.connection
+            job.connection = None
+            if connection is None:
                 try:
-                    line = await self._connect(order)
-                except Failure as failure:
-                    return failure.reply
-                shipment.begin(-1)
+                    connection = await self._connect(options)
+                except TargetError as error:
+                    return error.reply
+                transfer.begin(-1)
             try:
-                await self._exchange(line, job)
-            except Failure as failure:
-                await trio.aclose_forcefully(line.stream)
-                job.tries -= 1
+                await self._exchange(connection, job)
+            except TargetError as error:
+                await trio.aclose_forcefully(connection.stream)
+                job.attempts_left -= 1
                 job.unsent = []
-                reply = failure.reply
-                if failure.final or shipment.answered or shipment.error is not None:
+                reply = error.reply
+                if error.final or transfer.answered or transfer.error is not None:
                     break
             except BaseException:
-                await trio.aclose_forcefully(line.stream)
+                await trio.aclose_forcefully(connection.stream)
                 raise
             else:
-                return self._end_exchange(line, shipment)
-        return reply if shipment.error is None else _target_error(shipment.error)
+                return self._end_exchange(connection, transfer)
+        return reply if transfer.error is None else _target_error(transfer.error)
 
-    def _end_exchange(self, line: Line, shipment: Shipment) -> Reply:
+    def _end_exchange(self, connection: TargetConnection, transfer: KeyTransfer) -> Reply:
         """Cache the connection after all requests have been answered. Return the client's reply."""
-        line.selected = shipment.target_db if shipment.error is None else -1
-        line.valkey = shipment.valkey
-        self._put_back(line)
-        return OK if shipment.error is None else _target_error(shipment.error)
+        connection.selected = transfer.target_db if transfer.error is None else -1
+        connection.valkey = transfer.valkey
+        self._release(connection)
+        return OK if transfer.error is None else _target_error(transfer.error)
 
-    async def _exchange(self, line: Line, job: Job) -> None:
-        """Send all keys and read all replies on ``line``. Raises Failure."""
-        shipment = job.shipment
-        for piece in job.unsent:
-            await line.send(piece)
-        while not shipment.complete:
-            await self._send(line, shipment)
+    async def _exchange(self, connection: TargetConnection, job: MigrateJob) -> None:
+        """Send all keys and read all replies on ``connection``. Raises Failure."""
+        transfer = job.transfer
+        for chunk in job.unsent:
+            await connection.send(chunk)
+        while not transfer.complete:
+            await self._send(connection, transfer)
             began = trio.current_time()
             # A reply may lead to further requests.
-            while shipment.sent and not shipment.complete:
-                await self._receive(line, shipment)
-            line.quick = line.pollable and trio.current_time() - began < PATIENCE / 1000
+            while transfer.sent and not transfer.complete:
+                await self._receive(connection, transfer)
+            connection.is_fast = (
+                connection.pollable and trio.current_time() - began < INLINE_TIMEOUT_MS / 1000
+            )
 
-    async def _send(self, line: Line, shipment: Shipment) -> None:
+    async def _send(self, connection: TargetConnection, transfer: KeyTransfer) -> None:
         """Send all keys that have not been sent. Raises Failure."""
         engine = self.engine
         keyspace = engine.keyspace
-        while not shipment.sent:
+        while not transfer.sent:
             await wait_for_script(engine)
             if keyspace.expiry_inhibitors & REPLICA_ROLE:
                 # The master's stream may change a value while it is being serialized.
-                raise Failure(READ_ONLY, final=True)
+                raise TargetError(READ_ONLY, final=True)
             engine.refresh()
-            pieces = shipment.load()
-            if not pieces:
+            chunks = transfer.next_batch()
+            if not chunks:
                 await trio.lowlevel.checkpoint()
-            for piece in pieces:
-                await line.send(piece)
-            while shipment.in_flight > WINDOW:
-                await self._receive(line, shipment)
+            for chunk in chunks:
+                await connection.send(chunk)
+            while transfer.in_flight > MAX_IN_FLIGHT_BYTES:
+                await self._receive(connection, transfer)
 
-    async def _receive(self, line: Line, shipment: Shipment) -> None:
-        data = await line.receive()
+    async def _receive(self, connection: TargetConnection, transfer: KeyTransfer) -> None:
+        data = await connection.receive()
         try:
-            shipment.receive(data)
+            transfer.receive(data)
         except InvalidReply:
-            raise Failure(READ_FAILED, final=True) from None
+            raise TargetError(READ_FAILED, final=True) from None
 
     # Connections.
 
-    def _take_idle(self, order: Order) -> Line | None:
+    def _take_idle(self, options: MigrateOptions) -> TargetConnection | None:
         """Return an idle connection to the target, or None."""
-        idle = self._idle.get((order.host, order.port))
+        idle = self._idle.get((options.host, options.port))
         if not idle:
             return None
         self._idle_count -= 1
-        line = idle.pop()
-        line.timeout = order.timeout
-        return line
+        connection = idle.pop()
+        connection.timeout = options.timeout
+        return connection
 
-    async def _connect(self, order: Order) -> Line:
+    async def _connect(self, options: MigrateOptions) -> TargetConnection:
         """Open a connection. Raises Failure."""
-        address = order.host, order.port
+        address = options.host, options.port
         try:
-            with trio.fail_after(order.timeout):
+            with trio.fail_after(options.timeout):
                 stream = await self._network.connect(*address)
         except (OSError, trio.TooSlowError) as error:
-            raise Failure(_connect_error(error), final=True) from None
-        return Line(address, stream, order.timeout)
+            raise TargetError(_connect_error(error), final=True) from None
+        return TargetConnection(address, stream, options.timeout)
 
-    def _put_back(self, line: Line) -> None:
-        if self._idle_count >= MOST_IDLE:
-            self._close_soon(line)
+    def _release(self, connection: TargetConnection) -> None:
+        if self._idle_count >= MAX_IDLE_CONNECTIONS:
+            self._close_soon(connection)
             return
-        line.used = trio.current_time()
-        self._idle.setdefault(line.address, []).append(line)
+        connection.last_used = trio.current_time()
+        self._idle.setdefault(connection.address, []).append(connection)
         self._idle_count += 1
 
-    def _close_soon(self, line: Line) -> None:
+    def _close_soon(self, connection: TargetConnection) -> None:
         if self._nursery is not None:
-            self._nursery.start_soon(trio.aclose_forcefully, line.stream)
+            self._nursery.start_soon(trio.aclose_forcefully, connection.stream)
 
     def _close_idle(self, until: float) -> None:
         """Close the connections that were last used at ``until`` or before (trio's clock)."""
-        for address, lines in list(self._idle.items()):
-            kept = [line for line in lines if line.used > until]
-            for line in lines:
-                if line.used <= until:
+        for address, connections in list(self._idle.items()):
+            kept = [connection for connection in connections if connection.last_used > until]
+            for connection in connections:
+                if connection.last_used <= until:
                     self._idle_count -= 1
-                    self._close_soon(line)
+                    self._close_soon(connection)
             if kept:
                 self._idle[address] = kept
             else:
@@ -626,33 +652,33 @@ class Migration(Component):
 
     # The blocking form, for transactions.
 
-    def _deliver_at_once(self, order: Order, shipment: Shipment) -> Reply:
-        """Do the same as :meth:`_deliver` on a new connection, while the server is blocked."""
+    def _transfer_blocking(self, options: MigrateOptions, transfer: KeyTransfer) -> Reply:
+        """Do the same as :meth:`_transfer` on a new connection, while the server is blocked."""
         try:
-            sock = self._network.connect_blocking(order.host, order.port, order.timeout)
+            sock = self._network.connect_blocking(options.host, options.port, options.timeout)
         except OSError as error:
             return _connect_error(error)
         reply: Reply = OK
         failed = WRITE_FAILED
         with sock:
-            shipment.begin(-1)
+            transfer.begin(-1)
             try:
                 while True:
                     failed = WRITE_FAILED
-                    while not shipment.sent:
-                        for piece in shipment.load():
-                            for part in _cut(piece):
+                    while not transfer.sent:
+                        for chunk in transfer.next_batch():
+                            for part in _split(chunk):
                                 sock.sendall(part)
                     failed = READ_FAILED
-                    if shipment.complete:
+                    if transfer.complete:
                         break
-                    data = sock.recv(READ_SIZE)
+                    data = sock.recv(READ_CHUNK_BYTES)
                     if not data:
                         raise ConnectionResetError
-                    shipment.receive(data)
+                    transfer.receive(data)
             except OSError:
                 reply = failed
-        return reply if shipment.error is None else _target_error(shipment.error)
+        return reply if transfer.error is None else _target_error(transfer.error)
 
 
 def _connect_error(error: Exception) -> Error:
@@ -664,12 +690,12 @@ def _connect_error(error: Exception) -> Error:
     return WRITE_FAILED if refused else CONNECT_FAILED
 
 
-def _cut(piece: bytes) -> list[bytes | memoryview]:
-    """Split ``piece`` into parts, each of which has to be written within the timeout."""
-    if len(piece) <= SLICE:
-        return [piece]
-    whole = memoryview(piece)
-    return [whole[at : at + SLICE] for at in range(0, len(piece), SLICE)]
+def _split(chunk: bytes) -> list[bytes | memoryview]:
+    """Split ``chunk`` into parts, each of which has to be written within the timeout."""
+    if len(chunk) <= WRITE_CHUNK_BYTES:
+        return [chunk]
+    whole = memoryview(chunk)
+    return [whole[at : at + WRITE_CHUNK_BYTES] for at in range(0, len(chunk), WRITE_CHUNK_BYTES)]
 
 
 def _target_error(text: bytes) -> Error:

@@ -124,7 +124,7 @@ class KeyTable:
         data: bytes,
         at: int,
         now: int,
-        earliest: int,
+        min_deadline: int,
         clock: int,
         entries: list[Entry] | None,
         /,

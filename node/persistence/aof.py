@@ -13,9 +13,9 @@ A rewrite keeps the size of the log proportional to the data, not to their histo
 
 So the manifest on disk lists a complete log at every moment.
 
-A log that is enabled at run time has no base yet (state WAITING). Until its first rewrite succeeds,
-changes go to a temporary incremental file that the manifest does not list. The log on disk is then
-still the previous one, if any.
+A log that is enabled at run time has no base yet (state WAIT_REWRITE). Until its first rewrite
+succeeds, changes go to a temporary incremental file that the manifest does not list. The log on
+disk is then still the previous one, if any.
 
 Behaviour and log lines follow aof.c of Redis 7.2.
 """
@@ -35,15 +35,15 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
-from sentrio.node.persistence.aof_folder import AofFolder
+from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.persistence.aof_loader import AofLoader
 from sentrio.node.persistence.aof_manifest import Manifest, temporary_incremental_name
 from sentrio.node.persistence.aof_position import ReplicationPosition
 from sentrio.node.persistence.aof_rewriter import encode_timestamp, write_base
 from sentrio.node.persistence.aof_writer import ALWAYS, POLICIES, SECOND_NS, AofWriter
-from sentrio.node.persistence.child import KIND_REWRITE, Child, Exit
+from sentrio.node.persistence.child import KIND_REWRITE, ChildExit, ForkChild
 from sentrio.node.persistence.loading import Loading
-from sentrio.node.persistence.refusal import refuse_changes
+from sentrio.node.persistence.misconf import reject_writes
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.server.barriers import BARRIER_AOF, BARRIER_DEBUG_SLEEP
 from sentrio.node.server.server import LoadFailed, ShutdownRequest, ShutdownTooEarly
@@ -58,15 +58,15 @@ GROUP: Final = Group("server")
 # States of the log.
 OFF: Final = 0
 ON: Final = 1
-WAITING: Final = 2  # enabled, but its first base has not been written yet
+WAIT_REWRITE: Final = 2  # enabled, but its first base has not been written yet
 
 # Consecutive failures after which automatic rewrites are delayed.
-FAILURES: Final = 3
-LONGEST_DELAY_MINUTES: Final = 60
+REWRITE_LIMIT_FAILURES: Final = 3
+MAX_REWRITE_DELAY_MINUTES: Final = 60
 
 IN_PROGRESS: Final = b"ERR Background append only file rewriting already in progress"
 LOAD_FAILED: Final = b"ERR Error trying to load the AOF files, check server logs."
-IMPOSSIBLE: Final = (
+REWRITE_FAILED: Final = (
     b"ERR Can't execute an AOF background rewriting. Please check the server logs for more "
     b"information."
 )
@@ -78,7 +78,7 @@ class AppendOnlyFile(Component):
     def __init__(
         self,
         server: Server,
-        child: Child,
+        child: ForkChild,
         loading: Loading,
         position: ReplicationPosition,
         end: Callable[[int], object],
@@ -92,13 +92,14 @@ class AppendOnlyFile(Component):
         self._child = child
         self._loading = loading
         self._name = self._config.text("appendfilename")
-        self.folder = AofFolder(
+        self.directory = AofDirectory(
             server.files, server.log, self._name, self._config.text("appenddirname")
         )
-        # OFF, ON or WAITING.
+        # OFF, ON or WAIT_REWRITE.
         self.state = OFF
-        self._rewritten = trio.Event()  # set at the end of the next rewrite, successful or not
-        # Has an open file while the state is ON, and in WAITING once the first rewrite has begun.
+        self._rewrite_done = trio.Event()  # set at the end of the next rewrite, successful or not
+        # Has an open file while the state is ON, and in WAIT_REWRITE once the first rewrite has
+        # begun.
         self.writer = AofWriter(
             server.files,
             server.clock,
@@ -126,19 +127,21 @@ class AppendOnlyFile(Component):
         # this triggers an automatic rewrite.
         self.base_size = 0
         self._snapshot_base = True  # whether the child writes an RDB file, not commands
-        self._fork_point = self.writer.mark()  # what had been written when the child was forked
-        self._unwanted = False  # set while the child is being killed: its result is discarded
+        self._fork_position = self.writer.mark()  # what had been written when the child was forked
+        self._discards_result = (
+            False  # set while the child is being killed: its result is discarded
+        )
         self._delay_minutes = 0  # the current delay after FAILURES failures; doubles each time
         self._next_try_ns = 0  # monotonic end of that delay; 0: no delay is running
-        self._stamped = 0  # the last timestamp in the log, Unix seconds
+        self._last_timestamp = 0  # the last timestamp in the log, Unix seconds
         # What the command log calls with each change. It is attached only while the log is written.
         self._reader: Reader = self.writer.buffer.append
-        self._delay = 0.0  # seconds to sleep before each write, for tests
+        self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
         self._guarding = False  # whether `guard` is installed in the engine
         self._config.on_change(
             ("appendfsync", "no-appendfsync-on-rewrite", "aof-timestamp-enabled"), self.configure
         )
-        self._config.on_change("appendonly", self._switch)
+        self._config.on_change("appendonly", self._apply_appendonly)
         loading.sources.insert(0, self.load)
         self.configure()
 
@@ -150,22 +153,24 @@ class AppendOnlyFile(Component):
         reader = self.writer.buffer.append
         if self.state != OFF:
             self._server.hub.group_commit = self.writer.policy == ALWAYS
-        self._follow(self._append_with_time if config.boolean("aof-timestamp-enabled") else reader)
+        self._set_reader(
+            self._append_with_timestamp if config.boolean("aof-timestamp-enabled") else reader
+        )
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     async def run(self) -> None:
-        await self.writer.work()
+        await self.writer.run_worker()
 
     @property
-    def permanent_offset(self) -> int:
+    def durable_offset(self) -> int:
         """The replication offset up to which all changes are synced; -1 unless the log is ON."""
-        return self.writer.permanent_offset if self.state == ON else -1
+        return self.writer.durable_offset if self.state == ON else -1
 
     # The command log.
 
-    def _follow(self, reader: Reader) -> None:
+    def _set_reader(self, reader: Reader) -> None:
         """Make ``reader`` the one that receives changes, replacing the previous one if attached."""
         log = self.engine.command_log
         if self._reader in log.readers and reader != self._reader:
@@ -173,10 +178,10 @@ class AppendOnlyFile(Component):
             log.attach(reader)
         self._reader = reader
 
-    def _append_with_time(self, wire: bytes) -> None:
+    def _append_with_timestamp(self, wire: bytes) -> None:
         now = self.engine.keyspace.now // 1000
-        if now > self._stamped:
-            self._stamped = now
+        if now > self._last_timestamp:
+            self._last_timestamp = now
             self.writer.buffer.append(encode_timestamp(now))
         self.writer.buffer.append(wire)
 
@@ -199,17 +204,17 @@ class AppendOnlyFile(Component):
 
         A manifest that cannot be parsed aborts the start even then. Raises LoadFailed.
         """
-        folder = self.folder
-        folder.settle(self._config.text("dir"))
-        folder.read()
+        directory = self.directory
+        directory.set_parent(self._config.text("dir"))
+        directory.read()
         if not self._config.boolean("appendonly"):
             return False
         started = self._clock.monotonic_ns()
-        folder.adopt_single_file()
-        manifest = folder.manifest
+        directory.upgrade_single_file()
+        manifest = directory.manifest
         if not manifest.is_empty:
             loader = AofLoader(
-                self.engine, self._loading, self._files, self._log, folder.path, self._name
+                self.engine, self._loading, self._files, self._log, directory.path, self._name
             )
             sizes = loader.measure(manifest)
             if any(sizes.values()):
@@ -226,32 +231,32 @@ class AppendOnlyFile(Component):
 
     def _open_at_start(self) -> None:
         """Open the last incremental file, or create a new log. Raises LoadFailed."""
-        folder = self.folder
-        if not folder.make():
+        directory = self.directory
+        if not directory.create():
             raise LoadFailed
         files = self._files
         log = self._log
-        manifest = folder.manifest.copy()
-        there = bool(manifest.incremental)
+        manifest = directory.manifest.copy()
+        existed = bool(manifest.incremental)
         if manifest.is_empty:
             # A log without a base is valid, but other tools expect one.
             snapshot = self._config.boolean("aof-use-rdb-preamble")
             base = manifest.add_base(snapshot=snapshot)
-            if not self._write_base(self.folder.place(base.name), snapshot, _ignore_progress):
+            if not self._write_base(self.directory.path_of(base.name), snapshot, _ignore_progress):
                 raise LoadFailed
             log.notice(f"Creating AOF base file {base.name} on server start")
-            self.base_size = self.folder.length(base.name)
+            self.base_size = self.directory.file_size(base.name)
         name = manifest.last_incremental().name
         try:
-            descriptor = files.append(self.folder.place(name))
+            descriptor = files.append(self.directory.path_of(name))
             offset = files.size_of(descriptor)
         except OSError as error:
             log.warning(f"Can't open the append-only file {name}: {explain(error)}")
             raise LoadFailed from None
-        if not folder.persist(manifest):
+        if not directory.persist(manifest):
             raise LoadFailed
-        log.notice(f"{'Opening' if there else 'Creating'} AOF incr file {name} on server start")
-        self.writer.size = sum(folder.length(file.name) for file in manifest.files)
+        log.notice(f"{'Opening' if existed else 'Creating'} AOF incr file {name} on server start")
+        self.writer.size = sum(directory.file_size(file.name) for file in manifest.files)
         self.writer.open(descriptor, offset)
         self.state = ON
         self._attach()
@@ -277,7 +282,7 @@ class AppendOnlyFile(Component):
             self.failures = 0
             return Status(b"Background append only file rewriting scheduled")
         if not self.rewrite():
-            raise ReplyError(IMPOSSIBLE)
+            raise ReplyError(REWRITE_FAILED)
         return Status(b"Background append only file rewriting started")
 
     def schedule(self) -> None:
@@ -291,13 +296,13 @@ class AppendOnlyFile(Component):
         No child may be running.
         """
         if self.state == OFF:
-            self.folder.settle(self._config.text("dir"))
-        if not self.folder.make():
+            self.directory.set_parent(self._config.text("dir"))
+        if not self.directory.create():
             self._fail()
             return False
         if self.state != OFF:
             self.writer.flush(force=True)
-            if self.state == WAITING:
+            if self.state == WAIT_REWRITE:
                 self.writer.drop()  # the new base will include it
             if self.writer.buffer:
                 # The new base would include these changes, and loading would apply them twice.
@@ -314,14 +319,14 @@ class AppendOnlyFile(Component):
         self._snapshot_base = self._config.boolean("aof-use-rdb-preamble")
         keys = sum(db.count for db in self.engine.keyspace.databases)
         try:
-            pid = self._child.start(KIND_REWRITE, self._work, self._finish, keys)
+            pid = self._child.start(KIND_REWRITE, self._run_in_child, self._on_child_exit, keys)
         except OSError as error:
             self._log.warning(
                 f"Can't rewrite append only file in background: fork: {error.strerror}"
             )
             self._fail()
             return False
-        self._fork_point = self.writer.mark()
+        self._fork_position = self.writer.mark()
         self._log.notice(f"Background append only file rewriting started by pid {pid}")
         self.scheduled = False
         # The child's base ends at the fork. The log must have every later change.
@@ -339,15 +344,15 @@ class AppendOnlyFile(Component):
         files = self._files
         log = self._log
         manifest: Manifest | None = None
-        if self.state == WAITING:
+        if self.state == WAIT_REWRITE:
             name = temporary_incremental_name(self._name)
         else:
-            manifest = self.folder.manifest.copy()
+            manifest = self.directory.manifest.copy()
             name = manifest.add_incremental().name
         try:
             # Append mode: after a short write has been cut off, the next must not leave a hole.
-            files.close(files.create(self.folder.place(name)))
-            descriptor = files.append(self.folder.place(name))
+            files.close(files.create(self.directory.path_of(name)))
+            descriptor = files.append(self.directory.path_of(name))
         except OSError as error:
             log.warning(f"Can't open the append-only file {name}: {explain(error)}")
             return False
@@ -355,7 +360,7 @@ class AppendOnlyFile(Component):
         if manifest is not None:
             # Only the last file of a log may be truncated, so this one must be complete on disk.
             self.writer.sync_now()
-            if not self.folder.persist(manifest):
+            if not self.directory.persist(manifest):
                 files.close(descriptor)
                 return False
         self.writer.open(descriptor, 0)
@@ -363,19 +368,21 @@ class AppendOnlyFile(Component):
 
     def _remove_history(self) -> None:
         if not self._config.boolean("aof-disable-auto-gc"):
-            self.folder.remove_history(self.writer.remove)
+            self.directory.remove_history(self.writer.remove)
 
     def _temporary_base(self, pid: int) -> str:
         return f"temp-rewriteaof-bg-{pid}.aof"
 
-    def _work(self) -> None:
+    def _run_in_child(self) -> None:
         """Write the new base. Runs in the child."""
         name = self._temporary_base(os.getpid())
-        if not self._write_base(self.folder.beside(name), self._snapshot_base, self._child.report):
+        if not self._write_base(
+            self.directory.path_in_parent(name), self._snapshot_base, self._child.report
+        ):
             raise OSError
         self._log.notice(f"Successfully created the temporary AOF base file {name}")
 
-    def _write_base(self, path: str, snapshot: bool, step: Callable[[int], None]) -> bool:
+    def _write_base(self, path: str, snapshot: bool, on_progress: Callable[[int], None]) -> bool:
         keyspace = self.engine.keyspace
         now = self._clock.wall()
         return write_base(
@@ -386,13 +393,13 @@ class AppendOnlyFile(Component):
             keyspace,
             now,
             snapshot,
-            step,
+            on_progress,
         )
 
-    def _finish(self, end: Exit) -> None:
+    def _on_child_exit(self, end: ChildExit) -> None:
         """Install the new base if the child succeeded. Called when the child has exited."""
         log = self._log
-        if end.ok and self._unwanted:
+        if end.ok and self._discards_result:
             log.notice("Background AOF rewrite ended before it was killed; its result is discarded")
         elif end.ok:
             log.notice("Background AOF rewrite terminated with success")
@@ -401,9 +408,9 @@ class AppendOnlyFile(Component):
                 self.failures = 0
                 self._remove_history()
                 log.notice("Background AOF rewrite finished successfully")
-                if self.state == WAITING:
+                if self.state == WAIT_REWRITE:
                     self.state = ON
-                self.writer.settle(self._fork_point)
+                self.writer.confirm_rewrite(self._fork_position)
             else:
                 self._fail()
         elif not end.signal:
@@ -413,61 +420,63 @@ class AppendOnlyFile(Component):
             log.warning(f"Background AOF rewrite terminated by signal {end.signal}")
             if not end.killed:
                 self._fail()
-        self.folder.remove(self.folder.beside(self._temporary_base(end.pid)))
+        self.directory.remove(self.directory.path_in_parent(self._temporary_base(end.pid)))
         self.last_cow = end.cow
         self.last_seconds = int(end.seconds)
-        if self.state == WAITING:
+        if self.state == WAIT_REWRITE:
             self.scheduled = True
-        self._rewritten.set()
-        self._rewritten = trio.Event()
+        self._rewrite_done.set()
+        self._rewrite_done = trio.Event()
 
     def _install_base(self, pid: int) -> bool:
         """Make the child's file the base of the log; return False, and log why, if that failed."""
         files = self._files
         log = self._log
-        manifest = self.folder.manifest.copy()
+        manifest = self.directory.manifest.copy()
         base = manifest.add_base(snapshot=self._snapshot_base)
-        aside = self._temporary_base(pid)
+        temp_name = self._temporary_base(pid)
         try:
-            files.rename(self.folder.beside(aside), self.folder.place(base.name))
+            files.rename(
+                self.directory.path_in_parent(temp_name), self.directory.path_of(base.name)
+            )
         except OSError as error:
             log.warning(
-                f"Error trying to rename the temporary AOF base file {aside} into {base.name}: "
+                f"Error trying to rename the temporary AOF base file {temp_name} into {base.name}: "
                 f"{explain(error)}"
             )
             return False
-        log.notice(f"Successfully renamed the temporary AOF base file {aside} into {base.name}")
+        log.notice(f"Successfully renamed the temporary AOF base file {temp_name} into {base.name}")
         moved = ""
-        if self.state == WAITING:
+        if self.state == WAIT_REWRITE:
             manifest.retire_incremental(keep_last=False)
             temporary = temporary_incremental_name(self._name)
             moved = manifest.add_incremental().name
             try:
-                files.rename(self.folder.place(temporary), self.folder.place(moved))
+                files.rename(self.directory.path_of(temporary), self.directory.path_of(moved))
             except OSError as error:
                 log.warning(
                     f"Error trying to rename the temporary AOF incr file {temporary} into "
                     f"{moved}: {explain(error)}"
                 )
-                self.folder.remove(self.folder.place(base.name))
+                self.directory.remove(self.directory.path_of(base.name))
                 return False
             log.notice(f"Successfully renamed the temporary AOF incr file {temporary} into {moved}")
         else:
             manifest.retire_incremental(keep_last=self.state == ON)
-        if not self.folder.persist(manifest):
-            if self.folder.manifest is not manifest:
-                self.folder.remove(self.folder.place(base.name))
+        if not self.directory.persist(manifest):
+            if self.directory.manifest is not manifest:
+                self.directory.remove(self.directory.path_of(base.name))
                 if moved:
-                    self.folder.remove(self.folder.place(moved))
+                    self.directory.remove(self.directory.path_of(moved))
             return False
         if self.state != OFF:
-            size = self.folder.length(base.name)
+            size = self.directory.file_size(base.name)
             self.writer.size = self.base_size = size + self.writer.offset
         return True
 
     # Enabling and disabling.
 
-    def _switch(self) -> None:
+    def _apply_appendonly(self) -> None:
         """Enable or disable the log after CONFIG SET appendonly. Raises ConfigError."""
         if self._server.loading:
             return
@@ -481,8 +490,8 @@ class AppendOnlyFile(Component):
     def start(self) -> bool:
         """Enable the log. If that fails, log why, schedule another attempt, and return False."""
         log = self._log
-        self.folder.settle(self._config.text("dir"))
-        self.state = WAITING
+        self.directory.set_parent(self._config.text("dir"))
+        self.state = WAIT_REWRITE
         if self._child.running and self._child.kind != KIND_REWRITE:
             self.scheduled = True
             log.notice(
@@ -509,12 +518,12 @@ class AppendOnlyFile(Component):
                     "operation. Check the above logs for more info about the error."
                 )
                 return False
-        self.writer.forget_errors()
+        self.writer.clear_errors()
         return True
 
     def stop(self) -> None:
         """Disable the log; its files stay on disk."""
-        waiting = self.state == WAITING
+        waiting = self.state == WAIT_REWRITE
         self.state = OFF
         for notify in self.writer.on_progress:  # clients blocked in WAITAOF get an error
             notify()
@@ -522,22 +531,22 @@ class AppendOnlyFile(Component):
         self._detach()
         self.writer.close()
         if waiting:
-            self.folder.remove(self.folder.place(temporary_incremental_name(self._name)))
+            self.directory.remove(self.directory.path_of(temporary_incremental_name(self._name)))
         self.scheduled = False
         self._kill_child()
-        self.writer.forget_errors()
+        self.writer.clear_errors()
 
     def _kill_child(self) -> None:
         if self._child.kind == KIND_REWRITE:
             self._log.notice(f"Killing running AOF rewrite child: {self._child.pid}")
             # The child may have just succeeded, but its base lacks the changes since the fork.
-            self._unwanted = True
+            self._discards_result = True
             self._child.kill()
-            self._unwanted = False
+            self._discards_result = False
 
     # DEBUG.
 
-    def load_again(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def debug_loadaof(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG LOADAOF: delete the data, and load them from the log, even if it is disabled.
 
         Unlike in Redis, the data stay if there is no log.
@@ -545,23 +554,23 @@ class AppendOnlyFile(Component):
         writer = self.writer
         if self.state == ON and not self.engine.propagation.in_unit:
             writer.flush(force=True)
-        if self.state == WAITING or self.engine.propagation.in_unit or writer.buffered:
+        if self.state == WAIT_REWRITE or self.engine.propagation.in_unit or writer.buffered:
             self._log.warning("DEBUG LOADAOF needs a complete AOF, outside of a transaction.")
             raise ReplyError(LOAD_FAILED)
-        folder = self.folder
+        directory = self.directory
         try:
             if self.state == OFF:
-                folder.settle(self._config.text("dir"))
-                folder.read()
-            manifest = folder.manifest
+                directory.set_parent(self._config.text("dir"))
+                directory.read()
+            manifest = directory.manifest
             if manifest.is_empty:
-                self._log.warning(f"DEBUG LOADAOF finds no AOF in {folder.path}.")
+                self._log.warning(f"DEBUG LOADAOF finds no AOF in {directory.path}.")
                 raise LoadFailed
             loader = AofLoader(
-                self.engine, self._loading, self._files, self._log, folder.path, self._name
+                self.engine, self._loading, self._files, self._log, directory.path, self._name
             )
             sizes = loader.measure(manifest)
-            self._loading.replace_at_once(loader.load(manifest, sizes, truncate=False))
+            self._loading.replace_blocking(loader.load(manifest, sizes, truncate=False))
         except LoadFailed:
             raise ReplyError(LOAD_FAILED) from None
         self._log.warning("Append Only File loaded by DEBUG LOADAOF")
@@ -570,8 +579,8 @@ class AppendOnlyFile(Component):
     def delay_flushes(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG AOF-FLUSH-SLEEP: block the server before each write to the log."""
         barriers = self._server.hub.barriers
-        self._delay = leading_integer(argv[2]) / 1e6
-        if self._delay > 0:
+        self._flush_sleep_seconds = leading_integer(argv[2]) / 1e6
+        if self._flush_sleep_seconds > 0:
             barriers.add(BARRIER_DEBUG_SLEEP, self._sleep)
         else:
             barriers.remove(BARRIER_DEBUG_SLEEP)
@@ -579,7 +588,7 @@ class AppendOnlyFile(Component):
 
     def _sleep(self) -> None:
         if self.writer.buffered:
-            self._server.clock.sleep(self._delay)
+            self._server.clock.sleep(self._flush_sleep_seconds)
 
     # Periodic work.
 
@@ -591,7 +600,7 @@ class AppendOnlyFile(Component):
         if self._child.running or self._server.loading or not self.engine.propagation.can_snapshot:
             return
         if self.scheduled:
-            if not self._must_wait(now_ns):
+            if not self._is_rate_limited(now_ns):
                 self.rewrite()
             return
         growth = self._config.integer("auto-aof-rewrite-percentage")
@@ -601,7 +610,7 @@ class AppendOnlyFile(Component):
         if size <= self._config.integer("auto-aof-rewrite-min-size"):
             return
         grown = size * 100 // (self.base_size or 1) - 100
-        if grown >= growth and not self._must_wait(now_ns):
+        if grown >= growth and not self._is_rate_limited(now_ns):
             self._log.notice(f"Starting automatic rewriting of AOF on {grown}% growth")
             self.rewrite()
 
@@ -612,9 +621,9 @@ class AppendOnlyFile(Component):
     def idle_time(self) -> float:
         return 0.0 if self.writer.has_work else MAX_IDLE_SECONDS
 
-    def _must_wait(self, now_ns: int) -> bool:
+    def _is_rate_limited(self, now_ns: int) -> bool:
         """Return whether the next rewrite is still delayed because of repeated failures."""
-        if self.failures < FAILURES:
+        if self.failures < REWRITE_LIMIT_FAILURES:
             self._delay_minutes = 0
             self._next_try_ns = 0
             return False
@@ -623,7 +632,7 @@ class AppendOnlyFile(Component):
                 return True
             self._next_try_ns = 0
             return False
-        self._delay_minutes = min(max(1, self._delay_minutes * 2), LONGEST_DELAY_MINUTES)
+        self._delay_minutes = min(max(1, self._delay_minutes * 2), MAX_REWRITE_DELAY_MINUTES)
         self._next_try_ns = now_ns + self._delay_minutes * 60 * SECOND_NS
         self._log.warning(
             "Background AOF rewrite has repeatedly failed and triggered the limit, will retry in "
@@ -644,7 +653,7 @@ class AppendOnlyFile(Component):
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes. Refuse PING, too, so that monitoring notices."""
         text = b"MISCONF Errors writing to the AOF file: %b" % self.writer.error.encode()
-        return refuse_changes(session, command, text)
+        return reject_writes(session, command, text)
 
     # Shutdown.
 
@@ -653,10 +662,10 @@ class AppendOnlyFile(Component):
         if self.state == OFF:
             return
         if self._child.kind == KIND_REWRITE:
-            if self.state == WAITING:
+            if self.state == WAIT_REWRITE:
                 if not request.force:
                     self._log.warning("Writing initial AOF, can't exit.")
-                    raise ShutdownTooEarly(self._rewritten)
+                    raise ShutdownTooEarly(self._rewrite_done)
                 self._log.warning("Writing initial AOF. Exit anyway.")
             self._log.warning("There is a child rewriting the AOF. Killing it!")
             self._kill_child()
@@ -694,7 +703,7 @@ class AppendOnlyFile(Component):
             fields += [
                 ("aof_current_size", writer.size),
                 ("aof_base_size", self.base_size),
-                ("aof_pending_rewrite", int(self.state == WAITING)),
+                ("aof_pending_rewrite", int(self.state == WAIT_REWRITE)),
                 ("aof_buffer_length", writer.buffered),
                 ("aof_pending_bio_fsync", writer.pending_syncs),
                 ("aof_delayed_fsync", writer.delayed),

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.persistence.aof_manifest import Manifest, manifest_name
-from sentrio.node.persistence.aof_parser import AofParser, FormatError
-from sentrio.node.persistence.aof_replay import Replay, ReplayError
-from sentrio.node.persistence.dataset import Unloadable
-from sentrio.node.persistence.loading import PORTION, Loading, check_end
+from sentrio.node.persistence.aof_parser import AofFormatError, AofParser
+from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
+from sentrio.node.persistence.dataset import DatasetError
+from sentrio.node.persistence.loading import READ_CHUNK_BYTES, Loading, check_end
 from sentrio.node.rdb.format import MAGIC, RdbError
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.files import Files
@@ -34,23 +34,25 @@ _KINDS: Final = ("incr", "base")
 
 
 class AofLoader:
-    """Loads the log in ``folder``; ``name`` is the directive `appendfilename`."""
+    """Loads the log in ``directory``; ``name`` is the directive `appendfilename`."""
 
     def __init__(
-        self, engine: Engine, loading: Loading, files: Files, log: Log, folder: str, name: str
+        self, engine: Engine, loading: Loading, files: Files, log: Log, directory: str, name: str
     ) -> None:
         self._engine = engine
         self._loading = loading
         self._files = files
         self._log = log
-        self._folder = folder
+        self._directory = directory
         self._name = name
         # The command that repairs the log, for error messages.
-        self._check = f"redis-check-aof --fix {os.path.join(folder, manifest_name(name))}"  # noqa: PTH118
+        self._repair_command = (
+            f"redis-check-aof --fix {os.path.join(directory, manifest_name(name))}"  # noqa: PTH118
+        )
         # The replication ID, the offset and the number of the master's commands that had failed, at
         # the end of what has been loaded; None: unknown.
         self.position: tuple[bytes, int, int] | None = None
-        self._before = 0  # bytes of the files that have been loaded completely
+        self._loaded_bytes = 0  # bytes of the files that have been loaded completely
 
     def measure(self, manifest: Manifest) -> dict[str, int]:
         """Return the bytes of each file to load, by name. Raises LoadFailed if one is missing."""
@@ -66,7 +68,7 @@ class AofLoader:
             if size is None:
                 self._log.warning(
                     f"Fatal error: the AOF file {file.name}, which the manifest in "
-                    f"{self._folder} lists, doesn't exist"
+                    f"{self._directory} lists, doesn't exist"
                 )
                 raise LoadFailed
             sizes[file.name] = size
@@ -79,7 +81,7 @@ class AofLoader:
         """
         self._loading.begin(sum(sizes.values()))
         clock = self._engine.clock
-        replay = Replay(self._engine)
+        replay = AofReplay(self._engine)
         files = manifest.files
         try:
             for file in files:
@@ -87,7 +89,7 @@ class AofLoader:
                 last = file is files[-1]
                 if sizes[file.name]:
                     await self._load_file(file.name, replay, truncate=truncate and last, last=last)
-                self._before += sizes[file.name]
+                self._loaded_bytes += sizes[file.name]
                 kind = _KINDS[file is manifest.base]
                 taken = (clock.monotonic_ns() - started) / 1e9
                 if sizes[file.name]:
@@ -96,9 +98,9 @@ class AofLoader:
             replay.close()
 
     def _path(self, name: str) -> str:
-        return os.path.join(self._folder, name)  # noqa: PTH118
+        return os.path.join(self._directory, name)  # noqa: PTH118
 
-    async def _load_file(self, name: str, replay: Replay, *, truncate: bool, last: bool) -> None:
+    async def _load_file(self, name: str, replay: AofReplay, *, truncate: bool, last: bool) -> None:
         log = self._log
         files = self._files
         path = self._path(name)
@@ -111,18 +113,18 @@ class AofLoader:
             raise LoadFailed from None
         try:
             total = files.size_of(descriptor)
-            data = files.read(descriptor, PORTION)
+            data = files.read(descriptor, READ_CHUNK_BYTES)
             offset = 0
             if data.startswith(MAGIC):
                 data, offset = await self._load_snapshot(name, descriptor, data)
             parser = AofParser(total, offset)
             await self._load_commands(descriptor, parser, data, replay)
-        except FormatError as error:
+        except AofFormatError as error:
             log.warning(
                 f"Bad file format reading the append only file {name} at offset {error.offset}: "
                 f"{error.reason}"
             )
-            log.warning(f"Make a backup of your AOF file, then use {self._check}")
+            log.warning(f"Make a backup of your AOF file, then use {self._repair_command}")
             raise LoadFailed from None
         except ReplayError as error:
             log.warning(
@@ -138,9 +140,9 @@ class AofLoader:
             files.close(descriptor)
         start = parser.position or self.position
         if start is not None:
-            self.position = (start[0], start[1] + replay.valid, start[2])
-        if replay.valid < total:
-            self._cut(name, replay, total, truncate=truncate, last=last)
+            self.position = (start[0], start[1] + replay.valid_up_to, start[2])
+        if replay.valid_up_to < total:
+            self._truncate_tail(name, replay, total, truncate=truncate, last=last)
 
     async def _load_snapshot(self, name: str, descriptor: int, data: bytes) -> tuple[bytes, int]:
         """Load the snapshot at the beginning of a file.
@@ -154,19 +156,19 @@ class AofLoader:
             log.notice("Reading RDB preamble from AOF file...")
         else:
             log.notice("Reading RDB base file on AOF loading...")
-        reader, intake = loading.open_reader(keep_expired=True)
-        done = self._before
+        reader, inserter = loading.open_reader(keep_expired=True)
+        done = self._loaded_bytes
         try:
             while data:
-                intake.take(loading.feed(reader, intake, data))
+                inserter.insert(loading.feed(reader, inserter, data))
                 if reader.finished:
                     break
                 done += len(data)
-                await loading.pace(done)
-                data = self._files.read(descriptor, PORTION)
+                await loading.report_progress(done)
+                data = self._files.read(descriptor, READ_CHUNK_BYTES)
             check_end(reader)
-        except (RdbError, Unloadable) as error:
-            loading.complain(self._path(name), error)
+        except (RdbError, DatasetError) as error:
+            loading.log_load_error(self._path(name), error)
             if old_style:
                 log.warning(
                     f"Error reading the RDB preamble of the AOF file {name}, AOF loading aborted"
@@ -174,26 +176,26 @@ class AofLoader:
             else:
                 log.warning(f"Error reading the RDB base file {name}, AOF loading aborted")
             raise LoadFailed from None
-        loading.settle(reader, intake)
+        loading.finish_file(reader, inserter)
         if old_style:
             log.notice("Reading the remaining AOF tail...")
         return reader.rest, reader.offset
 
     async def _load_commands(
-        self, descriptor: int, parser: AofParser, data: bytes, replay: Replay
+        self, descriptor: int, parser: AofParser, data: bytes, replay: AofReplay
     ) -> None:
-        """Execute the rest of the file. Raises FormatError, ReplayError and OSError."""
+        """Execute the rest of the file. Raises AofFormatError, ReplayError and OSError."""
         loading = self._loading
         engine = self._engine
         read = self._files.read
         delay = engine.config.integer("key-load-delay") / 1e6
-        done = self._before + parser.offset
+        done = self._loaded_bytes + parser.offset
         replay.begin(parser.offset)
         if not data:
-            data = read(descriptor, PORTION)
-        while data and not parser.short:
+            data = read(descriptor, READ_CHUNK_BYTES)
+        while data and not parser.is_truncated:
             requests = parser.feed(data)
-            if delay > 0 and not loading.alone:
+            if delay > 0 and not loading.is_blocking:
                 for request, end in zip(requests, parser.ends, strict=True):
                     replay.run([request], [end])
                     await trio.sleep(delay)
@@ -201,22 +203,24 @@ class AofLoader:
                 replay.run(requests, parser.ends)
             done += len(data)
             engine.begin_batch()
-            await loading.pace(done)
-            data = read(descriptor, PORTION)
+            await loading.report_progress(done)
+            data = read(descriptor, READ_CHUNK_BYTES)
         replay.run(parser.finish(), parser.ends)
-        if not replay.in_unit:
-            replay.valid = parser.offset
+        if not replay.in_transaction:
+            replay.valid_up_to = parser.offset
 
-    def _cut(self, name: str, replay: Replay, total: int, *, truncate: bool, last: bool) -> None:
+    def _truncate_tail(
+        self, name: str, replay: AofReplay, total: int, *, truncate: bool, last: bool
+    ) -> None:
         """Truncate a file after its last complete command or transaction.
 
         Raises LoadFailed if that is not allowed.
         """
         log = self._log
-        offset = replay.valid
-        if replay.in_unit:
+        offset = replay.valid_up_to
+        if replay.in_transaction:
             log.warning(f"Revert incomplete MULTI/EXEC transaction from AOF file {name}")
-            replay.drop_unit()
+            replay.discard_transaction()
         if not truncate:
             log.warning(
                 f"Unexpected end of file reading the append only file {name} at offset {total}, "
@@ -224,10 +228,10 @@ class AofLoader:
             )
             if not last:
                 log.warning("Fatal error: the truncated file is not the last file")
-                log.warning(f"Make a backup of your AOF file, then use {self._check}")
+                log.warning(f"Make a backup of your AOF file, then use {self._repair_command}")
             else:
                 log.warning(
-                    f"You can: 1) Make a backup of your AOF file, then use {self._check}. "
+                    f"You can: 1) Make a backup of your AOF file, then use {self._repair_command}. "
                     "2) Alternatively you can set the 'aof-load-truncated' configuration option "
                     "to yes and restart the server."
                 )

@@ -28,7 +28,7 @@ INCREMENTAL: Final = "i"
 
 MANIFEST_SUFFIX: Final = ".manifest"
 TEMPORARY_PREFIX: Final = "temp-"
-LONGEST_LINE: Final = 1022
+MAX_LINE_BYTES: Final = 1022
 """Bytes, without the line ending: Redis reads lines into a buffer of 1024 bytes."""
 
 _NUMBER: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?[0-9]+)")
@@ -183,7 +183,7 @@ def parse_manifest(content: bytes, name: str) -> Manifest:
             continue
         line = raw.strip(b" \t\r\n")
         shown = line.decode("utf-8", "surrogateescape")
-        if len(raw) > LONGEST_LINE or (unfinished and number == len(lines)):
+        if len(raw) > MAX_LINE_BYTES or (unfinished and number == len(lines)):
             raise ManifestError("The AOF manifest file contains too long line", number, shown)
         try:
             _add_line(manifest, line)

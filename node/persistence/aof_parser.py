@@ -14,17 +14,17 @@ from typing import Final
 from sentrio.node.persistence.aof_position import parse_position
 from sentrio.node.protocol.resp import take_requests_with_ends
 
-CACHED: Final = 1000
-LARGEST: Final = 1 << 40
+_CACHED_NUMBERS: Final = 1000
+MAX_ARGUMENT_BYTES: Final = 1 << 40
 """No argument is too large."""
-LINE_LIMIT: Final = 128
+MAX_HEADER_BYTES: Final = 128
 """Bytes, for the header of a request or argument."""
 
-_HEADERS: Final = {b"%d\r" % number: number for number in range(CACHED)}
+_HEADERS: Final = {b"%d\r" % number: number for number in range(_CACHED_NUMBERS)}
 _NUMBER: Final = re.compile(rb"[0-9]{1,18}\r?\Z")
 
 
-class FormatError(Exception):
+class AofFormatError(Exception):
     """Bytes that are not a command; ``offset`` is the position of the first invalid byte."""
 
     def __init__(self, reason: str, offset: int) -> None:
@@ -36,7 +36,16 @@ class FormatError(Exception):
 class AofParser:
     """Parses one file, which is fed in portions of any size."""
 
-    __slots__ = ("total", "offset", "ends", "short", "position", "_held", "_held_size", "_need")
+    __slots__ = (
+        "total",
+        "offset",
+        "ends",
+        "is_truncated",
+        "position",
+        "_chunks",
+        "_chunk_bytes",
+        "_needed_bytes",
+    )
 
     def __init__(self, total: int, offset: int = 0) -> None:
         self.total = total  # length of the file in bytes
@@ -44,31 +53,31 @@ class AofParser:
         self.offset = offset
         # The end offset of each request that feed() or finish() returned last.
         self.ends: list[int] = []
-        self.short = False  # a string would end beyond the end of the file: stop feeding
+        self.is_truncated = False  # a string would end beyond the end of the file: stop feeding
         # The last annotation of the replication offset: the ID, the offset that the start of the
         # file would have by it, and the number of failed commands. None: there has been none.
         self.position: tuple[bytes, int, int] | None = None
-        self._held: list[bytes] = []  # portions of an incomplete request
-        self._held_size = 0  # their length in bytes
-        self._need = 0  # bytes that must be held before parsing them again is worthwhile
+        self._chunks: list[bytes] = []  # portions of an incomplete request
+        self._chunk_bytes = 0  # their length in bytes
+        self._needed_bytes = 0  # bytes that must be held before parsing them again is worthwhile
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Return the requests that are complete. Some may be held back until :meth:`finish`.
 
-        Raises FormatError; complete requests before the invalid byte are lost then.
+        Raises AofFormatError; complete requests before the invalid byte are lost then.
         """
-        if self._held_size:
-            self._held.append(data)
-            self._held_size += len(data)
-            if self._held_size < self._need:
+        if self._chunk_bytes:
+            self._chunks.append(data)
+            self._chunk_bytes += len(data)
+            if self._chunk_bytes < self._needed_bytes:
                 self.ends = []
                 return []
-            data = b"".join(self._held)
+            data = b"".join(self._chunks)
         return self._parse(data)
 
     def finish(self) -> list[list[bytes]]:
         """Return the complete requests among the bytes held, at the end of the file."""
-        return self._parse(b"".join(self._held))
+        return self._parse(b"".join(self._chunks))
 
     def _parse(self, data: bytes) -> list[list[bytes]]:
         requests: list[list[bytes]] = []
@@ -76,11 +85,13 @@ class AofParser:
         base = self.offset
         size = len(data)
         at = 0
-        self._need = 0
-        is_usual = True  # all requests so far had the form in which servers write them
+        self._needed_bytes = 0
+        is_canonical = True  # all requests so far had the form in which servers write them
         while at < size:
-            if is_usual:
-                at += take_requests_with_ends(data[at:], LARGEST, requests, ends, base + at)
+            if is_canonical:
+                at += take_requests_with_ends(
+                    data[at:], MAX_ARGUMENT_BYTES, requests, ends, base + at
+                )
                 if at == size:
                     break
             first = data[at]
@@ -94,7 +105,7 @@ class AofParser:
                     self.position = (position[0], position[1] - base - at, position[2])
                 continue
             if first != 42:  # *
-                raise FormatError("Expected a command, which begins with '*'", base + at)
+                raise AofFormatError("Expected a command, which begins with '*'", base + at)
             argv: list[bytes] = []
             after = self._read_request(data, at, base, argv)
             if after < 0:
@@ -102,18 +113,18 @@ class AofParser:
             at = after
             requests.append(argv)
             ends.append(base + at)
-            is_usual = False
+            is_canonical = False
         self.offset = base + at
         self.ends = ends
         if at < size:
             rest = data[at:]
-            self._held = [rest]
-            self._held_size = len(rest)
+            self._chunks = [rest]
+            self._chunk_bytes = len(rest)
             # Do not parse a long request again from its start for each portion of it.
-            self._need = max(self._need - at, 2 * len(rest))
+            self._needed_bytes = max(self._needed_bytes - at, 2 * len(rest))
         else:
-            self._held = []
-            self._held_size = 0
+            self._chunks = []
+            self._chunk_bytes = 0
         return requests
 
     def _read_request(self, data: bytes, at: int, base: int, argv: list[bytes]) -> int:
@@ -123,36 +134,36 @@ class AofParser:
         """
         line_end = data.find(b"\n", at)
         if line_end < 0:
-            if len(data) - at > LINE_LIMIT:
-                raise FormatError("Expected the number of arguments", base + at + 1)
+            if len(data) - at > MAX_HEADER_BYTES:
+                raise AofFormatError("Expected the number of arguments", base + at + 1)
             return -1
         count = _read_number(data[at + 1 : line_end])
         if count < 1:
-            raise FormatError("Expected the number of arguments", base + at + 1)
+            raise AofFormatError("Expected the number of arguments", base + at + 1)
         at = line_end + 1
         size = len(data)
         for _ in range(count):
             if at >= size:
                 return -1
             if data[at] != 36:  # $
-                raise FormatError("Expected an argument, which begins with '$'", base + at)
+                raise AofFormatError("Expected an argument, which begins with '$'", base + at)
             line_end = data.find(b"\n", at)
             if line_end < 0:
-                if size - at > LINE_LIMIT:
-                    raise FormatError("Expected the length of an argument", base + at + 1)
+                if size - at > MAX_HEADER_BYTES:
+                    raise AofFormatError("Expected the length of an argument", base + at + 1)
                 return -1
             length = _read_number(data[at + 1 : line_end])
             if length < 0:
-                raise FormatError("Expected the length of an argument", base + at + 1)
+                raise AofFormatError("Expected the length of an argument", base + at + 1)
             at = line_end + 1
             end = at + length
             if end + 2 > size:
                 if base + end + 2 > self.total:
-                    self.short = True
-                self._need = end + 2
+                    self.is_truncated = True
+                self._needed_bytes = end + 2
                 return -1
             if data[end] != 13 or data[end + 1] != 10:
-                raise FormatError("Expected the end of a line after an argument", base + end)
+                raise AofFormatError("Expected the end of a line after an argument", base + end)
             argv.append(data[at:end])
             at = end + 2
         return at

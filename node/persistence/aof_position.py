@@ -41,7 +41,7 @@ class ReplicationPosition(Protocol):
         """How many commands of the master have failed here."""
 
 
-class Annotations:
+class PositionAnnotator:
     """Decides when the open file needs an annotation."""
 
     __slots__ = ("_position", "_id", "_offset", "_failures")
@@ -56,23 +56,23 @@ class Annotations:
     @property
     def is_outdated(self) -> bool:
         """Return whether the file does not name the current history and number of failures."""
-        history = self._position.counted_id
-        return history != b"" and (history != self._id or self._position.failures != self._failures)
+        replid = self._position.counted_id
+        return replid != b"" and (replid != self._id or self._position.failures != self._failures)
 
     def reset(self) -> None:
         """Forget what the file says: it is a new one, or a write has failed."""
         self._id = b""
 
-    def follow(self, size: int, offset: int) -> bytes:
+    def next_annotation(self, size: int, offset: int) -> bytes:
         """Return the line, if any, to write after ``size`` bytes that end at ``offset``."""
-        history = self._position.counted_id
-        is_implied = history == self._id and offset == self._offset + size
-        self._id = history
+        replid = self._position.counted_id
+        is_implied = replid == self._id and offset == self._offset + size
+        self._id = replid
         self._offset = offset
-        if not history:
+        if not replid:
             return b""
         failures = self._position.failures
         if is_implied and failures == self._failures:
             return b""
         self._failures = failures
-        return b"#REPL:%b:%d%b\r\n" % (history, offset, b":%d" % failures if failures else b"")
+        return b"#REPL:%b:%d%b\r\n" % (replid, offset, b":%d" % failures if failures else b"")

@@ -29,33 +29,35 @@ class ReplayError(Exception):
         self.offset = offset
 
 
-class Replay:
+class AofReplay:
     """Executes the files of one log, as a client that has no connection."""
 
-    __slots__ = ("valid", "executed", "_engine", "_session", "_unit")
+    __slots__ = ("valid_up_to", "executed", "_engine", "_session", "_transaction")
 
     def __init__(self, engine: Engine) -> None:
-        self.valid = 0  # offset in the current file after the last executed command or transaction
+        self.valid_up_to = (
+            0  # offset in the current file after the last executed command or transaction
+        )
         self.executed = 0  # number of commands executed
         self._engine = engine
         # Not registered with the engine, so that CLIENT LIST omits it.
         self._session = Session(engine, 0, engine.keyspace.databases[0])
         # The queued commands of an open transaction; None: there is none.
-        self._unit: list[tuple[Command, list[bytes]]] | None = None
+        self._transaction: list[tuple[Command, list[bytes]]] | None = None
 
     @property
-    def in_unit(self) -> bool:
+    def in_transaction(self) -> bool:
         """Return whether a transaction is open."""
-        return self._unit is not None
+        return self._transaction is not None
 
     def begin(self, offset: int) -> None:
         """Continue with another file, whose commands begin at ``offset``."""
-        self.valid = offset
+        self.valid_up_to = offset
         self._session.db = self._engine.keyspace.databases[0]
 
-    def drop_unit(self) -> None:
+    def discard_transaction(self) -> None:
         """Discard the open transaction."""
-        self._unit = None
+        self._transaction = None
 
     def close(self) -> None:
         """Release the session. An open transaction is discarded."""
@@ -66,7 +68,7 @@ class Replay:
     def run(self, requests: list[list[bytes]], ends: list[int]) -> None:
         """Execute requests; ``ends`` has the offset after each. Raises ReplayError."""
         engine = self._engine
-        unit = self._unit
+        transaction = self._transaction
         for at, (argv, end) in enumerate(zip(requests, ends, strict=True)):
             if not at % PREFETCH_BATCH:
                 self._session.db.table.prefetch_requests(requests, at)
@@ -75,21 +77,21 @@ class Replay:
                 name = argv[0].decode(errors="backslashreplace")
                 raise ReplayError(f"Unknown command '{name}'", end)
             assert isinstance(command, Command)
-            name_of = command.name
-            if unit is not None:
-                if name_of == EXEC:
-                    self._unit = None
-                    for queued, words in unit:
+            command_name = command.name
+            if transaction is not None:
+                if command_name == EXEC:
+                    self._transaction = None
+                    for queued, words in transaction:
                         self._execute(queued, words, end)
-                    unit = None
-                    self.valid = end
+                    transaction = None
+                    self.valid_up_to = end
                 else:
-                    unit.append((command, argv))
-            elif name_of == MULTI:
-                unit = self._unit = []
+                    transaction.append((command, argv))
+            elif command_name == MULTI:
+                transaction = self._transaction = []
             else:
                 self._execute(command, argv, end)
-                self.valid = end
+                self.valid_up_to = end
 
     def _execute(self, command: Command, argv: list[bytes], end: int) -> None:
         engine = self._engine

@@ -9,10 +9,10 @@ from sentrio.node.config import Config
 from sentrio.node.keyspace.database import KEYS_PER_BATCH
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.dataset import (
-    STEP,
-    SYNC_PORTION,
-    describe_origin,
+    AUTOSYNC_BYTES,
+    PROGRESS_INTERVAL_KEYS,
     find_version,
+    make_aux_fields,
     write_dataset,
 )
 from sentrio.node.persistence.key_writer import KeyWriter
@@ -30,13 +30,13 @@ def encode_timestamp(seconds: int) -> bytes:
 def write_commands(
     write: Callable[[bytes], object],
     keyspace: Keyspace,
-    step: Callable[[int], None],
+    on_progress: Callable[[int], None],
     timestamp: int | None,
 ) -> None:
     """Write all libraries and databases as commands.
 
-    ``timestamp``, in Unix seconds, is written first unless it is None. ``step`` is called with the
-    number of keys written, every STEP keys and at the end. Raises what ``write`` raises.
+    ``timestamp``, in Unix seconds, is written first unless it is None. ``on_progress`` is called
+    with the number of keys written, every STEP keys and at the end. Raises what ``write`` raises.
     """
     writer = KeyWriter(keyspace.types, write)
     written = reported = 0
@@ -56,10 +56,10 @@ def write_commands(
             for key, value, deadline, _ in rows:
                 writer.entry(key, value, deadline)
             written += count + len(rows)
-            if written - reported >= STEP:
+            if written - reported >= PROGRESS_INTERVAL_KEYS:
                 reported = written
-                step(written)
-    step(written)
+                on_progress(written)
+    on_progress(written)
     writer.flush()
 
 
@@ -71,17 +71,17 @@ def write_base(
     keyspace: Keyspace,
     now: float,
     snapshot: bool,
-    step: Callable[[int], None],
+    on_progress: Callable[[int], None],
 ) -> bool:
     """Write a base to the file ``path``; return False if that failed.
 
     A failure is logged, and the file is removed. ``now`` is in Unix seconds. ``snapshot`` selects
-    an RDB file instead of commands. ``step`` is
+    an RDB file instead of commands. ``on_progress`` is
     called as by :func:`write_commands`.
     """
-    portion = SYNC_PORTION if config.boolean("aof-rewrite-incremental-fsync") else 0
+    autosync_bytes = AUTOSYNC_BYTES if config.boolean("aof-rewrite-incremental-fsync") else 0
     try:
-        sink = FileWriter(files, path, portion)
+        sink = FileWriter(files, path, autosync_bytes)
     except OSError as error:
         log.warning(f"Opening the temp file for AOF rewrite: {error.strerror}")
         return False
@@ -94,14 +94,14 @@ def write_base(
                 config.boolean("rdbcompression"),
                 config.boolean("rdbchecksum"),
             )
-            writer.begin(describe_origin(keyspace, now, base=True), find_version(keyspace))
+            writer.begin(make_aux_fields(keyspace, now, base=True), find_version(keyspace))
             for library in keyspace.libraries:
                 writer.function(library)
-            write_dataset(writer, keyspace, config.text("maxmemory-policy"), step)
+            write_dataset(writer, keyspace, config.text("maxmemory-policy"), on_progress)
             writer.end()
         else:
             stamped = config.boolean("aof-timestamp-enabled")
-            write_commands(sink.write, keyspace, step, int(now) if stamped else None)
+            write_commands(sink.write, keyspace, on_progress, int(now) if stamped else None)
         sink.finish()
         done = True
     except OSError as error:

@@ -29,7 +29,7 @@ from typing import Final
 
 import trio
 
-from sentrio.node.persistence.aof_position import Annotations, ReplicationPosition
+from sentrio.node.persistence.aof_position import PositionAnnotator, ReplicationPosition
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import Files
 from sentrio.node.system.log import Log
@@ -40,21 +40,21 @@ NEVER: Final = 2
 POLICIES: Final = {"always": ALWAYS, "everysec": EVERY_SECOND, "no": NEVER}
 
 SECOND_NS: Final = 1_000_000_000
-PATIENCE_NS: Final = 2 * SECOND_NS
+MAX_POSTPONE_NS: Final = 2 * SECOND_NS
 """How long writes are postponed while a sync is in progress."""
-COMPLAINT_NS: Final = 30 * SECOND_NS
+ERROR_LOG_INTERVAL_NS: Final = 30 * SECOND_NS
 """Shortest time between two log messages about failed writes."""
 
 
-class Point:
+class LogPosition:
     """A position in the log: how much had been written at some moment."""
 
-    __slots__ = ("written", "offset", "era")
+    __slots__ = ("written", "offset", "generation")
 
-    def __init__(self, written: int, offset: int, era: int) -> None:
+    def __init__(self, written: int, offset: int, generation: int) -> None:
         self.written = written  # bytes since the server started, across all files
         self.offset = offset  # the replication offset at that moment
-        self.era = era  # must equal the writer's era for the point to count
+        self.generation = generation  # must equal the writer's era for the point to count
 
 
 class AofWriter:
@@ -83,27 +83,27 @@ class AofWriter:
         "on_progress",
         "_position",
         "annotations",
-        "permanent",
+        "durable",
         "descriptor",
         "_files",
         "_clock",
         "_log",
-        "_busy",
+        "_has_child",
         "_report_stall",
-        "_end",
+        "_exit_process",
         "_last_sync_ns",
         "_postponed_ns",
-        "_complained_ns",
+        "_error_logged_ns",
         "_retry_ns",
-        "_syncing",
+        "_syncing_fd",
         "_syncing_to",
-        "_wanted",
+        "_wakeup",
         "_retired",
-        "_working",
+        "_worker_running",
         "_written",
-        "_permanent_offset",
-        "_era",
-        "_trusted",
+        "_durable_offset",
+        "_generation",
+        "_syncs_reliable",
     )
 
     def __init__(
@@ -111,9 +111,9 @@ class AofWriter:
         files: Files,
         clock: Clock,
         log: Log,
-        busy: Callable[[], bool],
+        has_child: Callable[[], bool],
         report_stall: Callable[[bytes, int], None],
-        end: Callable[[int], object],
+        exit_process: Callable[[int], object],
         position: ReplicationPosition,
         on_change: Callable[[], None],
         on_recovery: Callable[[], None],
@@ -134,39 +134,41 @@ class AofWriter:
         self.delayed = 0  # writes that stopped waiting for a sync (aof_delayed_fsync)
         self.write_error = ""  # why the last write failed; empty after a success
         self.sync_error = ""  # why the last sync failed; empty after a success
-        # Called when `permanent` has grown, and when the log ends.
+        # Called when `durable` has grown, and when the log ends.
         self.on_progress: list[Callable[[], None]] = []
-        self.annotations = Annotations(position)
+        self.annotations = PositionAnnotator(position)
         # Bytes synced since the server started, across all files. Never exceeds `_written`.
-        self.permanent = 0
+        self.durable = 0
         self.descriptor = -1  # the open file; -1: none
         self._files = files
         self._clock = clock
         self._log = log
-        self._busy = busy
+        self._has_child = has_child
         self._report_stall = report_stall
-        self._end = end
+        self._exit_process = exit_process
         self._position = position
         self._on_change = on_change
         self._on_recovery = on_recovery
         # Monotonic times, in nanoseconds.
         self._last_sync_ns = 0
         self._postponed_ns = 0  # since when writes have been postponed for a sync; 0: they are not
-        self._complained_ns = -COMPLAINT_NS  # last log message about a failed write
+        self._error_logged_ns = -ERROR_LOG_INTERVAL_NS  # last log message about a failed write
         self._retry_ns = 0  # earliest retry after a failed write
-        self._syncing = -1  # the file that the worker is syncing for the policy; -1: none
-        self._syncing_to = Point(0, 0, 0)  # what is permanent once that sync succeeds
-        self._wanted = trio.Event()  # set when the worker has something to do
+        self._syncing_fd = -1  # the file that the worker is syncing for the policy; -1: none
+        self._syncing_to = LogPosition(0, 0, 0)  # what is permanent once that sync succeeds
+        self._wakeup = trio.Event()  # set when the worker has something to do
         # Files to be closed by the worker. Those with a point are synced first, which makes
         # everything up to that point permanent.
-        self._retired: list[tuple[int, Point | None]] = []
-        self._working = False  # whether the worker task runs; if not, files are closed at once
+        self._retired: list[tuple[int, LogPosition | None]] = []
+        self._worker_running = (
+            False  # whether the worker task runs; if not, files are closed at once
+        )
         self._written = 0  # bytes taken out of the buffer since the server started
-        self._permanent_offset = 0  # replication offset at `permanent`
+        self._durable_offset = 0  # replication offset at `durable`
         # Incremented when a sync fails or the log ends, which invalidates earlier points.
-        self._era = 0
+        self._generation = 0
         # False from a failed sync until a new base makes up for what the kernel may have dropped.
-        self._trusted = True
+        self._syncs_reliable = True
 
     @property
     def is_open(self) -> bool:
@@ -176,7 +178,7 @@ class AofWriter:
     @property
     def pending_syncs(self) -> int:
         """Syncs that the worker has not finished."""
-        return sum(point is not None for _, point in self._retired) + (self._syncing >= 0)
+        return sum(position is not None for _, position in self._retired) + (self._syncing_fd >= 0)
 
     @property
     def buffered(self) -> int:
@@ -195,11 +197,11 @@ class AofWriter:
         return self._written + self.buffered
 
     @property
-    def permanent_offset(self) -> int:
+    def durable_offset(self) -> int:
         """The replication offset up to which all changes are permanent."""
-        if not self.buffer and self.permanent == self._written:
+        if not self.buffer and self.durable == self._written:
             return self._position.offset
-        return self._permanent_offset
+        return self._durable_offset
 
     @property
     def error(self) -> str:
@@ -226,8 +228,8 @@ class AofWriter:
         self.drop()
         self._postponed_ns = 0
         # The next log begins with a base of its own, and may belong to another history.
-        self._era += 1
-        self._permanent_offset = 0
+        self._generation += 1
+        self._durable_offset = 0
 
     def drop(self) -> None:
         """Discard buffered changes, which a new base will include or the log no longer needs."""
@@ -236,27 +238,31 @@ class AofWriter:
 
     # What is permanent.
 
-    def mark(self) -> Point:
+    def mark(self) -> LogPosition:
         """Return the current position."""
-        return Point(self._written, self._position.offset, self._era)
+        return LogPosition(self._written, self._position.offset, self._generation)
 
-    def settle(self, point: Point) -> None:
-        """Confirm everything up to ``point``: the log now has a base that includes it."""
-        if point.era == self._era:
-            self._trusted = True
-            self._confirm(point)
+    def confirm_rewrite(self, position: LogPosition) -> None:
+        """Confirm everything up to ``position``: the log now has a base that includes it."""
+        if position.generation == self._generation:
+            self._syncs_reliable = True
+            self._confirm(position)
         for notify in self.on_progress:
             notify()
 
-    def _confirm(self, point: Point) -> None:
-        """Mark everything up to ``point`` as permanent, unless a sync has failed since."""
-        if point.era == self._era and self._trusted and point.written >= self.permanent:
-            self.permanent = point.written
-            self._permanent_offset = point.offset
+    def _confirm(self, position: LogPosition) -> None:
+        """Mark everything up to ``position`` as permanent, unless a sync has failed since."""
+        if (
+            position.generation == self._generation
+            and self._syncs_reliable
+            and position.written >= self.durable
+        ):
+            self.durable = position.written
+            self._durable_offset = position.offset
             for notify in self.on_progress:
                 notify()
 
-    def forget_errors(self) -> None:
+    def clear_errors(self) -> None:
         """Clear errors of the previous log when a new one begins."""
         if self.sync_error:
             self._log.warning("AOF reopen, just ignore the AOF fsync error in bio job")
@@ -272,25 +278,25 @@ class AofWriter:
         self.descriptor = -1
         if descriptor < 0:
             return
-        point = self.mark()
-        if self._working or self._syncing == descriptor:
-            self._retired.append((descriptor, point))
-            self._wanted.set()
+        position = self.mark()
+        if self._worker_running or self._syncing_fd == descriptor:
+            self._retired.append((descriptor, position))
+            self._wakeup.set()
         else:
-            self._finish(descriptor, point)
+            self._sync_and_close(descriptor, position)
 
-    def _finish(self, descriptor: int, point: Point) -> None:
+    def _sync_and_close(self, descriptor: int, position: LogPosition) -> None:
         try:
             self._files.fdatasync(descriptor)
         except OSError as error:
             self._fail_sync(error)
         else:
-            self._confirm(point)
+            self._confirm(position)
         self._files.close(descriptor)
 
     def remove(self, path: str) -> None:
         """Remove a file, leaving it to the worker to free its space. Raises OSError."""
-        if not self._working:
+        if not self._worker_running:
             self._files.remove(path)
             return
         descriptor = self._files.open(path)
@@ -298,7 +304,7 @@ class AofWriter:
             self._files.remove(path)
         finally:
             self._retired.append((descriptor, None))
-            self._wanted.set()
+            self._wakeup.set()
 
     # Writing.
 
@@ -320,11 +326,11 @@ class AofWriter:
         if self.descriptor < 0:
             return
         now = self._clock.monotonic_ns()
-        if self._syncing >= 0 and self.policy == EVERY_SECOND and not force:
+        if self._syncing_fd >= 0 and self.policy == EVERY_SECOND and not force:
             if not self._postponed_ns:
                 self._postponed_ns = now
                 return
-            if now - self._postponed_ns < PATIENCE_NS:
+            if now - self._postponed_ns < MAX_POSTPONE_NS:
                 return
             self.delayed += 1
             self._log.notice(
@@ -334,7 +340,7 @@ class AofWriter:
         if self.write_error and now < self._retry_ns and not force:
             return
         data = buffer[0] if len(buffer) == 1 else b"".join(buffer)
-        annotation = self.annotations.follow(len(data), self._position.offset)
+        annotation = self.annotations.next_annotation(len(data), self._position.offset)
         if annotation:
             data += annotation
         size = len(data)
@@ -365,9 +371,9 @@ class AofWriter:
         self._sync(ended)
 
     def _report_write(self, taken: int) -> None:
-        if self._syncing >= 0:
+        if self._syncing_fd >= 0:
             self._report_stall(b"aof-write-pending-fsync", taken)
-        elif self._busy():
+        elif self._has_child():
             self._report_stall(b"aof-write-active-child", taken)
         else:
             self._report_stall(b"aof-write-alone", taken)
@@ -375,15 +381,15 @@ class AofWriter:
 
     def _fail_write(self, data: bytes, written: int, reason: OSError) -> None:
         now = self._clock.monotonic_ns()
-        loud = now - self._complained_ns >= COMPLAINT_NS
-        if loud:
-            self._complained_ns = now
+        should_log = now - self._error_logged_ns >= ERROR_LOG_INTERVAL_NS
+        if should_log:
+            self._error_logged_ns = now
         text = _describe(reason)
         if not written:
-            if loud:
+            if should_log:
                 self._log.warning(f"Error writing to the AOF file: {text}")
         else:
-            if loud:
+            if should_log:
                 self._log.warning(
                     "Short write while writing to the AOF file: "
                     f"(nwritten={written}, expected={len(data)})"
@@ -392,7 +398,7 @@ class AofWriter:
                 self._files.truncate(self.descriptor, self.offset)
                 written = 0
             except OSError as error:
-                if loud:
+                if should_log:
                     self._log.warning(
                         "Could not remove short write from the append-only file.  Redis may "
                         "refuse to load the AOF the next time it starts.  "
@@ -404,7 +410,7 @@ class AofWriter:
                 "Can't recover from AOF write error when the AOF fsync policy is 'always'. "
                 "Exiting..."
             )
-            self._end(1)
+            self._exit_process(1)
         self.write_error = text
         self._on_change()
         self._retry_ns = now + SECOND_NS
@@ -421,7 +427,7 @@ class AofWriter:
         policy = self.policy
         if policy == NEVER and not self.sync_error:
             return
-        if self.skip_sync_during_child and self._busy():
+        if self.skip_sync_during_child and self._has_child():
             return
         if policy == ALWAYS:
             try:
@@ -431,7 +437,7 @@ class AofWriter:
                     "Can't persist AOF for fsync error when the AOF fsync policy is 'always': "
                     f"{_describe(error)}. Exiting..."
                 )
-                self._end(1)
+                self._exit_process(1)
                 return
             ended = self._clock.monotonic_ns()
             self._report_stall(b"aof-fsync-always", ended - now)
@@ -440,11 +446,11 @@ class AofWriter:
             self._succeed_sync(self.mark())
             return
         if now - self._last_sync_ns >= SECOND_NS:
-            if self._syncing < 0:
-                self._syncing = self.descriptor
+            if self._syncing_fd < 0:
+                self._syncing_fd = self.descriptor
                 self._syncing_to = self.mark()
                 self.synced = self.offset
-                self._wanted.set()
+                self._wakeup.set()
             self._last_sync_ns = now
 
     def sync_now(self) -> None:
@@ -464,8 +470,8 @@ class AofWriter:
             return
         self._log.notice("Calling fsync() on the AOF file.")
         self.flush(force=True)
-        for descriptor, point in self._retired:
-            if point is not None:
+        for descriptor, position in self._retired:
+            if position is not None:
                 try:
                     self._files.fdatasync(descriptor)
                 except OSError as error:
@@ -478,53 +484,53 @@ class AofWriter:
             self._log.warning(f"Fail to fsync the AOF file: {_describe(error)}")
         self.sync_error = _describe(error)
         self.synced = -1
-        self._era += 1
-        self._trusted = False
+        self._generation += 1
+        self._syncs_reliable = False
         self._on_change()
 
-    def _succeed_sync(self, point: Point) -> None:
-        self._confirm(point)
+    def _succeed_sync(self, position: LogPosition) -> None:
+        self._confirm(position)
         if self.sync_error:
             self.sync_error = ""
             self._log.warning("AOF fsync error looks solved, Redis can write again.")
             self._on_change()
             self._on_recovery()
 
-    async def work(self) -> None:
+    async def run_worker(self) -> None:
         """Run the worker task, which syncs and closes files in threads.
 
         When cancelled, it finishes the current operation first.
         """
-        self._working = True
+        self._worker_running = True
         try:
             while True:
-                await self._wanted.wait()
-                self._wanted = trio.Event()
-                await self._work_off()
+                await self._wakeup.wait()
+                self._wakeup = trio.Event()
+                await self._process_jobs()
         finally:
-            self._working = False
+            self._worker_running = False
 
-    async def _work_off(self) -> None:
-        while self._retired or self._syncing >= 0:
+    async def _process_jobs(self) -> None:
+        while self._retired or self._syncing_fd >= 0:
             if self._retired:
-                descriptor, point = self._retired[0]
-                if point is not None:
-                    await self._sync_aside(descriptor, point)
+                descriptor, position = self._retired[0]
+                if position is not None:
+                    await self._sync_in_thread(descriptor, position)
                 del self._retired[0]
-                if self._syncing == descriptor:
-                    self._syncing = -1
+                if self._syncing_fd == descriptor:
+                    self._syncing_fd = -1
                 await self._files.run_in_thread(self._files.close, descriptor)
             else:
-                await self._sync_aside(self._syncing, self._syncing_to)
-                self._syncing = -1
+                await self._sync_in_thread(self._syncing_fd, self._syncing_to)
+                self._syncing_fd = -1
 
-    async def _sync_aside(self, descriptor: int, point: Point) -> None:
+    async def _sync_in_thread(self, descriptor: int, position: LogPosition) -> None:
         try:
             await self._files.run_in_thread(self._files.fdatasync, descriptor)
         except OSError as error:
             self._fail_sync(error)
         else:
-            self._succeed_sync(point)
+            self._succeed_sync(position)
 
 
 def _describe(error: OSError) -> str:

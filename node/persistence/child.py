@@ -36,15 +36,15 @@ KIND_REWRITE: Final = "aof"
 KIND_SLOTS: Final = "slot-migration"
 
 # Shortest time between two reports.
-REPORT_NS: Final = 1_000_000_000
+REPORT_INTERVAL_NS: Final = 1_000_000_000
 # Measuring the copied memory may take at most this fraction (1/100) of the child's time.
-REPORT_SHARE: Final = 100
+COW_DUTY_CYCLE: Final = 100
 # How long the child waits before its work, so that the parent serves clients first.
 HEAD_START_SECONDS: Final = 0.005
 MEGABYTE: Final = 1 << 20
 
 
-class Exit:
+class ChildExit:
     """How a child ended."""
 
     __slots__ = ("pid", "code", "signal", "cow", "seconds")
@@ -63,11 +63,11 @@ class Exit:
 
     @property
     def killed(self) -> bool:
-        """Return whether :meth:`Child.kill` ended the child, which does not count as a failure."""
+        """Whether :meth:`ForkChild.kill` ended the child, which does not count as a failure."""
         return self.signal == signal.SIGUSR1
 
 
-class Child(Component):
+class ForkChild(Component):
     """The forked child, as seen from the parent. Some fields serve the child itself."""
 
     def __init__(self, server: Server) -> None:
@@ -79,7 +79,7 @@ class Child(Component):
         self.pid = 0  # process ID; 0: there is no child
         self.cow = 0  # bytes copied on write, as last reported
         self.cow_peak = 0  # the highest value reported
-        self.told_ns = 0  # monotonic time of the last report, or of the fork
+        self.last_report_ns = 0  # monotonic time of the last report, or of the fork
         self.processed = 0  # keys written, as last reported
         self.total = 0  # keys to write
         self.forks = 0  # since CONFIG RESETSTAT
@@ -88,8 +88,10 @@ class Child(Component):
         self.after_fork: list[Callable[[], object]] = [self._hub.abandon]
         self._started_ns = 0
         self._pipe = -1  # the parent's end for reading; in the child, its end for writing
-        self._text = b""  # an incomplete line from the pipe
-        self._done: Callable[[Exit], None] | None = None  # gets the running child's exit status
+        self._partial_line = b""  # an incomplete line from the pipe
+        self._done: Callable[[ChildExit], None] | None = (
+            None  # gets the running child's exit status
+        )
         # Used only in the child.
         self._parent = 0
         self._report_ns = 0  # when the next report is due
@@ -113,7 +115,7 @@ class Child(Component):
         self,
         kind: str,
         work: Callable[[], None],
-        done: Callable[[Exit], None],
+        done: Callable[[ChildExit], None],
         total: int = 0,
     ) -> int:
         """Fork a child that runs ``work``, and return its process ID.
@@ -138,10 +140,10 @@ class Child(Component):
             raise
         if pid == 0:
             os.close(reading)
-            self._be_child(kind, work, writing)
+            self._run_child(kind, work, writing)
         os.close(writing)
         os.set_blocking(reading, False)
-        self.engine.keyspace.share(True)
+        self.engine.keyspace.set_shared(True)
         self._started_ns = self._clock.monotonic_ns()
         self.fork_ns = self._started_ns - began
         self.forks += 1
@@ -150,11 +152,11 @@ class Child(Component):
         self.pid = pid
         self.cow = 0
         self.cow_peak = 0
-        self.told_ns = self._started_ns
+        self.last_report_ns = self._started_ns
         self.processed = 0
         self.total = total
         self._pipe = reading
-        self._text = b""
+        self._partial_line = b""
         self._done = done
         return pid
 
@@ -173,7 +175,7 @@ class Child(Component):
     def tick(self, now_ns: int) -> None:
         """Read the child's reports, and check whether it has exited."""
         if self.pid:
-            self._listen()
+            self._read_reports()
             self._reap(os.WNOHANG)
 
     def idle_time(self) -> float:
@@ -187,12 +189,12 @@ class Child(Component):
             pid, status = self.pid, 1 << 8
         if not pid:
             return
-        self.engine.keyspace.share(False)
-        self._listen()
+        self.engine.keyspace.set_shared(False)
+        self._read_reports()
         os.close(self._pipe)
         stopped = os.WTERMSIG(status) if os.WIFSIGNALED(status) else 0
         code = os.WEXITSTATUS(status) if os.WIFEXITED(status) else 0
-        end = Exit(pid, code, stopped, self.cow_peak, self.seconds)
+        result = ChildExit(pid, code, stopped, self.cow_peak, self.seconds)
         done = self._done
         assert done is not None
         self.kind = ""
@@ -203,25 +205,25 @@ class Child(Component):
         self.total = 0
         self._pipe = -1
         self._done = None
-        done(end)
+        done(result)
 
-    def _listen(self) -> None:
+    def _read_reports(self) -> None:
         try:
             while data := os.read(self._pipe, 4096):
-                self._text += data
+                self._partial_line += data
         except BlockingIOError:
             pass
-        *lines, self._text = self._text.split(b"\n")
+        *lines, self._partial_line = self._partial_line.split(b"\n")
         if lines:
             cow, processed = map(int, lines[-1].split())
             self.cow = cow
             self.cow_peak = max(self.cow_peak, *(int(line.split()[0]) for line in lines))
             self.processed = processed
-            self.told_ns = self._clock.monotonic_ns()
+            self.last_report_ns = self._clock.monotonic_ns()
 
     # In the child.
 
-    def _be_child(self, kind: str, work: Callable[[], None], pipe: int) -> NoReturn:
+    def _run_child(self, kind: str, work: Callable[[], None], pipe: int) -> NoReturn:
         """Run ``work`` in the child, then exit."""
         code = 1
         log = self.engine.log
@@ -240,12 +242,12 @@ class Child(Component):
             self.cow_peak = 0
             self.processed = 0
             self._pipe = pipe
-            self._report_ns = self._clock.monotonic_ns() + REPORT_NS
+            self._report_ns = self._clock.monotonic_ns() + REPORT_INTERVAL_NS
             enter_fork_child()
             for close in self.after_fork:
                 close()
             work()
-            self._tell(NOTICE)
+            self._send_report(NOTICE)
             code = 0
         except OSError:
             pass
@@ -263,7 +265,7 @@ class Child(Component):
         self.processed = processed
         self.check_parent()
         if self._clock.monotonic_ns() >= self._report_ns:
-            self._tell(VERBOSE)
+            self._send_report(VERBOSE)
 
     def check_parent(self) -> None:
         """Raise OSError if the parent has exited. Called by ``work``.
@@ -274,7 +276,7 @@ class Child(Component):
         if os.getppid() != self._parent:
             raise OSError(errno.ESRCH, "The server process no longer exists")
 
-    def _tell(self, level: int) -> None:
+    def _send_report(self, level: int) -> None:
         began = self._clock.monotonic_ns()
         cow = private_dirty()
         self.cow_peak = max(self.cow_peak, cow)
@@ -292,7 +294,7 @@ class Child(Component):
             os.set_blocking(self._pipe, False)
             os.write(self._pipe, b"%d %d\n" % (cow, self.processed))
         now = self._clock.monotonic_ns()
-        self._report_ns = now + max(REPORT_NS, (now - began) * REPORT_SHARE)
+        self._report_ns = now + max(REPORT_INTERVAL_NS, (now - began) * COW_DUTY_CYCLE)
 
     # Statistics.
 

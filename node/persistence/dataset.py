@@ -9,8 +9,8 @@ from sentrio.node.keyspace.database import EVENT_NEW, KEYS_PER_BATCH
 from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.rdb.format import (
+    DEFAULT_VERSION,
     VALKEY_VERSION,
-    VERSION_WRITTEN,
 )
 from sentrio.node.rdb.reader import Record
 from sentrio.node.rdb.writer import RdbWriter
@@ -19,18 +19,18 @@ from sentrio.node.system.version import REDIS_VERSION
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
 
-SYNC_PORTION: Final = 4 << 20
+AUTOSYNC_BYTES: Final = 4 << 20
 """Bytes between two incremental syncs of a file (REDIS_AUTOSYNC_BYTES)."""
 
-STEP: Final = 32
+PROGRESS_INTERVAL_KEYS: Final = 32
 """Keys between two reports of progress."""
 
 
-class Unloadable(Exception):
+class DatasetError(Exception):
     """Well-formed records that cannot be inserted into this keyspace; the text says why."""
 
 
-def describe_origin(keyspace: Keyspace, now: float, base: bool) -> dict[bytes, bytes]:
+def make_aux_fields(keyspace: Keyspace, now: float, base: bool) -> dict[bytes, bytes]:
     """Return the auxiliary fields at the head of a file: version, time, memory used.
 
     ``now`` is in Unix seconds; ``base`` says that the file is the base of an append-only file.
@@ -51,31 +51,32 @@ def find_version(keyspace: Keyspace, valkey: bool = False) -> int:
     that XNACK has taken do not count: finding them would take a walk through all keys, and servers
     that do not know their type refuse the file in any case.
     """
-    if valkey and has_deadlines(keyspace):
+    if valkey and has_expiring_fields(keyspace):
         return VALKEY_VERSION
-    version = VERSION_WRITTEN
+    version = DEFAULT_VERSION
     for db in keyspace.databases:
         for index in db.value_indexes.values():
             version = max(version, index.rdb_version)
     return version
 
 
-def has_deadlines(keyspace: Keyspace) -> bool:
+def has_expiring_fields(keyspace: Keyspace) -> bool:
     """Return whether fields of hashes expire, so that Redis and Valkey need different files."""
     return any(db.subexpiring > 0 for db in keyspace.databases)
 
 
 def write_dataset(
-    writer: RdbWriter, keyspace: Keyspace, policy: str, step: Callable[[int], None]
+    writer: RdbWriter, keyspace: Keyspace, policy: str, on_progress: Callable[[int], None]
 ) -> None:
     """Write all databases, without keys that clients must not see yet.
 
     ``policy`` is the eviction policy, which decides whether idle times or access frequencies are
-    included. ``step`` is called with the number of keys written, every STEP keys and at the end.
+    included. ``on_progress`` is called with the number of keys written, every
+    PROGRESS_INTERVAL_KEYS keys and at the end.
     """
     recency = policy.endswith(("lru", "lrm"))
     frequency = policy.endswith("lfu")
-    concealing = keyspace.is_concealing
+    has_hidden_keys = keyspace.has_hidden_keys
     written = 0
     reported = 0
     for db in keyspace.databases:
@@ -85,7 +86,7 @@ def write_dataset(
         table = db.table
         slot = 0
         while slot < table.size:
-            if frequency or concealing:
+            if frequency or has_hidden_keys:
                 slot, rows = table.rows(slot, KEYS_PER_BATCH)
             else:
                 now = keyspace.clock if recency else -1
@@ -95,7 +96,7 @@ def write_dataset(
                 writer.records(records)
                 written += count
             for key, value, deadline, clock in rows:
-                if concealing and db.conceals(key):
+                if has_hidden_keys and db.is_hidden(key):
                     continue
                 idle: int | None = None
                 uses: int | None = None
@@ -105,13 +106,13 @@ def write_dataset(
                     uses = keyspace.lfu_decayed(clock)
                 writer.entry(key, value, deadline, idle, uses)
                 written += 1
-            if written - reported >= STEP:
+            if written - reported >= PROGRESS_INTERVAL_KEYS:
                 reported = written
-                step(written)
-    step(written)
+                on_progress(written)
+    on_progress(written)
 
 
-class Intake:
+class RecordInserter:
     """Inserts the records of a file into a keyspace.
 
     ``now`` is in Unix milliseconds. Keys that expired before it are skipped, unless
@@ -123,7 +124,7 @@ class Intake:
     __slots__ = (
         "loaded",
         "expired",
-        "began",
+        "header_read",
         "_on_skip",
         "_keyspace",
         "_now",
@@ -146,7 +147,7 @@ class Intake:
     ) -> None:
         self.loaded = 0  # keys inserted
         self.expired = 0  # keys skipped because they had expired
-        self.began = False  # the head of the file, which precedes the keys, has been read
+        self.header_read = False  # the head of the file, which precedes the keys, has been read
         self._on_skip = on_skip
         self._keyspace = keyspace
         self._now = now
@@ -156,7 +157,7 @@ class Intake:
         # Expected number of keys by database. An entry is removed once its table has been enlarged.
         self._sizes = sizes if sizes is not None else {}
 
-    def take_simple(self, db: int, data: bytes, at: int) -> int:
+    def bulk_load(self, db: int, data: bytes, at: int) -> int:
         """Insert keys from a place in a file on, without records. Return the place behind them.
 
         Large values, and those of other types, are left. The first piece of a file must not be read
@@ -166,7 +167,7 @@ class Intake:
         if db >= len(databases):
             return at
         self._reserve(db)
-        earliest = 0 if self._keep_expired else self._now
+        min_deadline = 0 if self._keep_expired else self._now
         keyspace = self._keyspace
         target = databases[db]
         if keyspace.lfu or target.blocking_keys or keyspace.notify_flags & EVENT_NEW:
@@ -174,7 +175,7 @@ class Intake:
         clock = keyspace.clock if self._policy.endswith(("lru", "lrm")) else -1
         index = target.key_index
         entries: list[Entry] | None = None if index is None else []
-        at, count = target.table.load(data, at, keyspace.now, earliest, clock, entries)
+        at, count = target.table.load(data, at, keyspace.now, min_deadline, clock, entries)
         if index is not None and entries is not None:
             for entry in entries:
                 target.value_memory += index.add(entry)
@@ -186,7 +187,7 @@ class Intake:
         if self._sizes and db in self._sizes:
             self._keyspace.databases[db].table.reserve(self._sizes.pop(db))
 
-    def take(self, records: Sequence[Record]) -> None:
+    def insert(self, records: Sequence[Record]) -> None:
         """Insert records. Raises Unloadable; the records before the faulty one stay inserted."""
         keyspace = self._keyspace
         databases = keyspace.databases
@@ -194,7 +195,7 @@ class Intake:
         frequency = self._policy.endswith("lfu")
         for record in records:
             if record.db >= len(databases):
-                raise Unloadable(
+                raise DatasetError(
                     "Data file was created with a server configured to handle more than "
                     f"{len(databases)} databases"
                 )
@@ -210,7 +211,7 @@ class Intake:
             if not db.add(key, record.value):
                 if not self._replace:
                     name = key.decode(errors="backslashreplace")
-                    raise Unloadable(f"RDB has duplicated key '{name}' in DB {record.db}")
+                    raise DatasetError(f"RDB has duplicated key '{name}' in DB {record.db}")
                 db.put(key, record.value)
             if deadline is not None:
                 db.set_deadline(key, deadline)

@@ -13,7 +13,7 @@ from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.payload import DumpError, dump, is_common, load, serialized_size
+from sentrio.node.rdb.payload import DumpError, dump, is_portable, load, serialized_size
 from sentrio.node.structures.collection import Value
 
 GROUP: Final = Group("generic")
@@ -24,7 +24,7 @@ BAD_DATA: Final = b"ERR Bad data format"
 
 # Redis's LRU clock has 24 bits. An idle time that exceeds the clock's current value is replaced by
 # half its range.
-LONGEST_IDLE: Final = 1 << 23
+CLAMPED_IDLE_SECONDS: Final = 1 << 23
 
 
 @GROUP.command(
@@ -45,7 +45,7 @@ def dump_key(ctx: Session, argv: list[bytes]) -> Reply:
     return dump(ctx.db.keyspace.types.codecs, value, ctx.engine.config.boolean("rdbcompression"))
 
 
-class _Options:
+class _RestoreOptions:
     """The options of RESTORE; idle time and frequency are None if absent."""
 
     __slots__ = ("replace", "absolute", "idle", "frequency")
@@ -113,7 +113,7 @@ _HISTORY: Final = [
     doc_flags=["syscmd"],
 )
 def restore(ctx: Session, argv: list[bytes]) -> Reply:
-    options = _Options(argv)
+    options = _RestoreOptions(argv)
     name = argv[1]
     db = ctx.db
     if not options.replace and db.find_for_write(name) is not None:
@@ -126,7 +126,7 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
             db.keyspace.types.codecs,
             argv[3],
             db.keyspace.limits,
-            checked=not ctx.engine.skips_checksums,
+            verify_checksum=not ctx.engine.skips_checksums,
         )
     except DumpError:
         raise ReplyError(BAD_PAYLOAD) from None
@@ -148,17 +148,17 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
     db.put(name, value)
     if deadline:
         db.set_deadline(name, deadline)
-    further = [b"ABSTTL"] if deadline and not options.absolute else []
-    if not is_common(argv[3]):
-        _log_for_all(ctx, [*argv, *further], deadline, value)
-    elif further:
-        ctx.propagate(*argv[:2], b"%d" % deadline, *argv[3:], *further)
+    extra = [b"ABSTTL"] if deadline and not options.absolute else []
+    if not is_portable(argv[3]):
+        _propagate_portable(ctx, [*argv, *extra], deadline, value)
+    elif extra:
+        ctx.propagate(*argv[:2], b"%d" % deadline, *argv[3:], *extra)
     _set_clock(ctx, name, options)
     db.changed(name, None, EVENT_GENERIC, b"restore")
     return OK
 
 
-def _log_for_all(ctx: Session, argv: list[bytes], deadline: int, value: Value) -> None:
+def _propagate_portable(ctx: Session, argv: list[bytes], deadline: int, value: Value) -> None:
     """Log a RESTORE with a payload that replicas of any kind read, though the given one is newer.
 
     What such a payload cannot hold, such as deadlines of fields, follows in further requests.
@@ -181,26 +181,26 @@ def describe_object(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         raise ReplyError(NO_SUCH_KEY)
     used = db.clock(name)
-    form = db.keyspace.types.of(value).encoding(value)
+    encoding = db.keyspace.types.of(value).encoding(value)
     size = serialized_size(
         db.keyspace.types.codecs, value, ctx.engine.config.boolean("rdbcompression")
     )
     text = (
-        f"Value at:0x{id(value):x} refcount:1 encoding:{form} serializedlength:{size} "
+        f"Value at:0x{id(value):x} refcount:1 encoding:{encoding} serializedlength:{size} "
         f"lru:{used & CLOCK_MASK} lru_seconds_idle:{(db.keyspace.clock - used) & CLOCK_MASK}"
     )
     return Status(text.encode())
 
 
-def _set_clock(ctx: Session, name: bytes, options: _Options) -> None:
+def _set_clock(ctx: Session, name: bytes, options: _RestoreOptions) -> None:
     """Set the key's LRU or LFU clock from the options IDLETIME or FREQ."""
     keyspace = ctx.engine.keyspace
     if keyspace.lfu:
         if options.frequency is not None:
-            counter = keyspace.lfu_fresh() & ~255 | options.frequency
+            counter = keyspace.lfu_initial() & ~255 | options.frequency
             ctx.db.set_clock(name, counter)
     elif options.idle is not None:
         idle = options.idle
         if idle > keyspace.clock:
-            idle = LONGEST_IDLE
+            idle = CLAMPED_IDLE_SECONDS
         ctx.db.set_clock(name, keyspace.clock - idle & CLOCK_MASK)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.keyspace.data_type import ELEMENTS_PER_REQUEST, TypeRegistry
+from sentrio.node.keyspace.data_type import MAX_ELEMENTS_PER_REQUEST, TypeRegistry
 from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.structures.collection import Value
@@ -17,28 +17,28 @@ from sentrio.node.structures.collection import Value
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
 
-SMALL: Final = 1024
+MAX_MSET_VALUE_BYTES: Final = 1024
 """The longest string, in bytes, that is set together with others."""
-BUFFER: Final = 65536
+BUFFER_BYTES: Final = 65536
 """Bytes that are buffered before each write."""
 
 
 class KeyWriter:
-    """Writes keys as commands, in chunks of about BUFFER bytes."""
+    """Writes keys as commands, in chunks of about BUFFER_BYTES bytes."""
 
-    __slots__ = ("_types", "_write", "_parts", "_held")
+    __slots__ = ("_types", "_write", "_parts", "_buffered")
 
     def __init__(self, types: TypeRegistry, write: Callable[[bytes], object]) -> None:
         self._types = types
         self._write = write
         self._parts: list[bytes] = []
-        self._held = 0
+        self._buffered = 0
 
     def request(self, wire: bytes) -> None:
         """Write an encoded request. Raises what ``write`` raises, like all methods."""
         self._parts.append(wire)
-        self._held += len(wire)
-        if self._held >= BUFFER:
+        self._buffered += len(wire)
+        if self._buffered >= BUFFER_BYTES:
             self.flush()
 
     def entry(self, key: bytes, value: Value, deadline: int | None) -> None:
@@ -60,34 +60,34 @@ class KeyWriter:
         Small strings that do not expire are set together, since a command for each would cost the
         reader several times what storing them costs.
         """
-        together: list[bytes] = []
-        expire = db.volatile > 0
+        mset: list[bytes] = []
+        has_deadlines = db.volatile > 0
         for entry in entries:
             key = entry.key
             value = entry.value
             if value is None:
                 value = db.table.view(key)
-            deadline = db.deadline(key) if expire else None
+            deadline = db.deadline(key) if has_deadlines else None
             if type(value) is not bytes:
                 self.entry(key, value, deadline)
             elif deadline is not None:
                 self.request(encode_request([b"SET", key, value, b"PXAT", b"%d" % deadline]))
-            elif len(value) > SMALL:
+            elif len(value) > MAX_MSET_VALUE_BYTES:
                 self.entry(key, value, None)
             else:
-                if not together:
-                    together.append(b"MSET")
-                together.append(key)
-                together.append(value)
-                if len(together) > 2 * ELEMENTS_PER_REQUEST:
-                    self.request(encode_request(together))
-                    together = []
-        if together:
-            self.request(encode_request(together))
+                if not mset:
+                    mset.append(b"MSET")
+                mset.append(key)
+                mset.append(value)
+                if len(mset) > 2 * MAX_ELEMENTS_PER_REQUEST:
+                    self.request(encode_request(mset))
+                    mset = []
+        if mset:
+            self.request(encode_request(mset))
 
     def flush(self) -> None:
         """Write what is buffered."""
         if self._parts:
             self._write(b"".join(self._parts))
             self._parts.clear()
-            self._held = 0
+            self._buffered = 0

@@ -23,7 +23,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.persistence.dataset import Intake, Unloadable
+from sentrio.node.persistence.dataset import DatasetError, RecordInserter
 from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 from sentrio.node.rdb.format import RdbError
@@ -34,11 +34,11 @@ from sentrio.node.system.collector import collector_paused
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-PORTION: Final = 16 << 10
+READ_CHUNK_BYTES: Final = 16 << 10
 """Bytes read at once, which take well under a millisecond to load."""
 
-TURN_NS: Final = 1_000_000  # how long to load before other tasks run
-PROGRESS_NS: Final = 5_000_000_000  # between two log lines about progress
+YIELD_INTERVAL_NS: Final = 1_000_000  # how long to load before other tasks run
+PROGRESS_INTERVAL_NS: Final = 5_000_000_000  # between two log lines about progress
 MEGABYTE: Final = 1 << 20
 
 LOADING_ERROR: Final = Error(b"LOADING Redis is loading the dataset in memory")
@@ -70,12 +70,12 @@ class Loading(Component):
         # Keys of the last snapshot that were skipped as expired, and that were inserted.
         self.expired = 0
         self.loaded = 0
-        self._began = 0  # start of loading, Unix seconds
+        self._start_time = 0  # start of loading, Unix seconds
         self._total = 0  # bytes to load
         self._done = 0  # bytes loaded
         self._memory = 0  # used_memory of the server that wrote the file
-        self._turn_ns = 0  # monotonic time at which other tasks run next
-        self.alone = False  # no other task may run until everything is loaded
+        self._yield_ns = 0  # monotonic time at which other tasks run next
+        self.is_blocking = False  # no other task may run until everything is loaded
         self._progress_ns = 0  # monotonic time of the next log line about progress
         server.loaders.append(self.load)
 
@@ -110,7 +110,7 @@ class Loading(Component):
         self.engine.keyspace.inhibit_expiry(LOADING_DATA, False)
         self._server.loading = False
         self._server.async_loading = False
-        self._snapshots.forget_changes()
+        self._snapshots.reset_changes()
         self.engine.keyspace.report_loaded()
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -128,27 +128,27 @@ class Loading(Component):
     def begin(self, total: int) -> None:
         """Reset the progress; ``total`` is the number of bytes to load."""
         now = self._clock.monotonic_ns()
-        self._began = int(self._clock.wall())
+        self._start_time = int(self._clock.wall())
         self._total = total
         self._done = 0
         self._memory = 0
-        self._turn_ns = now + TURN_NS
-        self._progress_ns = now + PROGRESS_NS
+        self._yield_ns = now + YIELD_INTERVAL_NS
+        self._progress_ns = now + PROGRESS_INTERVAL_NS
 
-    async def pace(self, done: int) -> None:
+    async def report_progress(self, done: int) -> None:
         """Record that ``done`` bytes have been loaded, and let other tasks run if it is time."""
         self._done = done
         now = self._clock.monotonic_ns()
-        if now < self._turn_ns or self.alone:
+        if now < self._yield_ns or self.is_blocking:
             return
         if now >= self._progress_ns:
-            self._progress_ns = now + PROGRESS_NS
+            self._progress_ns = now + PROGRESS_INTERVAL_NS
             self._log.notice(
                 f"Loading: {done // MEGABYTE} of {self._total // MEGABYTE} MB, "
                 f"{self._percentage():.0f}%"
             )
         await trio.lowlevel.checkpoint()
-        self._turn_ns = self._clock.monotonic_ns() + TURN_NS
+        self._yield_ns = self._clock.monotonic_ns() + YIELD_INTERVAL_NS
 
     async def _load_snapshot(self) -> bool:
         """Load ``dbfilename``; return False if the file does not exist. Raises LoadFailed."""
@@ -166,14 +166,14 @@ class Loading(Component):
             raise self._failure() from None
         try:
             self.begin(self._files.size_of(descriptor))
-            reader, intake = self.open_reader(on_skip=self._log_expiry)
-            await self.read(descriptor, reader, intake, self.on_header)
-        except (RdbError, Unloadable, OSError) as error:
-            self.complain(path, error)
+            reader, inserter = self.open_reader(on_skip=self._log_expiry)
+            await self.read(descriptor, reader, inserter, self.on_header)
+        except (RdbError, DatasetError, OSError) as error:
+            self.log_load_error(path, error)
             raise self._failure() from None
         finally:
             self._files.close(descriptor)
-        self.settle(reader, intake)
+        self.finish_file(reader, inserter)
         taken = (self._clock.monotonic_ns() - started) / 1e9
         log.notice(f"DB loaded from disk: {taken:.3f} seconds")
         return True
@@ -194,23 +194,23 @@ class Loading(Component):
         self,
         descriptor: int,
         reader: RdbReader,
-        intake: Intake,
+        inserter: RecordInserter,
         on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
     ) -> None:
         """Load the whole file. Raises RdbError, Unloadable and OSError."""
         config = self._config
         done = 0
-        while data := self._files.read(descriptor, PORTION):
-            records = self.feed(reader, intake, data, on_header)
+        while data := self._files.read(descriptor, READ_CHUNK_BYTES):
+            records = self.feed(reader, inserter, data, on_header)
             if config.integer("key-load-delay") > 0:
-                reader.take_simple = None
+                reader.bulk_load = None
                 for record in records:
-                    intake.take([record])
+                    inserter.insert([record])
                     await trio.sleep(max(0, config.integer("key-load-delay")) / 1e6)
             else:
-                intake.take(records)
+                inserter.insert(records)
             done += len(data)
-            await self.pace(done)
+            await self.report_progress(done)
         check_end(reader)
 
     # Shared by all that read RDB files.
@@ -222,7 +222,7 @@ class Loading(Component):
         replace: bool = False,
         keyspace: Keyspace | None = None,
         on_skip: Callable[[int, bytes], None] | None = None,
-    ) -> tuple[RdbReader, Intake]:
+    ) -> tuple[RdbReader, RecordInserter]:
         """Return a parser for an RDB file, and an intake that inserts its records.
 
         They go into ``keyspace``, by default the server's own. A replica keeps expired keys, since
@@ -232,9 +232,9 @@ class Loading(Component):
         own = self.engine.keyspace
         if keyspace is None:
             keyspace = own
-        checked = config.boolean("rdbchecksum") and not self.engine.skips_checksums
-        reader = RdbReader(keyspace.types.codecs, keyspace.limits, checked)
-        intake = Intake(
+        verify_checksum = config.boolean("rdbchecksum") and not self.engine.skips_checksums
+        reader = RdbReader(keyspace.types.codecs, keyspace.limits, verify_checksum)
+        inserter = RecordInserter(
             keyspace,
             int(self._clock.wall() * 1000),
             config.text("maxmemory-policy"),
@@ -243,12 +243,12 @@ class Loading(Component):
             sizes=reader.sizes,
             on_skip=on_skip,
         )
-        return reader, intake
+        return reader, inserter
 
     def feed(
         self,
         reader: RdbReader,
-        intake: Intake,
+        inserter: RecordInserter,
         data: bytes,
         on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
     ) -> list[Record]:
@@ -257,15 +257,15 @@ class Loading(Component):
         Once the head has been read, its contents are logged, and passed to ``on_header``.
         """
         records = reader.feed(data)
-        if not intake.began and (records or reader.finished):
-            intake.began = True
-            self.tell_origin(reader)
+        if not inserter.header_read and (records or reader.finished):
+            inserter.header_read = True
+            self.log_aux_fields(reader)
             for notify in on_header:
                 notify(reader.aux)
-        reader.take_simple = intake.take_simple if intake.began else None
+        reader.bulk_load = inserter.bulk_load if inserter.header_read else None
         return records
 
-    def tell_origin(self, reader: RdbReader) -> None:
+    def log_aux_fields(self, reader: RdbReader) -> None:
         """Log which server wrote the file, and when."""
         aux = reader.aux
         log = self._log
@@ -282,18 +282,18 @@ class Loading(Component):
         if _number(aux.get(b"aof-base")):
             log.notice("RDB is base AOF")
 
-    def settle(self, reader: RdbReader, intake: Intake) -> None:
+    def finish_file(self, reader: RdbReader, inserter: RecordInserter) -> None:
         """Record and log that a file has been loaded completely."""
         self.engine.keyspace.libraries = reader.functions
-        self.loaded = intake.loaded
-        self.expired = intake.expired
+        self.loaded = inserter.loaded
+        self.expired = inserter.expired
         skipped = f", empty keys skipped: {reader.empty_keys}" if reader.empty_keys else ""
         self._log.notice(
-            f"Done loading RDB, keys loaded: {intake.loaded}, keys expired: {intake.expired}"
+            f"Done loading RDB, keys loaded: {inserter.loaded}, keys expired: {inserter.expired}"
             f"{skipped}."
         )
 
-    def complain(self, path: str, error: RdbError | Unloadable | OSError) -> None:
+    def log_load_error(self, path: str, error: RdbError | DatasetError | OSError) -> None:
         """Log why the file cannot be loaded, and how to examine it."""
         name = self._config.path("dbfilename") if path == self._config.text("dbfilename") else path
         if isinstance(error, RdbError):
@@ -309,7 +309,7 @@ class Loading(Component):
 
     # DEBUG RELOAD and LOADAOF.
 
-    def replace_at_once(self, load: Coroutine[object, None, None]) -> None:
+    def replace_blocking(self, load: Coroutine[object, None, None]) -> None:
         """Delete all data, and load others to the end without running other tasks.
 
         Raises what ``load`` raises.
@@ -318,13 +318,13 @@ class Loading(Component):
         keyspace.flush(keyspace.databases)
         keyspace.libraries = []
         keyspace.inhibit_expiry(LOADING_DATA, True)
-        self.alone = True
+        self.is_blocking = True
         try:
             load.send(None)
         except StopIteration:
-            self._snapshots.forget_changes()
+            self._snapshots.reset_changes()
         finally:
-            self.alone = False
+            self.is_blocking = False
             keyspace.inhibit_expiry(LOADING_DATA, False)
             keyspace.report_loaded()
 
@@ -340,49 +340,51 @@ class Loading(Component):
             raise ReplyError(b"ERR")
         keyspace = self.engine.keyspace
         path = self._config.text("dbfilename")
-        reader, intake = self.open_reader(replace=True)
+        reader, inserter = self.open_reader(replace=True)
         try:
-            records = self._read_at_once(path, reader)
+            records = self._read_all(path, reader)
             if b"merge" not in options:
-                self._check_unique(records, alone=b"noflush" not in options)
-        except (RdbError, Unloadable, OSError) as error:
-            self.complain(path, error)
+                self._check_unique(records, ignore_existing=b"noflush" not in options)
+        except (RdbError, DatasetError, OSError) as error:
+            self.log_load_error(path, error)
             raise ReplyError(RELOAD_FAILED) from None
         if b"noflush" not in options:
             keyspace.flush(keyspace.databases)
-        self.tell_origin(reader)
-        intake.take(records)
-        self.settle(reader, intake)
+        self.log_aux_fields(reader)
+        inserter.insert(records)
+        self.finish_file(reader, inserter)
         keyspace.report_loaded()
         self._log.warning("DB reloaded by DEBUG RELOAD")
         return OK
 
-    def _read_at_once(self, path: str, reader: RdbReader) -> list[Record]:
+    def _read_all(self, path: str, reader: RdbReader) -> list[Record]:
         """Return all records of the file. Raises RdbError and OSError."""
         records: list[Record] = []
         descriptor = self._files.open(path)
         try:
-            while data := self._files.read(descriptor, PORTION):
+            while data := self._files.read(descriptor, READ_CHUNK_BYTES):
                 records += reader.feed(data)
         finally:
             self._files.close(descriptor)
         check_end(reader)
         return records
 
-    def _check_unique(self, records: Sequence[Record], *, alone: bool) -> None:
+    def _check_unique(self, records: Sequence[Record], *, ignore_existing: bool) -> None:
         """Raise Unloadable if a key is duplicated in the file, or exists already.
 
-        ``alone``: existing keys do not count, since they are deleted before.
+        ``ignore_existing``: existing keys do not count, since they are deleted before.
         """
         databases = self.engine.keyspace.databases
         seen: set[tuple[int, bytes]] = set()
         for record in records:
             name = (record.db, record.key)
             if record.db >= len(databases):
-                raise Unloadable(f"It has data of more than {len(databases)} databases")
-            if name in seen or not (alone or databases[record.db].stored(record.key) is None):
+                raise DatasetError(f"It has data of more than {len(databases)} databases")
+            if name in seen or not (
+                ignore_existing or databases[record.db].stored(record.key) is None
+            ):
                 text = record.key.decode(errors="backslashreplace")
-                raise Unloadable(f"RDB has duplicated key '{text}' in DB {record.db}")
+                raise DatasetError(f"RDB has duplicated key '{text}' in DB {record.db}")
             seen.add(name)
 
     # INFO.
@@ -404,11 +406,11 @@ class Loading(Component):
             ("module_fork_last_cow_size", 0),
         ]
         if self._server.loading:
-            elapsed = int(self._clock.wall()) - self._began
+            elapsed = int(self._clock.wall()) - self._start_time
             left = max(0, self._total - self._done)
             eta = elapsed * left // (self._done + 1) if elapsed else 1
             fields += [
-                ("loading_start_time", self._began),
+                ("loading_start_time", self._start_time),
                 ("loading_total_bytes", self._total),
                 ("loading_rdb_used_mem", self._memory),
                 ("loading_loaded_bytes", self._done),

@@ -4,36 +4,36 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.persistence.child import Child
+from sentrio.node.persistence.child import ForkChild
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-SLEEP_SECONDS: Final = 0.1  # longest sleep between two checks for signals
+MAX_SLEEP_SECONDS: Final = 0.1  # longest sleep between two checks for signals
 
 
-class Progress:
+class SaveProgress:
     """Takes the number of keys written so far, and sleeps for each key (rdb-key-save-delay).
 
     ``child`` is None if the server itself writes.
     """
 
-    __slots__ = ("_child", "_delay", "_sleep", "_before")
+    __slots__ = ("_child", "_delay", "_sleep", "_last_written")
 
-    def __init__(self, server: Server, child: Child | None) -> None:
+    def __init__(self, server: Server, child: ForkChild | None) -> None:
         self._child = child
         self._sleep = server.clock.sleep
         self._delay = server.config.integer("rdb-key-save-delay") / 1e6
-        self._before = 0
+        self._last_written = 0
 
-    def note(self, written: int) -> None:
+    def report(self, written: int) -> None:
         """Report. Raises OSError if the parent of the child has exited."""
         if self._delay > 0:
-            left = self._delay * (written - self._before)
-            self._before = written
+            left = self._delay * (written - self._last_written)
+            self._last_written = written
             # In short steps, since a signal just before a sleep takes effect only after it.
             while left > 0:
-                self._sleep(min(left, SLEEP_SECONDS))
-                left -= SLEEP_SECONDS
+                self._sleep(min(left, MAX_SLEEP_SECONDS))
+                left -= MAX_SLEEP_SECONDS
         if self._child is not None:
             self._child.report(written)

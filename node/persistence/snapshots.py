@@ -22,17 +22,17 @@ from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.observer import KeyspaceObserver
-from sentrio.node.persistence.child import KIND_SNAPSHOT, Child, Exit
+from sentrio.node.persistence.child import KIND_SNAPSHOT, ChildExit, ForkChild
 from sentrio.node.persistence.dataset import (
-    SYNC_PORTION,
-    describe_origin,
+    AUTOSYNC_BYTES,
     find_version,
+    make_aux_fields,
     write_dataset,
 )
-from sentrio.node.persistence.progress import Progress
-from sentrio.node.persistence.refusal import refuse_changes
+from sentrio.node.persistence.misconf import reject_writes
+from sentrio.node.persistence.progress import SaveProgress
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
-from sentrio.node.rdb.format import VERSION_WRITTEN
+from sentrio.node.rdb.format import DEFAULT_VERSION
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.system.files import FileWriter, explain
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 GROUP: Final = Group("server")
 
 # Seconds after a failed background save before the server tries again by itself.
-RETRY_DELAY: Final = 5
+RETRY_DELAY_SECONDS: Final = 5
 
 IN_PROGRESS: Final = b"ERR Background save already in progress"
 OTHER_CHILD: Final = (
@@ -63,7 +63,7 @@ MISCONF: Final = (
 class Snapshots(Component):
     """Saves the data on request, at save points, and at shutdown."""
 
-    def __init__(self, server: Server, child: Child) -> None:
+    def __init__(self, server: Server, child: ForkChild) -> None:
         super().__init__(server.engine)
         self._server = server
         self._files = server.files
@@ -81,13 +81,13 @@ class Snapshots(Component):
         # BGSAVE SCHEDULE: a save starts as soon as no child is running.
         self.scheduled = False
         # They return auxiliary fields that name the replication ID and offset of the data.
-        self.lineage_sources: list[Callable[[], dict[bytes, bytes]]] = []
+        self.replication_aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
         # Values of the keyspace's change counter: in the last snapshot, and when the child was
         # forked.
         self._saved_dirty = 0
         self._forked_dirty = 0
-        self._points: list[tuple[int, int]] = []  # save points: (seconds, changes)
-        self._strict = True  # stop-writes-on-bgsave-error
+        self._save_points: list[tuple[int, int]] = []  # save points: (seconds, changes)
+        self._stop_writes_on_error = True  # stop-writes-on-bgsave-error
         self._guarding = False  # whether `guard` is installed in the engine
         self.engine.keyspace.observe(_ErasureObserver(self))
         server.config.on_change(("save", "stop-writes-on-bgsave-error"), self.configure)
@@ -95,8 +95,8 @@ class Snapshots(Component):
 
     def configure(self) -> None:
         """Apply the configuration directives."""
-        self._points = self._config.save_points()
-        self._strict = self._config.boolean("stop-writes-on-bgsave-error")
+        self._save_points = self._config.save_points()
+        self._stop_writes_on_error = self._config.boolean("stop-writes-on-bgsave-error")
         self._guard_writes()
 
     def groups(self) -> Sequence[Group]:
@@ -107,7 +107,7 @@ class Snapshots(Component):
         """Changes since the last snapshot."""
         return self.engine.keyspace.dirty - self._saved_dirty
 
-    def forget_changes(self) -> None:
+    def reset_changes(self) -> None:
         """Reset the count of changes: memory and disk match."""
         self._saved_dirty = self.engine.keyspace.dirty
 
@@ -184,15 +184,17 @@ class Snapshots(Component):
 
     # Saving.
 
-    def save(self, *, settled: bool = True) -> bool:
+    def save(self, *, between_commands: bool = True) -> bool:
         """Write a snapshot in the foreground; return False, and log why, if that failed.
 
-        ``settled`` is False in the middle of a command. Then no replication offset describes the
-        data, so the snapshot names none.
+        ``between_commands`` is False in the middle of a command. Then no replication offset
+        describes the data, so the snapshot names none.
         """
-        if not self._write(self._config.text("dbfilename"), None, settled=settled):
+        if not self._write(
+            self._config.text("dbfilename"), None, between_commands=between_commands
+        ):
             return False
-        self.forget_changes()
+        self.reset_changes()
         self.last_save = int(self._clock.wall())
         self.last_ok = True
         self._guard_writes()
@@ -209,7 +211,7 @@ class Snapshots(Component):
         self.last_try = int(self._clock.wall())
         keys = sum(db.count for db in keyspace.databases)
         try:
-            pid = self._child.start(KIND_SNAPSHOT, self._work, self._finish, keys)
+            pid = self._child.start(KIND_SNAPSHOT, self._run_in_child, self._on_child_exit, keys)
         except OSError as error:
             self._log.warning(f"Can't save in background: fork: {error.strerror}")
             self.last_ok = False
@@ -218,12 +220,12 @@ class Snapshots(Component):
         self._log.notice(f"Background saving started by pid {pid}")
         return True
 
-    def _work(self) -> None:
+    def _run_in_child(self) -> None:
         """Write the snapshot. Runs in the child."""
         if not self._write(self._config.text("dbfilename"), self._child):
             raise OSError
 
-    def _finish(self, end: Exit) -> None:
+    def _on_child_exit(self, end: ChildExit) -> None:
         """Record the result. Called when the child has exited."""
         now = int(self._clock.wall())
         if end.ok:
@@ -244,24 +246,24 @@ class Snapshots(Component):
         self.last_seconds = int(end.seconds)
         self._guard_writes()
 
-    def _write(self, path: str, child: Child | None, *, settled: bool = True) -> bool:
+    def _write(self, path: str, child: ForkChild | None, *, between_commands: bool = True) -> bool:
         """Write the file; return False, and log why, if that failed."""
         files = self._files
         log = self._log
-        aside = self._server.temp_file = f"temp-{os.getpid()}.rdb"
-        folder = self._config.text("dir")
-        portion = SYNC_PORTION if self._config.boolean("rdb-save-incremental-fsync") else 0
+        temp_path = self._server.temp_file = f"temp-{os.getpid()}.rdb"
+        directory = self._config.text("dir")
+        autosync_bytes = AUTOSYNC_BYTES if self._config.boolean("rdb-save-incremental-fsync") else 0
         try:
-            sink = FileWriter(files, aside, portion)
+            sink = FileWriter(files, temp_path, autosync_bytes)
         except OSError as error:
             log.warning(
-                f"Failed opening the temp RDB file {aside} (in server root dir {folder}) "
+                f"Failed opening the temp RDB file {temp_path} (in server root dir {directory}) "
                 f"for saving: {explain(error)}"
             )
             return False
         step = "rdbSaveRio"
         try:
-            self.write_content(sink.write, child, settled=settled)
+            self.write_content(sink.write, child, between_commands=between_commands)
             step = "fsync"
             sink.finish()
             if child is not None:
@@ -269,20 +271,20 @@ class Snapshots(Component):
         except OSError as error:
             log.warning(f"Write error while saving DB to the disk({step}): {explain(error)}")
             sink.abandon()
-            self._remove(aside)
+            self._remove(temp_path)
             return False
         except BaseException:
             sink.abandon()
-            self._remove(aside)
+            self._remove(temp_path)
             raise
         try:
-            files.rename(aside, path)
+            files.rename(temp_path, path)
         except OSError as error:
             log.warning(
-                f"Error moving temp DB file {aside} on the final destination {path} "
-                f"(in server root dir {folder}): {explain(error)}"
+                f"Error moving temp DB file {temp_path} on the final destination {path} "
+                f"(in server root dir {directory}): {explain(error)}"
             )
-            self._remove(aside)
+            self._remove(temp_path)
             return False
         try:
             files.sync_folder(".")
@@ -295,16 +297,16 @@ class Snapshots(Component):
     def write_content(
         self,
         write: Callable[[bytes], object],
-        child: Child | None,
+        child: ForkChild | None,
         *,
         data: bool = True,
         functions: bool = True,
-        settled: bool = True,
+        between_commands: bool = True,
         valkey: bool = False,
     ) -> None:
         """Write a snapshot, optionally without the data or the functions, or for ``valkey``.
 
-        For ``settled`` see :meth:`save`. Raises what ``write`` raises.
+        For ``between_commands`` see :meth:`save`. Raises what ``write`` raises.
         """
         config = self._config
         keyspace = self.engine.keyspace
@@ -314,21 +316,21 @@ class Snapshots(Component):
             config.boolean("rdbcompression"),
             config.boolean("rdbchecksum"),
         )
-        progress = Progress(self._server, child)
-        origin = describe_origin(keyspace, self._clock.wall(), base=False)
+        progress = SaveProgress(self._server, child)
+        aux = make_aux_fields(keyspace, self._clock.wall(), base=False)
         # Without keys that are being imported, the data match no offset.
-        settled = settled and not keyspace.is_concealing
-        lineage: dict[bytes, bytes] = {}
-        if settled:
-            for describe in self.lineage_sources:
-                lineage.update(describe())
-        version = find_version(keyspace, valkey) if data else VERSION_WRITTEN
-        writer.begin({**origin, **lineage}, version)
+        between_commands = between_commands and not keyspace.has_hidden_keys
+        replication_aux: dict[bytes, bytes] = {}
+        if between_commands:
+            for describe in self.replication_aux_sources:
+                replication_aux.update(describe())
+        version = find_version(keyspace, valkey) if data else DEFAULT_VERSION
+        writer.begin({**aux, **replication_aux}, version)
         if functions:
             for library in keyspace.libraries:
                 writer.function(library)
         if data:
-            write_dataset(writer, keyspace, config.text("maxmemory-policy"), progress.note)
+            write_dataset(writer, keyspace, config.text("maxmemory-policy"), progress.report)
         writer.end()
 
     def _remove(self, path: str) -> None:
@@ -342,18 +344,18 @@ class Snapshots(Component):
         if self._child.running or self._server.loading:
             return
         now = int(self._clock.wall())
-        may_try = self.last_ok or now - self.last_try > RETRY_DELAY
+        may_try = self.last_ok or now - self.last_try > RETRY_DELAY_SECONDS
         if not may_try:
             return
         changes = self.changes
-        for seconds, least in self._points:
-            if changes >= least and now - self.last_save > seconds:
-                self._log.notice(f"{least} changes in {seconds} seconds. Saving...")
+        for seconds, min_changes in self._save_points:
+            if changes >= min_changes and now - self.last_save > seconds:
+                self._log.notice(f"{min_changes} changes in {seconds} seconds. Saving...")
                 self.start()
                 return
         if self.scheduled and self.start():
             self.scheduled = False
-        elif self._points and not self.last_ok and not self.scheduled:
+        elif self._save_points and not self.last_ok and not self.scheduled:
             # Redis waits for a save point, which may never come while it refuses writes.
             self._log.notice("The last save has failed. Saving...")
             self.start()
@@ -361,7 +363,7 @@ class Snapshots(Component):
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS
 
-    def replace_with_nothing(self) -> None:
+    def save_after_flushall(self) -> None:
         """After FLUSHALL: kill a background save, and replace the snapshot with an empty one.
 
         Otherwise the deleted data would return after a restart. Without save points, the snapshot
@@ -369,13 +371,13 @@ class Snapshots(Component):
         """
         if self._child.kind == KIND_SNAPSHOT:
             self._child.kill()
-        if self._points:
-            self.save(settled=False)
+        if self._save_points:
+            self.save(between_commands=False)
 
     # Writes are refused while snapshots fail.
 
     def _guard_writes(self) -> None:
-        wanted = self._strict and bool(self._points) and not self.last_ok
+        wanted = self._stop_writes_on_error and bool(self._save_points) and not self.last_ok
         if wanted and not self._guarding:
             self.engine.guards.add(STAGE_DISK, self.guard)
         elif self._guarding and not wanted:
@@ -384,7 +386,7 @@ class Snapshots(Component):
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes. Refuse PING, too, so that monitoring notices."""
-        return refuse_changes(session, command, MISCONF)
+        return reject_writes(session, command, MISCONF)
 
     # Shutdown.
 
@@ -394,7 +396,7 @@ class Snapshots(Component):
             self._log.warning("There is a child saving an .rdb. Killing it!")
             self._child.kill()
 
-    def save_finally(self, request: ShutdownRequest) -> None:
+    def save_on_shutdown(self, request: ShutdownRequest) -> None:
         """Save the data at shutdown if requested, or by default if there are save points.
 
         Nothing is saved while the server is loading, since the data is incomplete. Raises
@@ -402,7 +404,7 @@ class Snapshots(Component):
         """
         if self._server.loading:
             return
-        if request.save if request.save is not None else bool(self._points):
+        if request.save if request.save is not None else bool(self._save_points):
             self._log.notice("Saving the final RDB snapshot before exiting.")
             if not self.save():
                 if request.force:
@@ -428,7 +430,7 @@ class Snapshots(Component):
     def _collect(self) -> Fields:
         child = self._child
         running = child.running
-        age = (self._clock.monotonic_ns() - child.told_ns) // 1_000_000_000 if running else 0
+        age = (self._clock.monotonic_ns() - child.last_report_ns) // 1_000_000_000 if running else 0
         done = child.processed * 100 / child.total if child.total else 0.0
         saving = child.kind == KIND_SNAPSHOT
         return [
@@ -458,4 +460,4 @@ class _ErasureObserver(KeyspaceObserver):
         self._snapshots = snapshots
 
     def erased(self) -> None:
-        self._snapshots.replace_with_nothing()
+        self._snapshots.save_after_flushall()

@@ -13,21 +13,21 @@ from librt.strings import BytesWriter
 from mypy_extensions import i64, u8
 
 MAGIC: Final = b"REDIS"
-VERSION_WRITTEN: Final = 10
+DEFAULT_VERSION: Final = 10
 """The version that Redis 7.0 reads and writes."""
 VERSION_WITH_DEADLINES: Final = 12
 """The version that is written instead if fields of hashes expire. Redis 7.4 and later read it."""
-NEWEST_VERSION: Final = 14
+MAX_VERSION: Final = 14
 """The version that Redis 8.8 writes. It is written if a stream has idempotent producers."""
 VALKEY_MAGIC: Final = b"VALKEY"
 VALKEY_VERSION: Final = 80
 """The version that Valkey 9 writes. Its types up to STREAM_3 are those of Redis."""
-FIRST_WITH_CHECKSUM: Final = 5
+MIN_CHECKSUM_VERSION: Final = 5
 
 # Opcodes.
 SLOT_INFO: Final = 244
 FUNCTION: Final = 245
-FUNCTION_EARLY: Final = 246  # only in release candidates of Redis 7.0
+FUNCTION_PRE_GA: Final = 246  # only in release candidates of Redis 7.0
 MODULE_AUX: Final = 247
 IDLE: Final = 248
 FREQUENCY: Final = 249
@@ -45,7 +45,7 @@ SET: Final = 2
 ZSET: Final = 3
 HASH: Final = 4
 ZSET_2: Final = 5  # scores as binary doubles
-MODULE_EARLY: Final = 6
+MODULE_PRE_GA: Final = 6
 MODULE: Final = 7
 HASH_ZIPMAP: Final = 9
 LIST_ZIPLIST: Final = 10
@@ -60,13 +60,13 @@ LIST_QUICKLIST_2: Final = 18
 STREAM_2: Final = 19
 SET_LISTPACK: Final = 20
 STREAM_3: Final = 21
-HASH_METADATA_EARLY: Final = 22  # only in release candidates of Redis 7.4
-HASH_LISTPACK_EX_EARLY: Final = 23
+HASH_METADATA_PRE_GA: Final = 22  # only in release candidates of Redis 7.4
+HASH_LISTPACK_EX_PRE_GA: Final = 23
 HASH_METADATA: Final = 24
 HASH_LISTPACK_EX: Final = 25
 STREAM_4: Final = 26  # Redis 8.6
 STREAM_5: Final = 27  # Redis 8.8
-NEWEST_TYPE: Final = 27
+MAX_TYPE: Final = 27
 FIRST_OPCODE: Final = 64  # no type is this high, and no other record this low
 VALKEY_HASH: Final = 22
 """Fields with deadlines in Valkey, where the number has another meaning than in Redis."""

@@ -7,13 +7,13 @@ from typing import Final
 
 from sentrio.node.protocol.number import format_integer
 from sentrio.node.rdb.format import COMPRESSED, INTEGER_8, INTEGER_16, INTEGER_32
-from sentrio.node.rdb.lzf import MOST_EXPANSION, decompress
+from sentrio.node.rdb.lzf import MAX_EXPANSION, decompress
 
 _DOUBLE: Final = struct.Struct("<d")
 
 
 class IncompleteInput(Exception):
-    """Bytes of the current step have not arrived yet; `RdbInput.wanted` says how many it needs."""
+    """Bytes of the current step have not arrived yet; `RdbInput.needed` says how many it needs."""
 
 
 class RdbInput:
@@ -28,20 +28,20 @@ class RdbInput:
     wanted   after IncompleteInput, the length that `data` must at least have
     """
 
-    __slots__ = ("data", "at", "mark", "wanted")
+    __slots__ = ("data", "at", "mark", "needed")
 
     def __init__(self, data: bytes = b"") -> None:
         self.data = data
         self.at = 0
         self.mark = 0
-        self.wanted = 0
+        self.needed = 0
 
     def advance(self, size: int) -> int:
         """Advance by `size` bytes and return the index of the first one."""
         at = self.at
         stop = at + size
         if stop > len(self.data):
-            self.wanted = stop
+            self.needed = stop
             raise IncompleteInput
         self.at = stop
         return at
@@ -58,7 +58,7 @@ class RdbInput:
     def read_byte(self) -> int:
         at = self.at
         if at >= len(self.data):
-            self.wanted = at + 1
+            self.needed = at + 1
             raise IncompleteInput
         self.at = at + 1
         return self.data[at]
@@ -98,23 +98,23 @@ class RdbInput:
 
     def _special_string(self) -> bytes:
         data = self.data
-        form = data[self.at - 1] & 63
-        if form == INTEGER_8:
+        encoding = data[self.at - 1] & 63
+        if encoding == INTEGER_8:
             number = self.read_byte()
             return format_integer(number - 256 if number > 127 else number)
-        if form == INTEGER_16:
+        if encoding == INTEGER_16:
             at = self.advance(2)
             number = data[at] | data[at + 1] << 8
             return format_integer(number - 65536 if number > 32767 else number)
-        if form == INTEGER_32:
+        if encoding == INTEGER_32:
             at = self.advance(4)
             number = int.from_bytes(data[at : at + 4], "little", signed=True)
             return format_integer(number)
-        if form != COMPRESSED:
-            raise ValueError(f"Unknown string encoding {form}")
+        if encoding != COMPRESSED:
+            raise ValueError(f"Unknown string encoding {encoding}")
         compressed = self.read_length()
         size = self.read_length()
-        if size > compressed * MOST_EXPANSION:
+        if size > compressed * MAX_EXPANSION:
             raise ValueError("Invalid LZF compressed string")
         at = self.advance(compressed)
         return decompress(data[at : at + compressed], size)

@@ -16,27 +16,27 @@ from librt.strings import BytesWriter
 from librt.vecs import vec
 from mypy_extensions import i64, u8
 
-LONGEST_LITERAL: Final = 32
-LONGEST_COPY: Final = 264
-FARTHEST: Final = 8192
+MAX_LITERAL_BYTES: Final = 32
+MAX_MATCH_BYTES: Final = 264
+MAX_DISTANCE_BYTES: Final = 8192
 
-SAVING: Final = 4
+MIN_SAVING_BYTES: Final = 4
 """Redis compresses a string only if that saves at least this many bytes."""
 
-MOST_EXPANSION: Final = 132
+MAX_EXPANSION: Final = 132
 """An upper bound for the bytes per compressed byte: three of these produce at most 264."""
 
 _SLOTS: Final = 1 << 16
 
-_PATIENCE: Final = 4096
+_SKIP_THRESHOLD: Final = 4096
 """After this many bytes without a match only every second byte is examined, after twice as many
 every third, and so on, so that incompressible data does not take long."""
-_ENCOURAGEMENT: Final = 16
+_MATCH_CREDIT: Final = 16
 """Each matched byte reduces the count of bytes without a match by this much."""
-_LONGEST_STRIDE: Final = 64
+_MAX_SKIP_BYTES: Final = 64
 
 
-class _Places:
+class _MatchTable:
     """The last position of each three-byte sequence, by its hash.
 
     Positions count through all strings that were ever compressed with it. The current string begins
@@ -52,28 +52,28 @@ class _Places:
 
 
 # Those that are not in use. There is only one, unless threads of one process compress at once.
-_PLACES: Final[list[_Places]] = []
+_FREE_TABLES: Final[list[_MatchTable]] = []
 
 
 def compress(data: bytes) -> bytes | None:
-    """Return the compressed data, or None if compression saves too little (see SAVING)."""
-    if len(data) <= SAVING:
+    """Return the compressed data, or None if it would save fewer than MIN_SAVING_BYTES."""
+    if len(data) <= MIN_SAVING_BYTES:
         return None
     try:
-        places = _PLACES.pop()
+        matches = _FREE_TABLES.pop()
     except IndexError:
-        places = _Places()
-    packed = _compress(data, places)
-    _PLACES.append(places)
+        matches = _MatchTable()
+    packed = _compress(data, matches)
+    _FREE_TABLES.append(matches)
     return packed
 
 
-def _compress(data: bytes, places: _Places) -> bytes | None:
+def _compress(data: bytes, matches: _MatchTable) -> bytes | None:
     total: i64 = len(data)
-    table = places.table
-    origin = places.origin
-    places.origin = origin + total
-    most: i64 = total - SAVING
+    table = matches.table
+    origin = matches.origin
+    matches.origin = origin + total
+    max_size: i64 = total - MIN_SAVING_BYTES
     out = BytesWriter()
     pending: i64 = 0  # start of the literal bytes that are not in `out` yet
     misses: i64 = 0
@@ -87,35 +87,35 @@ def _compress(data: bytes, places: _Places) -> bytes | None:
         third = data[at + 2]
         word: i64 = first << 16 | second << 8 | third
         slot: i64 = ((word >> 8) - word * 5) & 65535
-        known: i64 = table[slot] - origin
+        candidate: i64 = table[slot] - origin
         table[slot] = origin + at
-        distance: i64 = at - known - 1
+        distance: i64 = at - candidate - 1
         if (
-            known <= 0
-            or distance >= FARTHEST
-            or data[known] != first
-            or data[known + 1] != second
-            or data[known + 2] != third
+            candidate <= 0
+            or distance >= MAX_DISTANCE_BYTES
+            or data[candidate] != first
+            or data[candidate + 1] != second
+            or data[candidate + 2] != third
         ):
             at += 1
             misses += 1
-            if misses > _PATIENCE:
-                at += min(_LONGEST_STRIDE, misses // _PATIENCE)
+            if misses > _SKIP_THRESHOLD:
+                at += min(_MAX_SKIP_BYTES, misses // _SKIP_THRESHOLD)
                 if at < last:
                     second = data[at]
                     third = data[at + 1]
             continue
-        longest: i64 = last - at
-        if longest > LONGEST_COPY:
-            longest = LONGEST_COPY
-        elif 16 < longest < 19:
-            longest = 19  # like liblzf, which compares sixteen bytes at once
+        max_length: i64 = last - at
+        if max_length > MAX_MATCH_BYTES:
+            max_length = MAX_MATCH_BYTES
+        elif 16 < max_length < 19:
+            max_length = 19  # like liblzf, which compares sixteen bytes at once
         length: i64 = 3
-        while length < longest and data[known + length] == data[at + length]:
+        while length < max_length and data[candidate + length] == data[at + length]:
             length += 1
         if at > pending:
             _write_literal(out, data, pending, at)
-        if len(out) + 4 >= most:
+        if len(out) + 4 >= max_size:
             return None
         if length < 9:
             out.append(u8((length - 2) << 5 | distance >> 8))
@@ -125,7 +125,7 @@ def _compress(data: bytes, places: _Places) -> bytes | None:
         out.append(u8(distance & 255))
         at += length
         pending = at
-        misses -= length * _ENCOURAGEMENT
+        misses -= length * _MATCH_CREDIT
         if misses < 0:
             misses = 0
         if at >= last:
@@ -141,7 +141,7 @@ def _compress(data: bytes, places: _Places) -> bytes | None:
         third = data[at + 1]
         word = first << 16 | second << 8 | third
         table[((word >> 8) - word * 5) & 65535] = origin + at - 1
-    if len(out) + at - pending + (at - pending >> 5) + 4 > most:
+    if len(out) + at - pending + (at - pending >> 5) + 4 > max_size:
         return None  # liblzf reserves this much space, too
     _write_literal(out, data, pending, total)
     return out.getvalue()
@@ -150,7 +150,7 @@ def _compress(data: bytes, places: _Places) -> bytes | None:
 def _write_literal(out: BytesWriter, data: bytes, start: i64, stop: i64) -> None:
     """Write literal runs."""
     while start < stop:
-        end: i64 = start + LONGEST_LITERAL
+        end: i64 = start + MAX_LITERAL_BYTES
         if end > stop:
             end = stop
         out.append(u8(end - start - 1))
@@ -167,13 +167,13 @@ def decompress(data: bytes, size: int) -> bytes:
     """
     out = BytesWriter()
     count: i64 = 0  # bytes in `out`
-    most: i64 = size
+    max_size: i64 = size
     at: i64 = 0
     total: i64 = len(data)
     while at < total:
         control: i64 = data[at]
         at += 1
-        if control < LONGEST_LITERAL:
+        if control < MAX_LITERAL_BYTES:
             stop: i64 = at + control + 1
             if stop > total:
                 raise ValueError("compressed string ends within a literal run")
@@ -201,8 +201,8 @@ def decompress(data: bytes, size: int) -> bytes:
                 out.append(out[start])
                 start += 1
                 length -= 1
-        if count > most:
+        if count > max_size:
             raise ValueError("compressed string is longer than its stated size")
-    if count != most:
+    if count != max_size:
         raise ValueError("compressed string is shorter than its stated size")
     return out.getvalue()

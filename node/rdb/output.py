@@ -11,20 +11,20 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.rdb.format import write_length
 from sentrio.node.rdb.lzf import compress as compress_lzf
 
-COMPRESSIBLE: Final = 21
+MIN_COMPRESSED_BYTES: Final = 21
 """Shorter strings are never compressed."""
 
-_LARGEST_INTEGER: Final = (1 << 31) - 1
-_LONG_INTEGER: Final = 11  # characters
+_MAX_INT32: Final = (1 << 31) - 1
+_MAX_INT32_CHARACTERS: Final = 11  # characters
 
 
 def write_string(out: BytesWriter, text: bytes, compress: bool) -> None:
     """Write a string: a 32-bit integer in its short form, any other string with its length."""
     length: i64 = len(text)
-    if length < COMPRESSIBLE:
-        if 0 < length <= _LONG_INTEGER and text[0] < 58:
+    if length < MIN_COMPRESSED_BYTES:
+        if 0 < length <= _MAX_INT32_CHARACTERS and text[0] < 58:
             number = parse_integer(text)
-            if number is not None and -_LARGEST_INTEGER - 1 <= number <= _LARGEST_INTEGER:
+            if number is not None and -_MAX_INT32 - 1 <= number <= _MAX_INT32:
                 _write_integer(out, number)
                 return
     elif compress:

@@ -256,12 +256,12 @@ _INTSET_LETTERS: Final = {2: "h", 4: "i", 8: "q"}
 
 def encode_intset(numbers: list[int]) -> bytes:
     """Return an intset of 64-bit integers, which must be in ascending order and not empty."""
-    least = numbers[0]
-    most = numbers[-1]
+    minimum = numbers[0]
+    maximum = numbers[-1]
     width: i64 = 8
-    if least >= -32768 and most <= 32767:
+    if minimum >= -32768 and maximum <= 32767:
         width = 2
-    elif least >= -2147483648 and most <= 2147483647:
+    elif minimum >= -2147483648 and maximum <= 2147483647:
         width = 4
     out = BytesWriter()
     write_number(out, width, 4)

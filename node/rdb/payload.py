@@ -11,16 +11,16 @@ from mypy_extensions import u8
 from sentrio.node.rdb.codec import Codecs, ValueReader
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.format import (
+    DEFAULT_VERSION,
     FUNCTION,
     HASH_METADATA,
-    NEWEST_TYPE,
-    NEWEST_VERSION,
+    MAX_TYPE,
+    MAX_VERSION,
     STREAM_5,
     STRING,
     VALKEY_HASH,
     VALKEY_VERSION,
     VERSION_WITH_DEADLINES,
-    VERSION_WRITTEN,
     RdbError,
     translate_type,
 )
@@ -28,10 +28,10 @@ from sentrio.node.rdb.input import IncompleteInput, RdbInput
 from sentrio.node.rdb.output import encode_string
 from sentrio.node.structures.collection import Collection, Limits, Value
 
-FOOTER: Final = 10
-_VERSION: Final = VERSION_WRITTEN.to_bytes(2, "little")
-_LATER_VERSION: Final = VERSION_WITH_DEADLINES.to_bytes(2, "little")
-_NEWEST_VERSION: Final = NEWEST_VERSION.to_bytes(2, "little")
+FOOTER_BYTES: Final = 10
+_VERSION: Final = DEFAULT_VERSION.to_bytes(2, "little")
+_VERSION_WITH_DEADLINES: Final = VERSION_WITH_DEADLINES.to_bytes(2, "little")
+_MAX_VERSION: Final = MAX_VERSION.to_bytes(2, "little")
 _VALKEY_VERSION: Final = VALKEY_VERSION.to_bytes(2, "little")
 _STRING_TYPE: Final = bytes((STRING,))
 
@@ -51,12 +51,12 @@ def dump(codecs: Codecs, value: Value, compress: bool, valkey: bool = False) -> 
         signed = _STRING_TYPE + encode_string(value, compress) + _VERSION
     else:
         codec = codecs.of(value)
-        kind = codec.choose_type(value, valkey)
+        rdb_type = codec.choose_type(value, valkey)
         out = BytesWriter()
-        out.append(u8(kind))
-        for _ in codec.save(out, value, kind, compress):
+        out.append(u8(rdb_type))
+        for _ in codec.save(out, value, rdb_type, compress):
             pass
-        out.write(_find_version(kind))
+        out.write(_find_version(rdb_type))
         signed = out.getvalue()
     return signed + crc64(signed).to_bytes(8, "little")
 
@@ -66,14 +66,14 @@ def dump_chunks(
 ) -> Iterator[bytes]:
     """Yield what :func:`dump` returns in chunks; the value must not change meanwhile."""
     codec = codecs.of(value)
-    kind = codec.choose_type(value, valkey)
-    chunk = bytes((kind,))
+    rdb_type = codec.choose_type(value, valkey)
+    chunk = bytes((rdb_type,))
     crc = crc64(chunk)
     yield chunk
-    for chunk in codec.encode(value, kind, compress):
+    for chunk in codec.encode(value, rdb_type, compress):
         crc = crc64(chunk, crc)
         yield chunk
-    version = _find_version(kind)
+    version = _find_version(rdb_type)
     yield version + crc64(version, crc).to_bytes(8, "little")
 
 
@@ -83,13 +83,13 @@ def serialized_size(codecs: Codecs, value: Value, compress: bool) -> int:
     return sum(map(len, codec.encode(value, codec.choose_type(value, False), compress)))
 
 
-def _find_version(kind: int) -> bytes:
+def _find_version(rdb_type: int) -> bytes:
     """Return the first version that has this type of value, among those written."""
-    if kind == STREAM_5:
-        return _NEWEST_VERSION
-    if kind == HASH_METADATA:
-        return _LATER_VERSION
-    return _VALKEY_VERSION if kind == VALKEY_HASH else _VERSION
+    if rdb_type == STREAM_5:
+        return _MAX_VERSION
+    if rdb_type == HASH_METADATA:
+        return _VERSION_WITH_DEADLINES
+    return _VALKEY_VERSION if rdb_type == VALKEY_HASH else _VERSION
 
 
 def dump_libraries(texts: Sequence[bytes], compress: bool) -> bytes:
@@ -99,12 +99,12 @@ def dump_libraries(texts: Sequence[bytes], compress: bool) -> bytes:
     return signed + crc64(signed).to_bytes(8, "little")
 
 
-def load_libraries(payload: bytes, *, checked: bool = True) -> list[bytes]:
+def load_libraries(payload: bytes, *, verify_checksum: bool = True) -> list[bytes]:
     """Return the source texts in such a payload. Raises DumpError and RdbError.
 
-    ``checked``: verify the checksum.
+    ``verify_checksum``: verify the checksum.
     """
-    source = RdbInput(payload[: _check(payload, checked)])
+    source = RdbInput(payload[: _check_footer(payload, verify_checksum)])
     texts: list[bytes] = []
     try:
         while source.at < len(source.data):
@@ -118,39 +118,39 @@ def load_libraries(payload: bytes, *, checked: bool = True) -> list[bytes]:
     return texts
 
 
-def is_common(payload: bytes) -> bool:
+def is_portable(payload: bytes) -> bool:
     """Return whether Redis 7.0, all later versions and Valkey read payloads of this version."""
-    return _read_version(payload) <= VERSION_WRITTEN
+    return _read_version(payload) <= DEFAULT_VERSION
 
 
 def _read_version(payload: bytes) -> int:
     # Compiled, this takes a tenth of the time of int.from_bytes.
-    start = len(payload) - FOOTER
+    start = len(payload) - FOOTER_BYTES
     return payload[start] | payload[start + 1] << 8
 
 
-def _check(payload: bytes, checked: bool) -> int:
+def _check_footer(payload: bytes, verify_checksum: bool) -> int:
     """Return where a payload's version begins. Raises DumpError."""
-    start = len(payload) - FOOTER
+    start = len(payload) - FOOTER_BYTES
     version = _read_version(payload) if start >= 0 else 0
-    if start < 0 or (version > NEWEST_VERSION and version != VALKEY_VERSION):
+    if start < 0 or (version > MAX_VERSION and version != VALKEY_VERSION):
         raise DumpError("DUMP payload version or checksum are wrong")
-    if checked and crc64(payload[:-8]).to_bytes(8, "little") != payload[-8:]:
+    if verify_checksum and crc64(payload[:-8]).to_bytes(8, "little") != payload[-8:]:
         raise DumpError("DUMP payload version or checksum are wrong")
     return start
 
 
-def load(codecs: Codecs, payload: bytes, limits: Limits, *, checked: bool = True) -> Value:
+def load(codecs: Codecs, payload: bytes, limits: Limits, *, verify_checksum: bool = True) -> Value:
     """Return the value of a payload.
 
     Raises DumpError if the version or the checksum is wrong, and RdbError if the payload contains
-    no value that this server supports. A value is returned whole or not at all. ``checked``: verify
-    the checksum.
+    no value that this server supports. A value is returned whole or not at all.
+    ``verify_checksum``: verify the checksum.
     """
-    start = _check(payload, checked)
+    start = _check_footer(payload, verify_checksum)
     if start > 1 and payload[0] == STRING and payload[1] == start - 2 < 64:
         return payload[2:start]  # a short string, the most common case
-    if not start or payload[0] > NEWEST_TYPE:
+    if not start or payload[0] > MAX_TYPE:
         raise RdbError("Unknown value type", 0)
     source = RdbInput(payload[1:start])
     try:

@@ -35,14 +35,14 @@ from sentrio.node.rdb.format import (
     DEADLINE_SECONDS,
     END,
     FIRST_OPCODE,
-    FIRST_WITH_CHECKSUM,
     FREQUENCY,
     FUNCTION,
-    FUNCTION_EARLY,
+    FUNCTION_PRE_GA,
     IDLE,
     MAGIC,
+    MAX_VERSION,
+    MIN_CHECKSUM_VERSION,
     MODULE_AUX,
-    NEWEST_VERSION,
     RESIZE,
     SELECT,
     SLOT_INFO,
@@ -97,7 +97,7 @@ class RdbReader:
     - `empty_keys`: the number of keys that were skipped because they have no elements.
     - `sizes`: the number of keys by database, as stated by the file; it may be wrong.
     - `rest`: the bytes after the end of the file.
-    - `take_simple`: if set, it is called before each record, with the database, the data and a
+    - `bulk_load`: if set, it is called before each record, with the database, the data and a
       place in it. It may read any number of keys itself, and returns the place behind them.
 
     Once `finished` is true, the checksum has been verified, provided that the file has one and
@@ -113,7 +113,7 @@ class RdbReader:
         "sizes",
         "finished",
         "rest",
-        "take_simple",
+        "bulk_load",
         "_limits",
         "_checksum",
         "_crc",
@@ -121,14 +121,14 @@ class RdbReader:
         "_input",
         "_base",
         "_chunks",
-        "_coming",
+        "_chunk_bytes",
         "_db",
         "_deadline",
         "_idle",
         "_freq",
         "_value_reader",
         "_key",
-        "_reading",
+        "_in_value",
         "_records",
     )
 
@@ -140,7 +140,7 @@ class RdbReader:
         self.sizes: dict[int, int] = {}
         self.finished = False
         self.rest = b""
-        self.take_simple: Callable[[int, bytes, int], int] | None = None
+        self.bulk_load: Callable[[int, bytes, int], int] | None = None
         self._limits = limits
         self._checksum = checksum
         self._crc = 0
@@ -148,14 +148,14 @@ class RdbReader:
         self._input = RdbInput()
         self._base = 0  # offset of the input's data in the file
         self._chunks: list[bytes] = []
-        self._coming = 0  # bytes in `_chunks`
+        self._chunk_bytes = 0  # bytes in `_chunks`
         self._db = 0
         self._deadline: int | None = None
         self._idle: int | None = None
         self._freq: int | None = None
         self._value_reader: ValueReader | None = None  # set while elements are being read
         self._key = b""
-        self._reading = False  # true while the value of `_key` is read
+        self._in_value = False  # true while the value of `_key` is read
         self._records: list[Record] = []
 
     @property
@@ -166,7 +166,7 @@ class RdbReader:
     @property
     def buffered(self) -> int:
         """The number of bytes that have arrived but belong to an incomplete step."""
-        return len(self._input.data) - self._input.at + self._coming
+        return len(self._input.data) - self._input.at + self._chunk_bytes
 
     def feed(self, data: bytes) -> list[Record]:
         """Process the next bytes of the file and return the keys that they complete."""
@@ -175,22 +175,22 @@ class RdbReader:
             self.rest += data
             return []
         self._chunks.append(data)
-        self._coming += len(data)
-        if len(source.data) - source.at + self._coming < source.wanted:
+        self._chunk_bytes += len(data)
+        if len(source.data) - source.at + self._chunk_bytes < source.needed:
             return []
         self._base += source.at
         source.data = b"".join([source.data[source.at :], *self._chunks])
         source.at = 0
         self._chunks = []
-        self._coming = 0
-        source.wanted = 0
+        self._chunk_bytes = 0
+        source.needed = 0
         self._records = []
         ended = False
         try:
             ended = self._read()
         except IncompleteInput:
             source.at = source.mark
-            source.wanted -= source.mark
+            source.needed -= source.mark
         except ValueError as error:
             raise self._error(str(error)) from None
         if ended:
@@ -202,7 +202,7 @@ class RdbReader:
         return records
 
     def _error(self, message: str) -> RdbError:
-        if self._reading:
+        if self._in_value:
             message += f", in the value of key {self._key!r}"
         return RdbError(message, self._base + self._input.at)
 
@@ -211,15 +211,15 @@ class RdbReader:
         source = self._input
         if not self.version:
             source.begin_step()
-            self._read_head()
+            self._read_header()
         while True:
             value_reader = self._value_reader
             if value_reader is not None:
                 self._add_record(value_reader.read(source))
                 self._value_reader = None
-            if self.take_simple is not None and self._is_at_record():
-                source.at = self.take_simple(self._db, source.data, source.at)
-                self._reading = False  # It was true if the record was incomplete before.
+            if self.bulk_load is not None and self._is_at_record():
+                source.at = self.bulk_load(self._db, source.data, source.at)
+                self._in_value = False  # It was true if the record was incomplete before.
             source.begin_step()
             code = source.read_byte()
             if code == STRING:
@@ -228,14 +228,14 @@ class RdbReader:
             elif code < FIRST_OPCODE:  # even of an unknown type, so that the error names the key
                 code = translate_type(self.version, code)
                 self._key = source.read_string()
-                self._reading = True
+                self._in_value = True
                 value = self._codecs.load(source, code, self._limits)
                 if isinstance(value, ValueReader):
                     self._value_reader = value
                 else:
                     self._add_record(value)
             elif code == END:
-                if self.version >= FIRST_WITH_CHECKSUM:
+                if self.version >= MIN_CHECKSUM_VERSION:
                     source.advance(8)
                 return True
             else:
@@ -245,7 +245,7 @@ class RdbReader:
         """Return whether nothing of the next record has been read."""
         return self._deadline is None and self._idle is None and self._freq is None
 
-    def _read_head(self) -> None:
+    def _read_header(self) -> None:
         source = self._input
         head = source.read_bytes(9)
         valkey = head.startswith(VALKEY_MAGIC)
@@ -254,7 +254,7 @@ class RdbReader:
             raise ValueError("Wrong signature trying to load DB from file")
         version = head[len(VALKEY_MAGIC if valkey else MAGIC) :]
         number = int(version) if version.isdigit() else 0
-        if number != VALKEY_VERSION if valkey else not 1 <= number <= NEWEST_VERSION:
+        if number != VALKEY_VERSION if valkey else not 1 <= number <= MAX_VERSION:
             source.at = 0
             raise ValueError(f"Can't handle RDB format version {number}")
         self.version = number
@@ -266,7 +266,7 @@ class RdbReader:
         self._freq = None
 
     def _add_record(self, value: Value) -> None:
-        self._reading = False
+        self._in_value = False
         if isinstance(value, Collection) and not len(value):
             self.empty_keys += 1
             self._deadline = None
@@ -306,7 +306,7 @@ class RdbReader:
             raise ValueError(
                 f"The RDB file contains AUX module data I can't load: no matching module '{module}'"
             )
-        elif code == FUNCTION_EARLY:
+        elif code == FUNCTION_PRE_GA:
             raise ValueError("Pre-release function format not supported.")
         else:
             raise ValueError(f"Unknown RDB encoding type {code}")
@@ -314,7 +314,7 @@ class RdbReader:
     def _finish(self) -> list[Record]:
         source = self._input
         at = source.at
-        if self.version >= FIRST_WITH_CHECKSUM:
+        if self.version >= MIN_CHECKSUM_VERSION:
             expected = int.from_bytes(source.data[at - 8 : at], "little")
             if self._checksum and expected:
                 actual = crc64(source.data[: at - 8], self._crc)

@@ -13,6 +13,7 @@ from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.format import (
     AUX,
     DEADLINE_MS,
+    DEFAULT_VERSION,
     END,
     FREQUENCY,
     FUNCTION,
@@ -23,18 +24,17 @@ from sentrio.node.rdb.format import (
     STRING,
     VALKEY_MAGIC,
     VALKEY_VERSION,
-    VERSION_WRITTEN,
     write_length,
 )
 from sentrio.node.rdb.output import take, write_string
 from sentrio.node.structures.collection import Value
 
-BUFFER: Final = 65536
+BUFFER_BYTES: Final = 65536
 """The number of bytes that are buffered before they are written."""
 
 
 class RdbWriter:
-    """Writes one RDB file by calling `write` with chunks of about BUFFER bytes.
+    """Writes one RDB file by calling `write` with chunks of about BUFFER_BYTES bytes.
 
     Call the methods in the order of the file: `begin`; `function` for each library; for each
     database `select`, then `entry` for each key; `end`. Exceptions from `write` propagate, and
@@ -69,7 +69,7 @@ class RdbWriter:
         """The number of bytes so far, including those that are still buffered."""
         return self._written + len(self._out)
 
-    def begin(self, aux: dict[bytes, bytes], version: int = VERSION_WRITTEN) -> None:
+    def begin(self, aux: dict[bytes, bytes], version: int = DEFAULT_VERSION) -> None:
         """Write the head of the file with its auxiliary fields, which describe its origin."""
         self._valkey = version == VALKEY_VERSION
         head = VALKEY_MAGIC + b"%03d" if self._valkey else MAGIC + b"%04d"
@@ -151,7 +151,7 @@ class RdbWriter:
 
     def _flush_if_full(self) -> None:
         """Flush the buffer if it is large enough."""
-        if len(self._out) >= BUFFER:
+        if len(self._out) >= BUFFER_BYTES:
             self.flush()
 
     def flush(self) -> None:

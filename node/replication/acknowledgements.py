@@ -153,7 +153,7 @@ class Acknowledgements(Component):
     def _has_logged(self, aim: Aim) -> bool:
         """Return whether this server's append-only file is synced up to the position."""
         log_file = self._log_file
-        return log_file.state == ON and log_file.writer.permanent >= aim.logged
+        return log_file.state == ON and log_file.writer.durable >= aim.logged
 
     def _is_reached(self, aim: Aim) -> bool:
         return self._count(aim) >= aim.replicas and (not aim.local or self._has_logged(aim))

@@ -19,7 +19,7 @@ from sentrio.node.replication.replica import Needs, Replica
 from sentrio.node.system.files import FileWriter
 
 if TYPE_CHECKING:
-    from sentrio.node.persistence.child import Child
+    from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.system.files import Files
 
@@ -48,7 +48,7 @@ class FullSync(ChildStream):
         self,
         files: Files,
         snapshots: Snapshots,
-        child: Child,
+        child: ForkChild,
         needs: Needs,
         has_deadlines: bool,
         position: int,

@@ -70,7 +70,7 @@ from sentrio.node.system.scheduling import Scheduling
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
-    from sentrio.node.persistence.child import Child
+    from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.loading import Loading
     from sentrio.node.replication.failover import Failover
     from sentrio.node.replication.history import History
@@ -130,7 +130,7 @@ class MasterLink:
         failover: Failover,
         log_file: AppendOnlyFile,
         loader: Loading,
-        child: Child,
+        child: ForkChild,
         safeguard: Safeguard,
     ) -> None:
         # The master's address; empty and 0 if there is no master.

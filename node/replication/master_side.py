@@ -52,7 +52,7 @@ from sentrio.node.system.network import limit_retransmit_interval
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
-    from sentrio.node.persistence.child import Child
+    from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.replication.control import ReplicationControl
     from sentrio.node.replication.history import History
@@ -89,7 +89,7 @@ class MasterSide(Component):
         role: Role,
         history: History,
         log_file: AppendOnlyFile,
-        child: Child,
+        child: ForkChild,
         snapshots: Snapshots,
         pause: Pause,
         restart: Restart,

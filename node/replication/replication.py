@@ -36,7 +36,7 @@ from sentrio.node.services.clients.description import describe
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
-    from sentrio.node.persistence.child import Child
+    from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.loading import Loading
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.server.server import Server
@@ -58,7 +58,7 @@ class Replication(Component):
         server: Server,
         role: Role,
         history: History,
-        child: Child,
+        child: ForkChild,
         snapshots: Snapshots,
         loading: Loading,
         log_file: AppendOnlyFile,
@@ -97,7 +97,7 @@ class Replication(Component):
             restart,
         )
         role.on_change.insert(0, master_side.role_changed)
-        snapshots.lineage_sources.append(self._describe_lineage)
+        snapshots.replication_aux_sources.append(self._describe_lineage)
         loading.on_header.append(self._take_lineage)
         log_file.on_position.append(self._take_position)
         log_file.writer.on_progress.append(self._attend_log)

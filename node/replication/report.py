@@ -61,7 +61,7 @@ class Report:
         log_file = self._log_file
         if log_file.state != OFF:
             log_file.writer.flush()
-            logged = log_file.permanent_offset
+            logged = log_file.durable_offset
             if logged >= 0:
                 argv += [b"FACK", b"%d" % logged]
         if self._history.failures:

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.persistence.child import KIND_SNAPSHOT, Exit
-from sentrio.node.persistence.dataset import has_deadlines
+from sentrio.node.persistence.child import KIND_SNAPSHOT, ChildExit
+from sentrio.node.persistence.dataset import has_expiring_fields
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.full_sync import FullSync
 from sentrio.node.replication.replica import AWAITING, RECEIVING, SILENT, UNKNOWN, WAITING, Replica
 
 if TYPE_CHECKING:
-    from sentrio.node.persistence.child import Child
+    from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.replication.history import History
     from sentrio.node.replication.role import Role
@@ -37,7 +37,7 @@ class Synchronizer:
         role: Role,
         history: History,
         feed: Feed,
-        child: Child,
+        child: ForkChild,
         snapshots: Snapshots,
     ) -> None:
         self._engine = server.engine
@@ -114,7 +114,7 @@ class Synchronizer:
     def _find_waiting(self) -> list[Replica]:
         """Return the first replica in state WAITING, and those that need the same snapshot."""
         waiting = [replica for replica in self._feed.replicas.values() if replica.state == WAITING]
-        expiring = has_deadlines(self._engine.keyspace)
+        expiring = has_expiring_fields(self._engine.keyspace)
         return [replica for replica in waiting if replica.needs.same(waiting[0].needs, expiring)]
 
     def _start(self, replicas: list[Replica]) -> None:
@@ -134,7 +134,7 @@ class Synchronizer:
             self._snapshots,
             self._child,
             replicas[0].needs,
-            has_deadlines(self._engine.keyspace),
+            has_expiring_fields(self._engine.keyspace),
             self._history.offset,
             mark,
         )
@@ -205,7 +205,7 @@ class Synchronizer:
                 self._log.notice("Diskless rdb transfer, last replica dropped, killing fork child.")
                 self._child.kill()
 
-    def _finish(self, end: Exit) -> None:
+    def _finish(self, end: ChildExit) -> None:
         """Record that the child has exited."""
         sync = self._sync
         assert sync is not None

@@ -23,7 +23,7 @@ import trio
 
 from sentrio.node.persistence.aof import OFF
 from sentrio.node.persistence.child import KIND_SNAPSHOT
-from sentrio.node.persistence.dataset import Intake, Unloadable
+from sentrio.node.persistence.dataset import DatasetError, RecordInserter
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.reader import RdbReader
@@ -34,7 +34,7 @@ from sentrio.node.system.files import FileWriter, explain
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
-    from sentrio.node.persistence.child import Child
+    from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.loading import Loading
     from sentrio.node.replication.handshake import FullSync
     from sentrio.node.replication.history import History
@@ -86,7 +86,7 @@ class Transfer:
         history: History,
         master_side: MasterSide,
         loader: Loading,
-        child: Child,
+        child: ForkChild,
         log_file: AppendOnlyFile,
         outcome: FullSync,
         receive: Callable[[], Awaitable[bytes]],
@@ -230,17 +230,17 @@ class Transfer:
     async def _load_file(self, name: str) -> None:
         loader = self._loader
         files = self._files
-        reader, intake = loader.open_reader(keep_expired=True)
+        reader, inserter = loader.open_reader(keep_expired=True)
         descriptor = -1
         self.loading = True
         loader.enter()
         try:
             descriptor = files.open(name)
             loader.begin(files.size_of(descriptor))
-            await loader.read(descriptor, reader, intake)
-            self._finish(reader, intake)
-        except (RdbError, Unloadable, OSError) as error:
-            loader.complain(name, error)
+            await loader.read(descriptor, reader, inserter)
+            self._finish(reader, inserter)
+        except (RdbError, DatasetError, OSError) as error:
+            loader.log_load_error(name, error)
             self._log.warning(
                 "Failed trying to load the MASTER synchronization DB from disk, check server logs."
             )
@@ -260,11 +260,11 @@ class Transfer:
     async def _load_in_place(self, found: bytes) -> None:
         loader = self._loader
         await self._make_way()
-        reader, intake = loader.open_reader(keep_expired=True)
+        reader, inserter = loader.open_reader(keep_expired=True)
         loader.enter()
         try:
-            await self._load_stream(reader, intake, found)
-            self._finish(reader, intake)
+            await self._load_stream(reader, inserter, found)
+            self._finish(reader, inserter)
         finally:
             loader.leave()
 
@@ -275,13 +275,13 @@ class Transfer:
         log = self._log
         await wait_for_script(self._server.engine)
         fresh = keyspace.sibling()
-        reader, intake = loader.open_reader(keep_expired=True, keyspace=fresh)
+        reader, inserter = loader.open_reader(keep_expired=True, keyspace=fresh)
         # Clients may read the old data meanwhile if they are an earlier state of this history.
         loader.enter(serving=self._outcome.id == self._history.id)
         try:
             log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
             try:
-                await self._load_stream(reader, intake, found)
+                await self._load_stream(reader, inserter, found)
             except BaseException:
                 log.notice("MASTER <-> REPLICA sync: Discarding temporary DB in background")
                 keyspace.discard_all(fresh)
@@ -292,7 +292,7 @@ class Transfer:
             self._master_side.disconnect_all()
             log.notice("MASTER <-> REPLICA sync: Swapping active DB with loaded DB")
             keyspace.replace_all(fresh)
-            self._finish(reader, intake)
+            self._finish(reader, inserter)
         finally:
             loader.leave()
         log.notice("MASTER <-> REPLICA sync: Discarding old DB in background")
@@ -300,7 +300,7 @@ class Transfer:
             # Clients may be blocked on keys that exist now.
             self._server.engine.propagation.settle_background()
 
-    async def _load_stream(self, reader: RdbReader, intake: Intake, found: bytes) -> None:
+    async def _load_stream(self, reader: RdbReader, inserter: RecordInserter, found: bytes) -> None:
         """Load the snapshot as it arrives. Raises TransferError and PayloadError."""
         loader = self._loader
         payload = self.payload
@@ -309,8 +309,8 @@ class Transfer:
         self.loading = True
         try:
             while True:
-                intake.take(loader.feed(reader, intake, found))
-                await loader.pace(payload.received)
+                inserter.insert(loader.feed(reader, inserter, found))
+                await loader.report_progress(payload.received)
                 if payload.complete:
                     break
                 # While this waits for data, the master's silence does count as a timeout.
@@ -320,7 +320,7 @@ class Transfer:
             check_end(reader)
             if reader.rest:
                 raise RdbError("Unexpected data after the end of the snapshot", reader.offset)
-        except (RdbError, Unloadable) as error:
+        except (RdbError, DatasetError) as error:
             if isinstance(error, RdbError):
                 log.warning(f"{error.message}, at offset {error.offset} of what the master sent")
             else:
@@ -365,9 +365,9 @@ class Transfer:
     def _flush(self) -> None:
         self._keyspace.flush(self._keyspace.databases)
 
-    def _finish(self, reader: RdbReader, intake: Intake) -> None:
+    def _finish(self, reader: RdbReader, inserter: RecordInserter) -> None:
         """Adopt the master's history, since all data has been loaded."""
-        self._loader.settle(reader, intake)
+        self._loader.finish_file(reader, inserter)
         self._half = False
         selected = reader.aux.get(b"repl-stream-db", b"")
         if selected.isdigit() and int(selected) < len(self._keyspace.databases):

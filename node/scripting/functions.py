@@ -23,7 +23,7 @@ from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError, SetReply, Status
 from sentrio.node.protocol.words import split_words
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.payload import DumpError, dump_libraries, is_common, load_libraries
+from sentrio.node.rdb.payload import DumpError, dump_libraries, is_portable, load_libraries
 from sentrio.node.scripting.api import LEVELS, TARGETS, VERSION, Api, as_text
 from sentrio.node.scripting.flags import FLAGS, NO_WRITES, name_flags, parse_script_shebang
 from sentrio.node.scripting.runner import Script
@@ -384,7 +384,7 @@ class Functions(Component):
                 b"ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
             )
         try:
-            texts = load_libraries(argv[2], checked=not ctx.engine.skips_checksums)
+            texts = load_libraries(argv[2], verify_checksum=not ctx.engine.skips_checksums)
         except DumpError:
             raise ReplyError(b"ERR DUMP payload version or checksum are wrong") from None
         except RdbError as error:
@@ -401,7 +401,7 @@ class Functions(Component):
             self.engine.keyspace.libraries = [*before]
             raise
         self._record()
-        if not is_common(argv[2]):
+        if not is_portable(argv[2]):
             ctx.propagate(*argv[:2], dump_libraries(texts, False), *argv[3:])
         return OK
 

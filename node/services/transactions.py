@@ -156,7 +156,7 @@ class Transactions(Component):
         try:
             for queued in queue:
                 if no_touch:
-                    keyspace.touching = queued.command.name == b"touch"
+                    keyspace.touches_keys = queued.command.name == b"touch"
                 if ctx.gate & GATE_RESTRICTED:
                     reply = self._check(ctx, queued)
                     if reply is not None:

@@ -15,28 +15,28 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
-SMALL: Final = 512
+MAX_SMALL_ELEMENTS: Final = 512
 """Up to this many elements are in one dict or list; more are in a structure that grows in steps."""
 
 OBJECT_BYTES: Final = 48
-"""`(len(b) + OBJECT_BYTES) & ALIGNED` is the size of a bytes object: 33 bytes of header and
+"""`(len(b) + OBJECT_BYTES) & ALIGNMENT_MASK` is the size of a bytes object: 33 bytes of header and
 terminator plus its length, rounded up to 16."""
-ALIGNED: Final = -16
+ALIGNMENT_MASK: Final = -16
 
 
 def measure_string(value: bytes | bytearray) -> int:
     """Return the memory that a string takes in this process, in bytes."""
     if isinstance(value, bytearray):
         # The object and its separate buffer, which may have spare capacity.
-        return 64 + ((value.__alloc__() + 15) & ALIGNED)
-    return (len(value) + OBJECT_BYTES) & ALIGNED
+        return 64 + ((value.__alloc__() + 15) & ALIGNMENT_MASK)
+    return (len(value) + OBJECT_BYTES) & ALIGNMENT_MASK
 
 
 def measure_dict(size: int) -> int:
     """Return the memory of a dict whose `__sizeof__()` is `size`, without its keys and values."""
     # `__sizeof__()` leaves out the 16-byte header for the garbage collector. Tables of more than
     # 512 bytes are allocated by malloc.
-    return 16 + ((size + 15) & ALIGNED if size <= 560 else (size + 23) & ALIGNED)
+    return 16 + ((size + 15) & ALIGNMENT_MASK if size <= 560 else (size + 23) & ALIGNMENT_MASK)
 
 
 def _measure_growth(max_count: int) -> list[int]:
@@ -49,12 +49,12 @@ def _measure_growth(max_count: int) -> list[int]:
     return sizes
 
 
-DICT_BYTES: Final = _measure_growth(SMALL + 1)
+DICT_BYTES: Final = _measure_growth(MAX_SMALL_ELEMENTS + 1)
 """The memory of a dict by its number of entries, without keys and values, if no entry was ever
 deleted."""
 
-DICT_STEP: Final = [DICT_BYTES[0]] + [
-    DICT_BYTES[count] - DICT_BYTES[count - 1] for count in range(1, SMALL + 2)
+DICT_GROWTH_BYTES: Final = [DICT_BYTES[0]] + [
+    DICT_BYTES[count] - DICT_BYTES[count - 1] for count in range(1, MAX_SMALL_ELEMENTS + 2)
 ]
 """What the n-th entry adds to the memory of a dict."""
 

@@ -8,30 +8,35 @@ from __future__ import annotations
 
 from typing import Final, TypeVar
 
-from sentrio.node.structures.collection import DICT_BYTES, DICT_STEP, SMALL, measure_dict
-from sentrio.node.structures.table import ENTRY_BYTES, Table, is_spacious
+from sentrio.node.structures.collection import (
+    DICT_BYTES,
+    DICT_GROWTH_BYTES,
+    MAX_SMALL_ELEMENTS,
+    measure_dict,
+)
+from sentrio.node.structures.table import ENTRY_BYTES, Table, is_oversized
 
 V = TypeVar("V")
 
 TABLE_BYTES: Final = 176
 """How many more bytes an empty Table takes than an empty dict: the object and its buckets."""
 
-STEP: Final = [*DICT_STEP[: SMALL + 1], ENTRY_BYTES]
+MAP_GROWTH_BYTES: Final = [*DICT_GROWTH_BYTES[: MAX_SMALL_ELEMENTS + 1], ENTRY_BYTES]
 """The bytes by which the map grows when its n-th element is added, without the element. The last
 item holds for all further elements. A small Table is counted like a dict: the difference is small
 and temporary."""
 
 
-def measure_room(source: dict[bytes, V] | Table[V]) -> int:
+def measure_allocated(source: dict[bytes, V] | Table[V]) -> int:
     """Return the memory of the map beyond an empty dict, in bytes, without keys and values."""
     if isinstance(source, Table):
         return TABLE_BYTES + source.allocated
     return measure_dict(source.__sizeof__()) - DICT_BYTES[0]
 
 
-def resized(source: dict[bytes, V]) -> dict[bytes, V]:
+def compacted(source: dict[bytes, V]) -> dict[bytes, V]:
     """Return ``source``, or a compact copy if it grew only because of deleted entries."""
-    return {**source} if is_spacious(source, source.__sizeof__()) else source
+    return {**source} if is_oversized(source, source.__sizeof__()) else source
 
 
 def drain_map(source: dict[bytes, V] | Table[V], budget: int) -> int:

@@ -17,32 +17,32 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.structures.collection import (
-    ALIGNED,
+    ALIGNMENT_MASK,
     DICT_BYTES,
+    MAX_SMALL_ELEMENTS,
     OBJECT_BYTES,
-    SMALL,
     measure_dict,
 )
-from sentrio.node.structures.elements import drain_map, measure_room, resized
+from sentrio.node.structures.elements import compacted, drain_map, measure_allocated
 from sentrio.node.structures.table import Table, nth_key
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields, Members, ScoreMap
 
-ALL: Final = -1
+ALL_BUCKETS: Final = -1
 """Stands for all buckets."""
 
 
 class PlainFields:
     """Fields in Python's own objects, which no compiler is needed for."""
 
-    __slots__ = ("_fields", "_objects", "_times")
+    __slots__ = ("_fields", "_object_bytes", "_deadlines")
 
     def __init__(self) -> None:
         self._fields: dict[bytes, bytes] | Table[bytes] = {}
-        self._times: dict[bytes, int] = {}
-        self._objects = 0  # bytes
+        self._deadlines: dict[bytes, int] = {}
+        self._object_bytes = 0  # bytes
 
     @property
     def size(self) -> int:
@@ -57,8 +57,8 @@ class PlainFields:
     @property
     def allocated(self) -> int:
         """Bytes beyond an empty object of this kind."""
-        times = measure_dict(self._times.__sizeof__()) - DICT_BYTES[0]
-        return self._objects + measure_room(self._fields) + times
+        deadlines = measure_dict(self._deadlines.__sizeof__()) - DICT_BYTES[0]
+        return self._object_bytes + measure_allocated(self._fields) + deadlines
 
     def __len__(self) -> int:
         return len(self._fields)
@@ -70,18 +70,18 @@ class PlainFields:
         """Return a field's value, or the default."""
         return self._fields.get(name, default)
 
-    def put(self, name: bytes, text: bytes, keep_deadline: bool, /) -> int:
+    def put(self, name: bytes, value: bytes, keep_deadline: bool, /) -> int:
         """Set a field. Return -1 if it is new, or else the time that it no longer has, or 0."""
         fields = self._fields
         old = fields.get(name)
-        fields[name] = text
-        self._objects += _measure(text)
+        fields[name] = value
+        self._object_bytes += _measure(value)
         if old is not None:
-            self._objects -= _measure(old)
-            return 0 if keep_deadline else self._times.pop(name, 0)
-        self._objects += _measure(name)
+            self._object_bytes -= _measure(old)
+            return 0 if keep_deadline else self._deadlines.pop(name, 0)
+        self._object_bytes += _measure(name)
         if isinstance(fields, dict):
-            self._fields = Table(fields) if len(fields) > SMALL else resized(fields)
+            self._fields = Table(fields) if len(fields) > MAX_SMALL_ELEMENTS else compacted(fields)
         return -1
 
     def fill(self, words: list[bytes], /) -> int:
@@ -95,38 +95,38 @@ class PlainFields:
         old = self._fields.pop(name, None)
         if old is None:
             return -1
-        self._objects -= _measure(name) + _measure(old)
-        time = self._times.pop(name, 0)
+        self._object_bytes -= _measure(name) + _measure(old)
+        deadline = self._deadlines.pop(name, 0)
         if not len(self._fields):
             self._clear()
-        return time
+        return deadline
 
     def _clear(self) -> None:
         """Begin anew, without the room that deleted fields leave behind."""
         self._fields = {}
-        self._times = {}
-        self._objects = 0
+        self._deadlines = {}
+        self._object_bytes = 0
 
     def deadline(self, name: bytes, /) -> int:
         """Return when a field expires, or 0."""
-        return self._times.get(name, 0)
+        return self._deadlines.get(name, 0)
 
-    def set_deadline(self, name: bytes, time: int, /) -> int:
+    def set_deadline(self, name: bytes, deadline: int, /) -> int:
         """Set when a field expires, or 0 for never. Return the previous time.
 
         Raises KeyError if there is no such field.
         """
         if name not in self._fields:
             raise KeyError(name)
-        old = self._times.pop(name, 0)
-        if time:
-            self._times[name] = time
+        old = self._deadlines.pop(name, 0)
+        if deadline:
+            self._deadlines[name] = deadline
         return old
 
     def _buckets(self, bucket: int) -> list[dict[bytes, bytes]]:
         fields = self._fields
         found = fields.buckets if isinstance(fields, Table) else [fields]
-        return found if bucket == ALL else [found[bucket]]
+        return found if bucket == ALL_BUCKETS else [found[bucket]]
 
     def names(self, bucket: int, /) -> list[bytes]:
         """Return the fields in a bucket, or in all."""
@@ -134,7 +134,7 @@ class PlainFields:
 
     def values(self, bucket: int, /) -> list[bytes]:
         """Return the values in a bucket, or in all."""
-        return [text for each in self._buckets(bucket) for text in each.values()]
+        return [value for each in self._buckets(bucket) for value in each.values()]
 
     def entries(self, bucket: int, /) -> list[bytes]:
         """Return each field in a bucket, or in all, followed by its value."""
@@ -145,7 +145,7 @@ class PlainFields:
 
         Raises IndexError if there are no fields.
         """
-        buckets = self._buckets(ALL)
+        buckets = self._buckets(ALL_BUCKETS)
         rows = max(map(len, buckets))
         if not rows:
             raise IndexError("random field of an empty hash")
@@ -160,8 +160,8 @@ class PlainFields:
 
     def _copy_to(self, other: PlainFields) -> None:
         other._fields = self._fields.copy()
-        other._times = self._times.copy()
-        other._objects = self._objects
+        other._deadlines = self._deadlines.copy()
+        other._object_bytes = self._object_bytes
 
     def unpack(self, packed: bytes, /) -> None:
         """Add the fields that the key table has packed. There must be none yet."""
@@ -174,13 +174,13 @@ class PlainFields:
         if removed == count:
             self._clear()
         else:
-            self._objects -= self._objects * removed // count
+            self._object_bytes -= self._object_bytes * removed // count
         return removed
 
 
-def _measure(text: bytes) -> int:
+def _measure(value: bytes) -> int:
     """Return the memory of a text. The whole process shares the empty one."""
-    return (len(text) + OBJECT_BYTES) & ALIGNED if text else 0
+    return (len(value) + OBJECT_BYTES) & ALIGNMENT_MASK if value else 0
 
 
 make_fields: Callable[[], Fields] = cast("Callable[[], Fields]", PlainFields)
@@ -194,7 +194,7 @@ if USE_C:
 def measure_empty(elements: object) -> int:
     """Return the memory of an object without elements."""
     dicts = 2 * DICT_BYTES[0] if isinstance(elements, PlainFields) else 0
-    return ((sys.getsizeof(elements) + 15) & ALIGNED) + dicts
+    return ((sys.getsizeof(elements) + 15) & ALIGNMENT_MASK) + dicts
 
 
 EMPTY_BYTES: Final = measure_empty(make_fields())

@@ -16,13 +16,13 @@ from mypy_extensions import i64, u8
 
 from sentrio.node.protocol.number import format_integer, parse_integer
 
-HEADER: Final = 7
+EMPTY_LISTPACK_BYTES: Final = 7
 """The size of an empty listpack, including its end mark."""
 
 SIZE_LIMITS: Final = (4096, 8192, 16384, 32768, 65536)
 """The limits in bytes for list-max-listpack-size -1 to -5."""
 
-SAFE_SIZE: Final = 8192
+SIZE_SAFETY_LIMIT_BYTES: Final = 8192
 """The limit in bytes if list-max-listpack-size is a number of elements."""
 
 

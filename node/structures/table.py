@@ -32,30 +32,35 @@ from typing import Final, Generic, TypeVar, overload
 from librt.vecs import append, pop, vec
 from mypy_extensions import i32, i64
 
-from sentrio.node.structures.collection import DICT_BYTES, DICT_STEP, SMALL, measure_dict
+from sentrio.node.structures.collection import (
+    DICT_BYTES,
+    DICT_GROWTH_BYTES,
+    MAX_SMALL_ELEMENTS,
+    measure_dict,
+)
 
 V = TypeVar("V")
 D = TypeVar("D")
 
-LOAD: Final = 24
+MAX_LOAD: Final = 24
 """The average number of entries per bucket above which a bucket is split.
 
 A dict's size is a power of two, so an entry costs 26 to 52 bytes, depending on how full the dict
-is. Linear hashing keeps buckets of all loads from LOAD / 2 to 2 * LOAD at the same time, so the
-average cost hardly depends on LOAD. A smaller LOAD makes splits, scans and random picks cheaper,
-but more dicts for the same entries use the processor's cache less well."""
+is. Linear hashing keeps buckets of all loads from MAX_LOAD / 2 to 2 * MAX_LOAD at the same time, so
+the average cost hardly depends on MAX_LOAD. A smaller MAX_LOAD makes splits, scans and random picks
+cheaper, but more dicts for the same entries use the processor's cache less well."""
 
-SPARSE: Final = 6
+MIN_LOAD: Final = 6
 """The average number of entries per bucket below which two buckets are merged."""
 
-SPACIOUS: Final = 64
+MAX_BYTES_PER_ENTRY: Final = 64
 """The most bytes per entry for which a dict is kept as it is; beyond, it is copied.
 
 A dict from which keys are deleted while others are added grows to three times the size that its
 entries need. The limit is half as much again as the most that a dict takes which only grew. The
 copy has room for a few more keys, so that it is not copied again at once."""
 
-SLACK: Final = 5.0
+BUCKET_SIZE_SIGMAS: Final = 5.0
 """How many standard deviations above the mean random picks expect the fullest bucket to be.
 
 If a bucket holds still more (one in a million does), its excess keys cannot be drawn until another
@@ -68,14 +73,16 @@ SLOT_BYTES: Final = 12
 """The memory of a bucket beside its dict: its items in the list and among the counts."""
 
 POSITION_BITS: Final = 32  # few enough that a router can add its own bits to a cursor
-SPAN: Final = 1 << POSITION_BITS
-LOW: Final = SPAN - 1
+POSITION_COUNT: Final = 1 << POSITION_BITS
+POSITION_MASK: Final = POSITION_COUNT - 1
 REVERSED = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 
 
 def find_position(key: bytes) -> int:
     """Return a key's position in scan order: the low 32 bits of its hash, reversed."""
-    return int.from_bytes((hash(key) & LOW).to_bytes(4, "little").translate(REVERSED), "big")
+    return int.from_bytes(
+        (hash(key) & POSITION_MASK).to_bytes(4, "little").translate(REVERSED), "big"
+    )
 
 
 def scan_bucket(bucket: Collection[bytes], cursor: int, count: int) -> tuple[int, list[bytes]]:
@@ -85,7 +92,12 @@ def scan_bucket(bucket: Collection[bytes], cursor: int, count: int) -> tuple[int
     result is the position of the next key, or -1 if there is none.
     """
     entries = [
-        (int.from_bytes((hash(key) & LOW).to_bytes(4, "little").translate(REVERSED), "big"), key)
+        (
+            int.from_bytes(
+                (hash(key) & POSITION_MASK).to_bytes(4, "little").translate(REVERSED), "big"
+            ),
+            key,
+        )
         for key in bucket
     ]
     entries.sort()
@@ -115,7 +127,7 @@ def scan_buckets(
     keys: list[bytes] = []
     if count < 1:
         count = 1
-    position = cursor & LOW
+    position = cursor & POSITION_MASK
     visits = count * 10
     while True:
         i = int.from_bytes(position.to_bytes(4, "little").translate(REVERSED), "big")
@@ -125,7 +137,7 @@ def scan_buckets(
             # longer.
             low = mask
         i &= low
-        width = SPAN >> low.bit_length()
+        width = POSITION_COUNT >> low.bit_length()
         start = position & -width
         bucket = bucket_at(i)
         if position == start and len(bucket) <= count - len(keys):
@@ -136,7 +148,7 @@ def scan_buckets(
             if following >= 0:
                 return following, keys
         position = start + width
-        if position >= SPAN:
+        if position >= POSITION_COUNT:
             return 0, keys
         visits -= 1
         if len(keys) >= count or not visits:
@@ -149,20 +161,20 @@ def scan_keys(keys: list[bytes], cursor: int, count: int) -> tuple[int, list[byt
     So an iteration may go on after they have moved into one.
     """
     size = 1
-    while size * LOAD < len(keys):
+    while size * MAX_LOAD < len(keys):
         size <<= 1
     low: i64 = size - 1
     buckets: list[list[bytes]] = [[] for _ in range(size)]
     for key in keys:
-        place: i64 = hash(key)
-        buckets[place & low].append(key)
+        key_hash: i64 = hash(key)
+        buckets[key_hash & low].append(key)
     return scan_buckets(buckets.__getitem__, size * 2 - 1, size, cursor, count)
 
 
 def nth_key(bucket: dict[bytes, V], n: int) -> bytes:
     """Return the n-th key in the dict's order, walking from the nearer end."""
     behind = len(bucket) - 1 - n
-    if behind + BACKWARDS < n:
+    if behind + REVERSE_ITERATION_COST < n:
         for key in reversed(bucket):
             if behind == 0:
                 return key
@@ -174,13 +186,13 @@ def nth_key(bucket: dict[bytes, V], n: int) -> bytes:
     raise IndexError("no such position")
 
 
-BACKWARDS: Final = 4
+REVERSE_ITERATION_COST: Final = 4
 """The number of forward steps that cost as much as starting to iterate backwards."""
 
 
-def is_spacious(bucket: dict[bytes, V], size: int) -> bool:
+def is_oversized(bucket: dict[bytes, V], size: int) -> bool:
     """Return whether a dict whose `__sizeof__()` is `size` should be copied to save memory."""
-    return size > SPACIOUS * len(bucket) and len(bucket) > 10
+    return size > MAX_BYTES_PER_ENTRY * len(bucket) and len(bucket) > 10
 
 
 class Table(Generic[V]):
@@ -198,7 +210,7 @@ class Table(Generic[V]):
     """
 
     # While a table only grows, the number of a dict's entries implies its size. Once a key was
-    # deleted, the table is `worn` and has to measure its dicts.
+    # deleted, the table is `has_deletions` and has to measure its dicts.
     __slots__ = (
         "buckets",
         "count",
@@ -209,7 +221,7 @@ class Table(Generic[V]):
         "allocated",
         "shrink_at",
         "size",
-        "worn",
+        "has_deletions",
     )
 
     def __init__(self, source: "dict[bytes, V] | None" = None) -> None:
@@ -218,17 +230,17 @@ class Table(Generic[V]):
         self.mask: i64 = 1
         self.size: i64 = 1
         self.count = 0
-        self.grow_at = LOAD
+        self.grow_at = MAX_LOAD
         self.shrink_at = 0
         self.peak = 0
         self.allocated = 0
-        self.worn = False
+        self.has_deletions = False
         if source:
             self._fill(source)
 
     def _fill(self, source: dict[bytes, V]) -> None:
         size = 1
-        while size * LOAD < len(source):
+        while size * MAX_LOAD < len(source):
             size <<= 1
         low = size - 1
         buckets: list[dict[bytes, V]] = [{} for _ in range(size)]
@@ -274,10 +286,10 @@ class Table(Generic[V]):
             i &= self.mask >> 1
         bucket = self.buckets[i]
         before = len(bucket)
-        size = bucket.__sizeof__() if self.worn else 0
+        size = bucket.__sizeof__() if self.has_deletions else 0
         bucket[key] = value
         if len(bucket) != before:
-            self._count_in(i, size)
+            self._account_insertion(i, size)
 
     def __delitem__(self, key: bytes) -> None:
         i: i64 = hash(key)
@@ -285,7 +297,7 @@ class Table(Generic[V]):
         if i >= self.size:
             i &= self.mask >> 1
         del self.buckets[i][key]
-        self._count_out(i)
+        self._account_deletion(i)
 
     @overload
     def pop(self, key: bytes) -> V | None: ...
@@ -301,7 +313,7 @@ class Table(Generic[V]):
         if key not in bucket:
             return default
         value = bucket.pop(key)
-        self._count_out(i)
+        self._account_deletion(i)
         return value
 
     def setdefault(self, key: bytes, default: V) -> V:
@@ -311,10 +323,10 @@ class Table(Generic[V]):
             i &= self.mask >> 1
         bucket = self.buckets[i]
         before = len(bucket)
-        size = bucket.__sizeof__() if self.worn else 0
+        size = bucket.__sizeof__() if self.has_deletions else 0
         value = bucket.setdefault(key, default)
         if len(bucket) != before:
-            self._count_in(i, size)
+            self._account_insertion(i, size)
         return value
 
     def __len__(self) -> int:
@@ -339,7 +351,7 @@ class Table(Generic[V]):
         self.count = 0
         self.mask = 1
         self.allocated = 0
-        self.worn = False
+        self.has_deletions = False
         self._resize(1)
 
     def copy(self) -> "Table[V]":
@@ -348,25 +360,25 @@ class Table(Generic[V]):
         other.buckets = [bucket.copy() for bucket in self.buckets]
         other.count = self.count
         other.mask = self.mask
-        other.worn = self.worn
+        other.has_deletions = self.has_deletions
         other._resize(self.size)
         other._measure_all()
         return other
 
     # The account.
 
-    def _count_in(self, i: i64, size: int) -> None:
+    def _account_insertion(self, i: i64, size: int) -> None:
         """Account for a new key in bucket i; `size` is the previous size of its dict if worn."""
         bucket = self.buckets[i]
-        if self.worn:
+        if self.has_deletions:
             after: int = bucket.__sizeof__()
             if after != size:
-                if is_spacious(bucket, after):
+                if is_oversized(bucket, after):
                     bucket = self.buckets[i] = {**bucket}
                     after = bucket.__sizeof__()
                 self.allocated += measure_dict(after) - measure_dict(size)
-        elif len(bucket) <= SMALL:
-            self.allocated += DICT_STEP[len(bucket)]
+        elif len(bucket) <= MAX_SMALL_ELEMENTS:
+            self.allocated += DICT_GROWTH_BYTES[len(bucket)]
         else:
             self._measure_all()  # practically impossible
         self.count += 1
@@ -374,9 +386,9 @@ class Table(Generic[V]):
         if self.count > self.grow_at:
             self._split()
 
-    def _count_out(self, i: i64) -> None:
+    def _account_deletion(self, i: i64) -> None:
         """Account for a key that was removed from bucket i."""
-        self.worn = True
+        self.has_deletions = True
         bucket = self.buckets[i]
         if not len(bucket):
             self.allocated -= measure_dict(bucket.__sizeof__()) - DICT_BYTES[0]
@@ -400,8 +412,8 @@ class Table(Generic[V]):
 
     def _resize(self, size: int) -> None:
         self.size = size
-        self.grow_at = size * LOAD
-        self.shrink_at = (size - 1) * SPARSE
+        self.grow_at = size * MAX_LOAD
+        self.shrink_at = (size - 1) * MIN_LOAD
 
     def _split(self) -> None:
         half = (self.mask + 1) >> 1
@@ -410,8 +422,8 @@ class Table(Generic[V]):
         lower: dict[bytes, V] = {}
         upper: dict[bytes, V] = {}
         for key, value in bucket.items():
-            place: i64 = hash(key)
-            if place & half:
+            key_hash: i64 = hash(key)
+            if key_hash & half:
                 upper[key] = value
             else:
                 lower[key] = value
@@ -488,7 +500,7 @@ class Table(Generic[V]):
         split: i64 = self.size - half
         mean = self.count / float(half + half)
         # Rows for a bucket that has been split; one that has not takes twice as many.
-        rows: i64 = max(int(mean + SLACK * sqrt(mean)) + 2, self.peak)
+        rows: i64 = max(int(mean + BUCKET_SIZE_SIGMAS * sqrt(mean)) + 2, self.peak)
         while True:
             height: i64 = rows + rows
             cell: i64 = int(rng.random() * float(half * height))
@@ -524,7 +536,7 @@ class Table(Generic[V]):
             for _ in range(budget - removed):
                 bucket.popitem()
             self.counts[self.size - 1] = i32(len(bucket))
-            self.worn = True
+            self.has_deletions = True
             self.count -= budget - removed
             removed = budget
         while self.count < self.shrink_at:

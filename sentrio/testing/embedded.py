@@ -35,7 +35,7 @@ import trio
 from sentrio.cluster.composition import install_cluster
 from sentrio.node.composition import compose
 from sentrio.node.config import ConfigError, make_config
-from sentrio.node.persistence.child import Child, Exit
+from sentrio.node.persistence.child import ChildExit, ForkChild
 from sentrio.node.server.server import (
     Server,
     ShutdownRequest,
@@ -185,19 +185,19 @@ class EmbeddedNode:
             nursery.cancel_scope.cancel()
 
 
-class ThreadChild(Child):
+class ThreadChild(ForkChild):
     """Does the work of a forked child at once, in the server's thread."""
 
     def __init__(self, server: Server, files: FolderFiles) -> None:
         super().__init__(server)
         self._files = files
-        self._end: tuple[Exit, Callable[[Exit], None]] | None = None
+        self._end: tuple[ChildExit, Callable[[ChildExit], None]] | None = None
 
     def start(
         self,
         kind: str,
         work: Callable[[], None],
-        done: Callable[[Exit], None],
+        done: Callable[[ChildExit], None],
         total: int = 0,
     ) -> int:
         """Do the work. ``done`` is called in a later tick, as if a process had ended."""
@@ -216,7 +216,7 @@ class ThreadChild(Child):
             except Exception:
                 self.engine.log.warning(f"Unexpected error:\n{traceback.format_exc()}")
         seconds = (self._clock.monotonic_ns() - began) / 1e9
-        self._end = Exit(self.pid, code, 0, 0, seconds), done
+        self._end = ChildExit(self.pid, code, 0, 0, seconds), done
         return self.pid
 
     def tick(self, now_ns: int) -> None:

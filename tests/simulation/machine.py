@@ -16,7 +16,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.aof import ON, AppendOnlyFile
 from sentrio.node.persistence.aof_writer import ALWAYS
-from sentrio.node.persistence.child import Child, Exit
+from sentrio.node.persistence.child import ChildExit, ForkChild
 from sentrio.node.replication.history import History
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.replication import Replication
@@ -87,7 +87,7 @@ class Playback:
             self._finish(0)
 
 
-class SimulatedChild(Child):
+class SimulatedChild(ForkChild):
     """A child whose work is recorded at the fork, and takes effect step by step."""
 
     def __init__(self, server: Server, machine: Machine) -> None:
@@ -102,7 +102,7 @@ class SimulatedChild(Child):
         self,
         kind: str,
         work: Callable[[], None],
-        done: Callable[[Exit], None],
+        done: Callable[[ChildExit], None],
         total: int = 0,
     ) -> int:
         assert not self.pid
@@ -134,7 +134,7 @@ class SimulatedChild(Child):
     def _reap_playback(self) -> None:
         playback = self.playback
         assert playback is not None
-        end = Exit(self.pid, playback.code, playback.signal, 0, self.seconds)
+        end = ChildExit(self.pid, playback.code, playback.signal, 0, self.seconds)
         done = self._done
         assert done is not None
         self.playback = None
@@ -343,7 +343,7 @@ class Machine(Process):
         engine.observers.commands.append(self._observe)
         return server
 
-    def _make_child(self, server: Server) -> Child:
+    def _make_child(self, server: Server) -> ForkChild:
         self.child = SimulatedChild(server, self)
         return self.child
 

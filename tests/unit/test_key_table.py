@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from sentrio.node.keyspace.key_table import TIMED_MEMORY, PlainTable, make_table, share_tables
+from sentrio.node.keyspace.key_table import (
+    DEADLINE_MEMORY,
+    PlainTable,
+    make_table,
+    set_tables_shared,
+)
 from sentrio.node.structures.collection import Limits, Value
 from sentrio.node.types.set.value import Set
 
@@ -62,7 +67,7 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
             assert table.random_key(draw) in table
         entries = [table.get_entry(row[0]) for row in rows]
         memory = sum(entry.memory for entry in entries if entry is not None)
-        memory += slot_memory * (table.size - 1) + volatile * TIMED_MEMORY
+        memory += slot_memory * (table.size - 1) + volatile * DEADLINE_MEMORY
         assert table.memory == memory
         listed.append(sorted(rows, key=lambda row: row[0]))
     assert listed[0] == listed[1]
@@ -201,7 +206,7 @@ def test_old_entries_stay_where_they_are_while_a_child_shares_them() -> None:
     for name in names[:1000]:
         table.put(name, b"", 0, False)
     slots = table.size
-    share_tables(True)
+    set_tables_shared(True)
     try:
         for name in names[1000:1900]:
             table.put(name, b"", 0, False)
@@ -210,7 +215,7 @@ def test_old_entries_stay_where_they_are_while_a_child_shares_them() -> None:
             table.take(name, False)
         assert table.size == slots
     finally:
-        share_tables(False)
+        set_tables_shared(False)
     for name in names:
         table.put(name, b"", 0, False)
     assert table.size >= len(table) == 3000
@@ -218,7 +223,7 @@ def test_old_entries_stay_where_they_are_while_a_child_shares_them() -> None:
     for name in names[100:]:
         table.take(name, False)
     assert table.size < slots
-    share_tables(True)
+    set_tables_shared(True)
     try:
         for name in names[:100]:
             table.take(name, False)
@@ -226,7 +231,7 @@ def test_old_entries_stay_where_they_are_while_a_child_shares_them() -> None:
         assert table.put(b"key", b"value", 0, False) is True
         assert table.find(b"key", 0, False) == b"value"
     finally:
-        share_tables(False)
+        set_tables_shared(False)
 
 
 @pytest.mark.needs_c

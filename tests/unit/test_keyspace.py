@@ -10,8 +10,8 @@ import pytest
 
 from sentrio.node.keyspace.database import EVENT_EXPIRED, EVENT_GENERIC, EVENT_STRING, Database
 from sentrio.node.keyspace.key_table import (
+    DEADLINE_MEMORY,
     MAX_RESERVED_SLOTS,
-    TIMED_MEMORY,
     PlainTable,
 )
 from sentrio.node.keyspace.keyspace import Keyspace
@@ -51,7 +51,7 @@ def check(db: Database) -> None:
         assert ((key, deadline, clock) in timed) == (deadline is not None)
         size += entry.memory
     assert len(list(db.keys())) == len(set(db.keys())) == db.count == len(db)
-    assert 0 <= table.memory - size - db.volatile * TIMED_MEMORY < 10 * table.size
+    assert 0 <= table.memory - size - db.volatile * DEADLINE_MEMORY < 10 * table.size
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -277,9 +277,9 @@ def test_swap_exchanges_the_data(implementation: Implementation) -> None:
 def test_the_lfu_counter_grows_slowly_and_decays(implementation: Implementation) -> None:
     keyspace = make_keyspace(3, implementation=implementation)
     keyspace.lfu = True
-    counter = keyspace.lfu_fresh()
+    counter = keyspace.lfu_initial()
     for _ in range(1000):
-        counter = keyspace.lfu_used(counter)
+        counter = keyspace.lfu_incremented(counter)
     assert 10 < keyspace.lfu_decayed(counter) < 40
     keyspace.now += 60_000 * 7
     assert keyspace.lfu_decayed(counter) == (counter & 255) - 7

@@ -17,7 +17,7 @@ from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.structures.collection import Collection, Limits
-from sentrio.node.structures.fields import ALL, make_fields
+from sentrio.node.structures.fields import ALL_BUCKETS, make_fields
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.elements import make_elements
 from sentrio.node.types.list.value import List
@@ -373,8 +373,8 @@ def test_damaged_fields_are_refused() -> None:
             refused += 1
             assert len(copy) == 0
             continue
-        assert len(copy.names(ALL)) == len(copy.values(ALL)) == len(copy)
-        for name in copy.names(ALL):
+        assert len(copy.names(ALL_BUCKETS)) == len(copy.values(ALL_BUCKETS)) == len(copy)
+        for name in copy.names(ALL_BUCKETS):
             copy.delete(name)
             copy.put(name, b"other", False)
     assert 500 < refused < 4_500
@@ -400,8 +400,8 @@ def test_damaged_members_are_refused(prefix: bytes) -> None:
             assert len(copy) == 0
             continue
         copy.encoding = LISTPACK
-        assert len(copy.names(ALL)) == len(copy)
-        for name in copy.names(ALL):
+        assert len(copy.names(ALL_BUCKETS)) == len(copy)
+        for name in copy.names(ALL_BUCKETS):
             copy.remove(name)
             copy.add(name)
     assert 500 < refused < 4_500

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from sentrio.node.engine.component import find_component
 from sentrio.node.keyspace.database import LOADING_DATA
-from sentrio.node.persistence.aof_replay import Replay
+from sentrio.node.persistence.aof_replay import AofReplay
 from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.protocol.resp import RequestParser, encode_request
 from sentrio.node.replication.execution import Execution
@@ -76,7 +76,7 @@ def describe(server: LocalServer, now: int) -> dict[tuple[int, bytes], object]:
 def replay_file(reader: LocalServer, wire: bytes) -> None:
     reader.keyspace.inhibit_expiry(LOADING_DATA, True)
     requests = RequestParser(1 << 30).feed(wire)
-    Replay(reader.engine).run(requests, [0] * len(requests))
+    AofReplay(reader.engine).run(requests, [0] * len(requests))
 
 
 def replay_stream(reader: LocalServer, wire: bytes) -> None:

@@ -143,7 +143,7 @@ def test_script_keeps_the_state_of_its_client(server: LocalServer) -> None:
     complete(server)
     assert client.read() == OK
     assert not client.has_input()
-    assert server.keyspace.touching
+    assert server.keyspace.touches_keys
 
 
 def test_client_that_has_gone_is_not_subscribed_by_its_transaction(server: LocalServer) -> None:

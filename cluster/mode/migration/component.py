@@ -36,7 +36,7 @@ from sentrio.node.engine.session import (
 )
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.migration.migration import Migration
-from sentrio.node.persistence.child import KIND_SLOTS, Child, Exit
+from sentrio.node.persistence.child import KIND_SLOTS, ChildExit, ForkChild
 from sentrio.node.protocol.resp import Error, encode_request
 from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.replication.feed import UNLIMITED
@@ -79,7 +79,9 @@ class Export:
 class SlotMigration(Component, MigrationDriver):
     """The outside of the machine's moves."""
 
-    def __init__(self, server: Server, cluster: Cluster, child: Child, migrate: Migration) -> None:
+    def __init__(
+        self, server: Server, cluster: Cluster, child: ForkChild, migrate: Migration
+    ) -> None:
         super().__init__(server.engine)
         self._server = server
         self._hub = server.hub
@@ -360,7 +362,7 @@ class SlotMigration(Component, MigrationDriver):
 
         A pause stops only requests that have not begun.
         """
-        busy = [key_slot(key) for key in self._migrate.list_under_way()]
+        busy = [key_slot(key) for key in self._migrate.migrating_keys()]
         return any(slots >> slot & 1 for slot in busy + self._cluster.contents.emptied)
 
     def pause(self, slots: int) -> None:
@@ -489,6 +491,6 @@ def _wake(session: Session) -> None:
         session.wake()
 
 
-def _note_exit(export: Export, end: Exit) -> None:
+def _note_exit(export: Export, end: ChildExit) -> None:
     export.ended = True
     export.succeeded = end.ok

@@ -53,7 +53,7 @@ class OtherDatabases:
         login = find_login(self._config)
         options = [b"AUTH2" if len(login) == 2 else b"AUTH", *login] if login else []
         for db, keys in self._cluster.contents.portions([slot]):
-            if any(map(self._migration.is_under_way, keys)):
+            if any(map(self._migration.is_key_migrating, keys)):
                 return True  # a client is moving them
             words = [b"MIGRATE", target.ip.encode(), b"%d" % port, b"", b"%d" % db.index]
             words += [b"%d" % TIMEOUT_MS, *options, b"KEYS", *keys]

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.mode.slot_keys import slot_index
-from sentrio.node.persistence.child import Child
+from sentrio.node.persistence.child import ForkChild
 from sentrio.node.persistence.key_writer import KeyWriter
-from sentrio.node.persistence.progress import Progress
+from sentrio.node.persistence.progress import SaveProgress
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.replication.child_stream import ChildStream
@@ -24,7 +24,7 @@ class SlotSnapshot(ChildStream):
 
     __slots__ = ("_slots", "_server", "_child")
 
-    def __init__(self, server: Server, child: Child, slots: int) -> None:
+    def __init__(self, server: Server, child: ForkChild, slots: int) -> None:
         super().__init__(server.files)
         self._server = server
         self._child = child
@@ -34,7 +34,7 @@ class SlotSnapshot(ChildStream):
         """Write all keys. Runs in the child, and raises OSError."""
         self.begin_writing()
         writer = KeyWriter(self._server.engine.keyspace.types, self.write)
-        progress = Progress(self._server, self._child)
+        progress = SaveProgress(self._server, self._child)
         written = 0
         for db in self._server.engine.keyspace.databases:
             if not db.count:
@@ -50,5 +50,5 @@ class SlotSnapshot(ChildStream):
                     portion = entries[start : start + PORTION]
                     writer.slot(db, portion)
                     written += len(portion)
-                    progress.note(written)
+                    progress.report(written)
         writer.flush()

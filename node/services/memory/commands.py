@@ -16,7 +16,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import INFO_CACHE_NS, Section
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.key_table import ENTRY_MEMORY, TIMED_MEMORY, entry_memory
+from sentrio.node.keyspace.key_table import DEADLINE_MEMORY, ENTRY_MEMORY, entry_memory
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.protocol.resp import OK, CachedReply, Map, Reply, ReplyError, Verbatim, encode
 from sentrio.node.services.diagnostics.core_stats import MemoryStats, ScriptUsage
@@ -102,7 +102,7 @@ class Memory(Component):
             value.measure()
         entry = ctx.db.table.get_entry(name)
         assert entry is not None
-        return entry_memory(entry) + (0 if ctx.db.deadline(name) is None else TIMED_MEMORY)
+        return entry_memory(entry) + (0 if ctx.db.deadline(name) is None else DEADLINE_MEMORY)
 
     @GROUP.command(
         "memory|stats",
@@ -141,7 +141,7 @@ class Memory(Component):
             if db.count:
                 tables = [
                     *(b"overhead.hashtable.main", db.count * ENTRY_MEMORY),
-                    *(b"overhead.hashtable.expires", db.volatile * TIMED_MEMORY),
+                    *(b"overhead.hashtable.expires", db.volatile * DEADLINE_MEMORY),
                     *(b"overhead.hashtable.slot-to-keys", 0),
                 ]
                 items += (b"db.%d" % db.index, Map(tables))

@@ -340,6 +340,6 @@ class Eviction(Component):
                 found = [db.table.expiring_key(int(random() * db.volatile)) for _ in range(count)]
         else:
             found = db.table.sample(random(), count)
-        if db.key_index is not None and db.key_index.concealed:
-            found = [note for note in found if not db.conceals(note[0])]
+        if db.key_index is not None and db.key_index.hidden_count:
+            found = [note for note in found if not db.is_hidden(note[0])]
         return found

@@ -33,7 +33,7 @@ class LazyFree(Component):
         super().__init__(server.engine)
         self._full = trio.Event()
         self._batch_size = MAX_BATCH_SIZE  # elements, adapted to the time that they take
-        self.engine.keyspace.trash.on_filled.append(self._wake)
+        self.engine.keyspace.trash.on_added.append(self._wake)
 
     def _wake(self) -> None:
         self._full.set()

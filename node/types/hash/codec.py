@@ -19,9 +19,9 @@ from sentrio.node.rdb.format import (
     HASH_DEADLINES,
     HASH_LISTPACK,
     HASH_LISTPACK_EX,
-    HASH_LISTPACK_EX_EARLY,
+    HASH_LISTPACK_EX_PRE_GA,
     HASH_METADATA,
-    HASH_METADATA_EARLY,
+    HASH_METADATA_PRE_GA,
     HASH_ZIPLIST,
     HASH_ZIPMAP,
     VALKEY_HASH,
@@ -54,7 +54,7 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> Hash | ValueReader:
         return _from_pairs(limits, decode_ziplist(source.read_string()))
     if rdb_type == HASH_ZIPMAP:
         return _from_pairs(limits, decode_zipmap(source.read_string()))
-    if rdb_type in (HASH_LISTPACK_EX, HASH_LISTPACK_EX_EARLY):
+    if rdb_type in (HASH_LISTPACK_EX, HASH_LISTPACK_EX_PRE_GA):
         if rdb_type == HASH_LISTPACK_EX:
             source.read_time()  # the earliest deadline
         return _from_triples(limits, decode_listpack(source.read_string()))
@@ -111,7 +111,7 @@ class _PairReader(ValueReader):
 
     def read(self, source: RdbInput) -> Collection:
         value = self._hash
-        time_precedes = self._rdb_type in (HASH_METADATA, HASH_METADATA_EARLY)
+        time_precedes = self._rdb_type in (HASH_METADATA, HASH_METADATA_PRE_GA)
         while self._remaining:
             source.begin_step()
             time = source.read_length() if time_precedes else 0
@@ -192,9 +192,9 @@ CODEC: Final = Codec(
         HASH_ZIPLIST,
         HASH_LISTPACK,
         HASH_METADATA,
-        HASH_METADATA_EARLY,
+        HASH_METADATA_PRE_GA,
         HASH_LISTPACK_EX,
-        HASH_LISTPACK_EX_EARLY,
+        HASH_LISTPACK_EX_PRE_GA,
         HASH_DEADLINES,
     ),
     load,

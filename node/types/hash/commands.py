@@ -20,7 +20,7 @@ from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Dat
 from sentrio.node.protocol.long_double import INFINITE, add, format_long_double, parse_long_double
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
-from sentrio.node.structures.fields import ALL
+from sentrio.node.structures.fields import ALL_BUCKETS
 from sentrio.node.types.hash.expiry import delete_expired
 from sentrio.node.types.hash.value import Hash
 
@@ -354,7 +354,7 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(WRONG_TYPE)
     if value.deadlines is not None:
         value = _without_expired(ctx.db, argv[1], value)
-    return Map(value.fields.entries(ALL))
+    return Map(value.fields.entries(ALL_BUCKETS))
 
 
 @GROUP.command(
@@ -370,7 +370,9 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def hkeys(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Hash)
-    return [] if value is None else _without_expired(ctx.db, argv[1], value).fields.names(ALL)
+    return (
+        [] if value is None else _without_expired(ctx.db, argv[1], value).fields.names(ALL_BUCKETS)
+    )
 
 
 @GROUP.command(
@@ -386,7 +388,9 @@ def hkeys(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def hvals(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Hash)
-    return [] if value is None else _without_expired(ctx.db, argv[1], value).fields.values(ALL)
+    return (
+        [] if value is None else _without_expired(ctx.db, argv[1], value).fields.values(ALL_BUCKETS)
+    )
 
 
 @GROUP.command(
@@ -508,7 +512,7 @@ def hrandfield(ctx: Session, argv: list[bytes]) -> Reply:
     if count < 0:
         fields = value.random_fields(rng, -count)
     elif count >= len(value.fields):
-        fields = value.fields.names(ALL)
+        fields = value.fields.names(ALL_BUCKETS)
     else:
         fields = value.sample_fields(rng, count)
     if not with_values:

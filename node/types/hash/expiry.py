@@ -56,7 +56,7 @@ class ExpiringHashes(ValueIndex):
             ((min_deadline, key),) = self.keys.range(skipped, skipped + 1)
             if min_deadline > now:
                 return False
-            if db.conceals(key):
+            if db.is_hidden(key):
                 skipped += 1
                 continue
             value = db.stored(key)

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
-from sentrio.node.structures.draws import random_name, random_names, sample_names
-from sentrio.node.structures.fields import ALL, EMPTY_BYTES, make_fields
+from sentrio.node.structures.fields import ALL_BUCKETS, EMPTY_BYTES, make_fields
+from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets
 from sentrio.node.types.hash.field_deadlines import NO_DEADLINE, FieldDeadlines
 
@@ -204,7 +204,7 @@ class Hash(Packable):
         """Return the next cursor (0 at the end) and about `count` fields, or all if compact."""
         fields = self.fields
         if self.compact:
-            return 0, fields.names(ALL)
+            return 0, fields.names(ALL_BUCKETS)
         return scan_buckets(fields.names, fields.mask, fields.size, cursor, count)
 
     def random_field(self, rng: Random) -> bytes:

@@ -31,7 +31,12 @@ from sentrio.node.rdb.packed import (
 )
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.digest import mix, mix_number
-from sentrio.node.structures.listpack import HEADER, SAFE_SIZE, SIZE_LIMITS, measure_entry
+from sentrio.node.structures.listpack import (
+    EMPTY_LISTPACK_BYTES,
+    SIZE_LIMITS,
+    SIZE_SAFETY_LIMIT_BYTES,
+    measure_entry,
+)
 from sentrio.node.types.list.value import List
 
 OBJECT_TYPE: Final = 1
@@ -129,20 +134,20 @@ def save(out: BytesWriter, value: List, rdb_type: int, compress: bool) -> Iterat
 def _count_by_node(value: List) -> list[int]:
     """Return the number of elements in each node, as Redis's quicklist would divide the list."""
     fill = value.limits.list_max_listpack_size
-    max_size = SAFE_SIZE
+    max_size = SIZE_SAFETY_LIMIT_BYTES
     max_count = max(fill, 1)
     if fill < 0:
         max_size = SIZE_LIMITS[-fill - 1] if fill >= -5 else SIZE_LIMITS[-1]
         max_count = len(value)
     counts: list[int] = []
     count = 0
-    size = HEADER
+    size = EMPTY_LISTPACK_BYTES
     for element in value:
         entry_size = measure_entry(element)
         if count and (size + entry_size > max_size or count >= max_count):
             counts.append(count)
             count = 0
-            size = HEADER
+            size = EMPTY_LISTPACK_BYTES
         count += 1
         size += entry_size
     if count:

@@ -15,8 +15,13 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, cast
 
-from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES, SMALL
-from sentrio.node.structures.listpack import HEADER, SAFE_SIZE, SIZE_LIMITS, measure_entry
+from sentrio.node.structures.collection import ALIGNMENT_MASK, MAX_SMALL_ELEMENTS, OBJECT_BYTES
+from sentrio.node.structures.listpack import (
+    EMPTY_LISTPACK_BYTES,
+    SIZE_LIMITS,
+    SIZE_SAFETY_LIMIT_BYTES,
+    measure_entry,
+)
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
@@ -34,7 +39,7 @@ class PlainElements:
 
     def __init__(self) -> None:
         self.compact = True
-        self.listpack_size = HEADER
+        self.listpack_size = EMPTY_LISTPACK_BYTES
         self.allocated = 0  # bytes beyond an empty object of this kind
         self._elements: list[bytes] | deque[bytes] = []
 
@@ -68,7 +73,7 @@ class PlainElements:
 
     def _account(self, value: bytes, sign: int) -> None:
         self.listpack_size += sign * measure_entry(value)
-        self.allocated += sign * (((len(value) + OBJECT_BYTES) & ALIGNED) + 8)
+        self.allocated += sign * (((len(value) + OBJECT_BYTES) & ALIGNMENT_MASK) + 8)
 
     # The ends.
 
@@ -86,7 +91,7 @@ class PlainElements:
 
     def _added(self, value: bytes) -> int:
         self._account(value, 1)
-        if len(self._elements) > SMALL and isinstance(self._elements, list):
+        if len(self._elements) > MAX_SMALL_ELEMENTS and isinstance(self._elements, list):
             self._elements = deque(self._elements)
         return self.allocated
 
@@ -175,11 +180,11 @@ class PlainElements:
 
     def _replace(self, elements: list[bytes]) -> None:
         """Have these elements instead of others."""
-        self.listpack_size = HEADER
+        self.listpack_size = EMPTY_LISTPACK_BYTES
         self.allocated = 0
         for value in elements:
             self._account(value, 1)
-        self._elements = deque(elements) if len(elements) > SMALL else elements
+        self._elements = deque(elements) if len(elements) > MAX_SMALL_ELEMENTS else elements
 
     # Elements by value.
 
@@ -264,7 +269,7 @@ class PlainElements:
 
 def _max_listpack_bytes(fill: int) -> int:
     """Return the most bytes of a list's only listpack."""
-    return SAFE_SIZE if fill >= 0 else SIZE_LIMITS[min(-fill, len(SIZE_LIMITS)) - 1]
+    return SIZE_SAFETY_LIMIT_BYTES if fill >= 0 else SIZE_LIMITS[min(-fill, len(SIZE_LIMITS)) - 1]
 
 
 make_elements: Callable[[], Elements] = cast("Callable[[], Elements]", PlainElements)
@@ -277,7 +282,7 @@ if USE_C:
 PLAIN_BYTES: Final = 56
 """The memory of the list of a `PlainElements` without elements."""
 
-EMPTY_BYTES: Final = ((sys.getsizeof(make_elements()) + 15) & ALIGNED) + (
+EMPTY_BYTES: Final = ((sys.getsizeof(make_elements()) + 15) & ALIGNMENT_MASK) + (
     PLAIN_BYTES if isinstance(make_elements(), PlainElements) else 0
 )
 """The memory of an object without elements."""

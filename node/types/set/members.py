@@ -12,7 +12,7 @@ from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.protocol.number import is_integer
-from sentrio.node.structures.fields import ALL, PlainFields, measure_empty
+from sentrio.node.structures.fields import ALL_BUCKETS, PlainFields, measure_empty
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
@@ -64,7 +64,9 @@ class PlainMembers(PlainFields):
     def names(self, bucket: int, /) -> list[bytes]:
         """Return the members in a bucket, or in all; those of an intset are in ascending order."""
         names = super().names(bucket)
-        return sorted(names, key=int) if self.encoding == INTSET and bucket == ALL else names
+        return (
+            sorted(names, key=int) if self.encoding == INTSET and bucket == ALL_BUCKETS else names
+        )
 
     def combine(self, operation: int, others: list[PlainMembers], /) -> list[bytes]:
         """Return the members of this set or any other, of all, or of this set alone.
@@ -73,11 +75,13 @@ class PlainMembers(PlainFields):
         """
         if operation == UNION:
             every = [self, *others]
-            found = list(dict.fromkeys(chain.from_iterable([each.names(ALL) for each in every])))
+            found = list(
+                dict.fromkeys(chain.from_iterable([each.names(ALL_BUCKETS) for each in every]))
+            )
             return (
                 sorted(found, key=int) if all(each.encoding == INTSET for each in every) else found
             )
-        found = self.names(ALL)
+        found = self.names(ALL_BUCKETS)
         for other in others:
             found = [name for name in found if (name in other) is (operation == INTERSECTION)]
         return found
@@ -94,7 +98,7 @@ class PlainMembers(PlainFields):
 
     def summarize(self) -> tuple[int, int]:
         """Return the longest size, and how many members precede the first that is no integer."""
-        names = super().names(ALL)
+        names = super().names(ALL_BUCKETS)
         return max(map(len, names), default=0), len(list(takewhile(is_integer, names)))
 
     def copy(self) -> PlainMembers:

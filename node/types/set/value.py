@@ -11,8 +11,8 @@ from mypy_extensions import mypyc_attr
 
 from sentrio.node.protocol.number import is_integer
 from sentrio.node.structures.collection import Limits, Packable
-from sentrio.node.structures.draws import random_name, random_names, sample_names
-from sentrio.node.structures.fields import ALL
+from sentrio.node.structures.fields import ALL_BUCKETS
+from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets
 from sentrio.node.types.set.members import EMPTY_BYTES, HASHTABLE, INTSET, LISTPACK, make_members
 
@@ -112,7 +112,9 @@ class Set(Packable):
             elements.encoding = LISTPACK
             # A listpack would hold the integers as strings of up to 20 characters.
             max_length = limits.set_max_listpack_value
-            if max_length < 20 and any(len(other) > max_length for other in elements.names(ALL)):
+            if max_length < 20 and any(
+                len(other) > max_length for other in elements.names(ALL_BUCKETS)
+            ):
                 elements.encoding = HASHTABLE
                 return
         if count > limits.set_max_listpack_entries or len(member) > limits.set_max_listpack_value:
@@ -163,13 +165,13 @@ class Set(Packable):
 
     def members(self) -> list[bytes]:
         """Return the members; those of an intset are in ascending order."""
-        return self.elements.names(ALL)
+        return self.elements.names(ALL_BUCKETS)
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over the members in the same order, with not too many objects at a time."""
         elements = self.elements
         if elements.size <= MAX_BUCKETS_PER_READ or elements.encoding == INTSET:
-            return iter(elements.names(ALL))
+            return iter(elements.names(ALL_BUCKETS))
         return chain.from_iterable(map(elements.names, range(elements.size)))
 
     def random_member(self, rng: Random) -> bytes:
@@ -200,7 +202,7 @@ class Set(Packable):
         """Return the next cursor (0 at the end) and about `count` members, or all if compact."""
         elements = self.elements
         if elements.encoding != HASHTABLE:
-            return 0, elements.names(ALL)
+            return 0, elements.names(ALL_BUCKETS)
         return scan_buckets(elements.names, elements.mask, elements.size, cursor, count)
 
     def try_convert_to_intset(self) -> None:

@@ -442,7 +442,7 @@ def _reply_to_duplicate(
     text = format_id(known)
     stream.ensure_producers().duplicates += 1
     ctx.db.reindex(argv[1], stream)
-    ctx.db.adjusted(argv[1], stream)
+    ctx.db.changed_quietly(argv[1], stream)
     logged = argv.copy()
     logged[at] = text
     ctx.propagate(*logged)
@@ -588,7 +588,7 @@ def xsetid(ctx: Session, argv: list[bytes]) -> Reply:
         value.entries_added = added
     if deleted:
         value.max_deleted_id = deleted
-    ctx.db.adjusted(argv[1], value)
+    ctx.db.changed_quietly(argv[1], value)
     ctx.db.notify(EVENT_STREAM, b"xsetid", argv[1])
     return OK
 

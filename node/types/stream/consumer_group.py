@@ -15,7 +15,7 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.protocol.number import MAX_INTEGER
-from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
+from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.types.stream.entry_id import MAX_ID
 
 MAX_CHUNK_ENTRIES: Final = 256
@@ -52,7 +52,7 @@ MAX_STALE_ITEMS: Final = 64
 
 def measure_name(name: bytes) -> int:
     """Return the memory of the name of a group or a consumer."""
-    return (len(name) + OBJECT_BYTES) & ALIGNED
+    return (len(name) + OBJECT_BYTES) & ALIGNMENT_MASK
 
 
 @mypyc_attr(acyclic=True)

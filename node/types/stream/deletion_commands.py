@@ -92,7 +92,7 @@ class _Deletion:
         propagate_acks(self._ctx, name, references)
         for identifiers in references.acknowledged.values():
             self._value.account_pending(-len(identifiers))
-            db.adjusted(name, self._value, len(identifiers))
+            db.changed_quietly(name, self._value, len(identifiers))
         if self._deleted:
             db.changed(name, self._value, EVENT_STREAM, b"xdel", len(self._deleted))
             self._ctx.propagate(b"XDEL", name, *self._deleted)

@@ -17,7 +17,7 @@ from typing import Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64, mypyc_attr, u8
 
-from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
+from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.structures.listpack import (
     find_end,
     find_start,
@@ -149,7 +149,7 @@ class EntryBlock:
     @property
     def memory(self) -> int:
         """The memory of the block, in bytes."""
-        return BLOCK_BYTES + ((self._length + OBJECT_BYTES) & ALIGNED)
+        return BLOCK_BYTES + ((self._length + OBJECT_BYTES) & ALIGNMENT_MASK)
 
     def set_last_id(self, last: int) -> None:
         """Set the ID of the last entry."""

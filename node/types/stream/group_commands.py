@@ -144,7 +144,7 @@ def xgroup_create(ctx: Session, argv: list[bytes]) -> Reply:
     if not value.create_group(argv[3], last, read):
         raise ReplyError(b"BUSYGROUP Consumer Group name already exists")
     _clamp_entries_read(ctx, argv, value)
-    db.adjusted(name, value)
+    db.changed_quietly(name, value)
     db.notify(EVENT_STREAM, b"xgroup-create", name)
     return OK
 
@@ -187,7 +187,7 @@ def xgroup_setid(ctx: Session, argv: list[bytes]) -> Reply:
     group.last_id = _parse_setid(argv[4], value)
     group.entries_read = read
     _clamp_entries_read(ctx, argv, value)
-    ctx.db.adjusted(argv[2], value)
+    ctx.db.changed_quietly(argv[2], value)
     ctx.db.notify(EVENT_STREAM, b"xgroup-setid", argv[2])
     return OK
 
@@ -206,7 +206,7 @@ def xgroup_destroy(ctx: Session, argv: list[bytes]) -> Reply:
     value = _find_stream(ctx, argv)
     if not value.delete_group(argv[3]):
         return 0
-    ctx.db.adjusted(argv[2], value)
+    ctx.db.changed_quietly(argv[2], value)
     ctx.db.notify(EVENT_STREAM, b"xgroup-destroy", argv[2])
     # Clients that are blocked on the group get an error.
     ctx.db.signal_ready(argv[2])
@@ -247,7 +247,7 @@ def xgroup_delconsumer(ctx: Session, argv: list[bytes]) -> Reply:
     pending = value.delete_consumer(_find_group(argv, value), argv[4])
     if pending == UNKNOWN:
         return 0
-    ctx.db.adjusted(argv[2], value)
+    ctx.db.changed_quietly(argv[2], value)
     ctx.db.notify(EVENT_STREAM, b"xgroup-delconsumer", argv[2])
     return pending
 
@@ -306,7 +306,7 @@ def xack(ctx: Session, argv: list[bytes]) -> Reply:
             acknowledged += 1
     if acknowledged:
         value.account_pending(-acknowledged)
-        ctx.db.adjusted(argv[1], value, acknowledged)
+        ctx.db.changed_quietly(argv[1], value, acknowledged)
     return acknowledged
 
 
@@ -391,7 +391,7 @@ def xnack(ctx: Session, argv: list[bytes]) -> Reply:
             continue
         released += 1
     if released:
-        ctx.db.adjusted(name, value, released)
+        ctx.db.changed_quietly(name, value, released)
         notify_claimers(ctx, name, group)
     return released
 
@@ -585,7 +585,7 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
             propagate_group_position(ctx, name, argv[2], group)
             changes = max(changes, 1)
     if changes:
-        ctx.db.adjusted(name, value, changes)
+        ctx.db.changed_quietly(name, value, changes)
         notify_claimers(ctx, name, group)
     return ids if claim.just_id else encode_entries(entries)
 
@@ -657,6 +657,6 @@ def xautoclaim(ctx: Session, argv: list[bytes]) -> Reply:
         ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
     changes = len(ids) + len(entries) + len(deleted)
     if changes:
-        ctx.db.adjusted(name, value, changes)
+        ctx.db.changed_quietly(name, value, changes)
     cursor = b"0-0" if pel_entry is None else format_id(pel_entry.id)
     return [cursor, ids if just_id else encode_entries(entries), deleted]

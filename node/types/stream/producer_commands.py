@@ -68,7 +68,7 @@ def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
     limits = value.get_producers()
     if value.set_producer_limits(duration or limits.duration, max_size or limits.max_size):
         ctx.db.reindex(argv[1], value)
-        ctx.db.adjusted(argv[1], value)
+        ctx.db.changed_quietly(argv[1], value)
         propagate_producer_limits(ctx, argv[1], value)
     return OK
 
@@ -100,7 +100,7 @@ def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
             ctx.propagate(*argv)
         value.record_iid(producer, iid, identifier, 0)
         ctx.db.reindex(name, value)
-        ctx.db.adjusted(name, value)
+        ctx.db.changed_quietly(name, value)
     elif known != identifier:
         raise ReplyError(b"ERR IID already exists for this producer with a different stream ID")
     return OK

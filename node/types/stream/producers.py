@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
+from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.types.stream.entry_id import MAX_UINT64
 
 EXPIRE_BATCH_SIZE: Final = 512
@@ -26,7 +26,7 @@ IID_BYTES: Final = 100 + 48
 
 
 def _measure(name: bytes) -> int:
-    return (len(name) + OBJECT_BYTES) & ALIGNED
+    return (len(name) + OBJECT_BYTES) & ALIGNMENT_MASK
 
 
 class Producers:

@@ -343,7 +343,7 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
         owned = 0
         if start != NEW_ENTRIES:
             _read_history(ctx, name, options, value, group, consumer, start, count, response)
-            db.adjusted(name, value)
+            db.changed_quietly(name, value)
         elif options.min_idle >= 0:
             owned = _claim_and_read(ctx, name, options, value, group, consumer, count, response)
         elif group.last_id < value.last_id:
@@ -354,7 +354,7 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
             if entries:
                 _deliver(ctx, name, options, value, group, consumer, entries)
                 response.add(name, encode_entries(entries), len(entries))
-                db.adjusted(name, value)
+                db.changed_quietly(name, value)
                 owned = len(entries) if options.ack else 0
         if not owned and len(group.consumers) > known:
             # Otherwise XCLAIM creates the consumer.
@@ -397,7 +397,7 @@ def touch_consumer(
     consumer = group.consumers.get(consumer_name)
     if consumer is None:
         consumer = value.create_consumer(group, consumer_name, ctx.now)
-        ctx.db.adjusted(name, value)
+        ctx.db.changed_quietly(name, value)
         ctx.db.notify(EVENT_STREAM, b"xgroup-createconsumer", name)
     consumer.seen_time = ctx.now
     return consumer
@@ -517,7 +517,7 @@ def _claim_and_read(
     found = claimed + len(entries)
     if found:
         response.add(name, Encoded(b"*%d\r\n" % found + out.getvalue()), found)
-        ctx.db.adjusted(name, value)
+        ctx.db.changed_quietly(name, value)
     return found if options.ack else claimed
 
 

@@ -8,7 +8,7 @@ from heapq import merge
 from itertools import groupby, islice
 from typing import Final
 
-from sentrio.node.keyspace.data_type import ELEMENTS_PER_REQUEST, batch_requests
+from sentrio.node.keyspace.data_type import MAX_ELEMENTS_PER_REQUEST, batch_requests
 from sentrio.node.types.stream.consumer_group import PendingEntry
 from sentrio.node.types.stream.entry_id import format_id
 from sentrio.node.types.stream.producers import Producers
@@ -89,7 +89,7 @@ def _rewrite_groups(key: bytes, value: Stream) -> Iterator[list[bytes]]:
         for count, pel_entries in groupby(group.list_nacked(), _get_count):
             free = iter(pel_entries)
             while batch := [
-                format_id(pel_entry.id) for pel_entry in islice(free, ELEMENTS_PER_REQUEST)
+                format_id(pel_entry.id) for pel_entry in islice(free, MAX_ELEMENTS_PER_REQUEST)
             ]:
                 yield (
                     [

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from sortedcontainers import SortedList
 
-from sentrio.node.structures.collection import ALIGNED, OBJECT_BYTES
+from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.system.compilation import USE_C
 
 if TYPE_CHECKING:
@@ -37,7 +37,9 @@ CHUNK_SIZE: Final = 512
 
 
 def _measure(entries: list[Entry]) -> int:
-    return sum([((len(member) + OBJECT_BYTES) & ALIGNED) + ENTRY_BYTES for _, member in entries])
+    return sum(
+        [((len(member) + OBJECT_BYTES) & ALIGNMENT_MASK) + ENTRY_BYTES for _, member in entries]
+    )
 
 
 class PlainRanking:
@@ -169,7 +171,7 @@ if USE_C:
 
     make_ranking = containers.Ranking
 
-EMPTY_BYTES: Final = (sys.getsizeof(make_ranking()) + 15) & ALIGNED
+EMPTY_BYTES: Final = (sys.getsizeof(make_ranking()) + 15) & ALIGNMENT_MASK
 """The memory of a ranking without members."""
 
 

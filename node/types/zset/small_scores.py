@@ -17,13 +17,13 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.structures.collection import (
-    ALIGNED,
+    ALIGNMENT_MASK,
     DICT_BYTES,
+    MAX_SMALL_ELEMENTS,
     OBJECT_BYTES,
-    SMALL,
     measure_dict,
 )
-from sentrio.node.structures.elements import resized
+from sentrio.node.structures.elements import compacted
 from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.zset.ranking import FULL, UNCHANGED, UPDATED, Entry
 
@@ -52,7 +52,7 @@ class PlainScores:
     @property
     def allocated(self) -> int:
         """Bytes beyond an empty object of this kind."""
-        objects = sum([(len(member) + OBJECT_BYTES) & ALIGNED for member in self._scores])
+        objects = sum([(len(member) + OBJECT_BYTES) & ALIGNMENT_MASK for member in self._scores])
         table = measure_dict(self._scores.__sizeof__()) - DICT_BYTES[0]
         return objects + table + len(self._scores) * ENTRY_BYTES
 
@@ -84,7 +84,7 @@ class PlainScores:
     def fill(self, source: dict[bytes, float], /) -> bool:
         """Add the members of a dict to none, or return False if there is no room for them."""
         member_bytes = sum(map(len, source))
-        if len(source) > SMALL or member_bytes > MAX_MEMBER_BYTES:
+        if len(source) > MAX_SMALL_ELEMENTS or member_bytes > MAX_MEMBER_BYTES:
             return False
         self._scores = {**source}
         self._entries = sorted([(score, member) for member, score in source.items()])
@@ -93,11 +93,14 @@ class PlainScores:
 
     def insert(self, score: float, member: bytes, /) -> bool:
         """Add a member, which must be new, or return False if there is no room for it."""
-        if len(self._scores) == SMALL or self._member_bytes + len(member) > MAX_MEMBER_BYTES:
+        if (
+            len(self._scores) == MAX_SMALL_ELEMENTS
+            or self._member_bytes + len(member) > MAX_MEMBER_BYTES
+        ):
             return False
         self._entries.insert(self.rank(score, member), (score, member))
         self._scores[member] = score
-        self._scores = resized(self._scores)
+        self._scores = compacted(self._scores)
         self._member_bytes += len(member)
         return True
 
@@ -207,7 +210,7 @@ if USE_C:
 PLAIN_BYTES: Final = 128
 """The memory of the dict and the list of a `PlainScores` without members."""
 
-EMPTY_BYTES: Final = ((sys.getsizeof(make_scores()) + 15) & ALIGNED) + (
+EMPTY_BYTES: Final = ((sys.getsizeof(make_scores()) + 15) & ALIGNMENT_MASK) + (
     PLAIN_BYTES if isinstance(make_scores(), PlainScores) else 0
 )
 """The memory of an object without members."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
-from sentrio.node.structures.draws import random_name, random_names, sample_names
+from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets, scan_keys
 from sentrio.node.types.zset.large_scores import LargeScores
 from sentrio.node.types.zset.lex_range import LexBound, LexRange

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from sentrio.cluster.machine.slots import compute_slot, key_slot, pattern_slot, slot_tag
 from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
 from sentrio.node.keyspace.database import Database
-from sentrio.node.keyspace.key_table import make_table, share_tables
+from sentrio.node.keyspace.key_table import make_table, set_tables_shared
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.structures.collection import Limits
 from tests.differential.families import FAMILIES
@@ -159,7 +159,7 @@ def test_an_index_of_what_is_there_already() -> None:
 
 
 def test_a_server_that_ended_during_a_save_leaves_nothing_behind() -> None:
-    share_tables(True)
+    set_tables_shared(True)
     with LocalServer() as local:
         client = local.connect()
         for n in range(100):

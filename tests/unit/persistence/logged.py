@@ -9,7 +9,7 @@ from pathlib import Path
 import trio
 
 from sentrio.node.persistence.aof import AppendOnlyFile
-from sentrio.node.persistence.child import Child
+from sentrio.node.persistence.child import ForkChild
 from sentrio.node.system.log import Log
 from sentrio.testing import scale_timeout
 from tests.faulty import FaultyFiles
@@ -43,7 +43,7 @@ class LoggedNode:
         assert isinstance(log, Log)
         log.path = str(self.log_path.absolute())
         parts = self.node.engine.components
-        self.child = next(part for part in parts if isinstance(part, Child))
+        self.child = next(part for part in parts if isinstance(part, ForkChild))
         self.aof = next(part for part in parts if isinstance(part, AppendOnlyFile))
         self.writer = self.aof.writer
         self.client = self.node.connect()
@@ -90,7 +90,7 @@ class LoggedNode:
 
     def sync(self) -> None:
         """Complete the syncs that the worker would do in the background."""
-        trio.run(self.writer._work_off)
+        trio.run(self.writer._process_jobs)
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, and complete the pending syncs."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.node.persistence.aof import OFF, ON, WAITING
+from sentrio.node.persistence.aof import OFF, ON, WAIT_REWRITE
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from tests.unit.persistence.logged import (
     IO_ERROR,
@@ -271,7 +271,7 @@ def test_a_sync_that_fails_refuses_writes_until_one_succeeds(fixture: LoggedNode
     fixture.node.advance(0.1)
     assert fixture.busy()
     fixture.settle()
-    assert fixture.aof.folder.manifest.base_sequence == 2
+    assert fixture.aof.directory.manifest.base_sequence == 2
 
 
 def test_what_a_sync_has_failed_for_is_permanent_when_a_rewrite_has_it(fixture: LoggedNode) -> None:
@@ -544,7 +544,7 @@ def test_on_and_off(folder: Path) -> None:
     made.batch("SET a 1", "INCR n")
     assert not (folder / "appendonlydir").exists()
     assert made.client("CONFIG", "SET", "appendonly", "yes") == OK
-    assert made.state() == WAITING
+    assert made.state() == WAIT_REWRITE
     made.batch("INCR n")
     assert made.node.info("persistence")["aof_pending_rewrite"] == "1"
     with pytest.raises(ShutdownRefused):
@@ -631,7 +631,7 @@ def test_a_first_base_that_fails_is_tried_again(folder: Path) -> None:
     os.kill(made.child.pid, 9)
     made.batch("INCR n")
     made.settle()
-    assert made.state() == WAITING
+    assert made.state() == WAIT_REWRITE
     made.node.advance(0.1)
     made.batch("INCR n")
     made.settle()

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.persistence.aof_parser import AofParser, FormatError
+from sentrio.node.persistence.aof_parser import AofFormatError, AofParser
 from sentrio.node.protocol.resp import encode_request
 
 requests = st.lists(
@@ -59,7 +59,7 @@ def test_any_bytes_are_read_or_refused(
     octets: bytes, head: list[list[bytes]], sizes: list[int]
 ) -> None:
     whole = b"".join(map(encode_request, head)) + octets
-    with contextlib.suppress(FormatError):
+    with contextlib.suppress(AofFormatError):
         found, ends, _ = parse(whole, sizes)
         assert found[: len(head)] == head
         assert len(found) == len(ends)
@@ -80,7 +80,7 @@ def test_a_string_beyond_the_end_of_the_file_is_seen_at_once() -> None:
     head = b"*2\r\n$3\r\nGET\r\n$1000000000\r\nabc"
     parser = AofParser(len(head) + 5000)
     assert parser.feed(head) == []
-    assert parser.short
+    assert parser.is_truncated
 
 
 @pytest.mark.parametrize(
@@ -90,6 +90,6 @@ def test_a_string_beyond_the_end_of_the_file_is_seen_at_once() -> None:
 def test_the_first_wrong_byte_is_told(octets: bytes, offset: int) -> None:
     head = encode_request([b"PING"])
     parser = AofParser(1000)
-    with pytest.raises(FormatError) as refusal:
+    with pytest.raises(AofFormatError) as refusal:
         parser.feed(head + octets)
     assert refusal.value.offset == len(head) + offset

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from sentrio.node.keyspace.database import LOADING_DATA, Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.aof_parser import AofParser
-from sentrio.node.persistence.aof_replay import Replay
+from sentrio.node.persistence.aof_replay import AofReplay
 from sentrio.node.persistence.aof_rewriter import write_commands
 from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.structures.collection import Limits, Value
@@ -80,7 +80,7 @@ def test_any_data(
         expected = one.connect()("DEBUG", "DIGEST")
     with LocalServer("--enable-debug-command", "yes") as other:
         other.keyspace.inhibit_expiry(LOADING_DATA, True)
-        replay = Replay(other.engine)
+        replay = AofReplay(other.engine)
         requests = parse(octets)
         replay.run(requests, [0] * len(requests))
         replay.close()
@@ -145,7 +145,7 @@ def test_streams() -> None:
         expected = [client("XINFO", "STREAM", name, "FULL") for name in names]
         octets, _ = commands(one.keyspace)
     with LocalServer() as other:
-        replay = Replay(other.engine)
+        replay = AofReplay(other.engine)
         requests = parse(octets)
         replay.run(requests, [0] * len(requests))
         replay.close()

@@ -6,11 +6,11 @@ import random
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.slot_keys import SlotIndex
-from sentrio.node.keyspace.data_type import ELEMENTS_PER_REQUEST
+from sentrio.node.keyspace.data_type import MAX_ELEMENTS_PER_REQUEST
 from sentrio.node.keyspace.database import Database
 from sentrio.node.persistence.aof_parser import AofParser
-from sentrio.node.persistence.aof_replay import Replay
-from sentrio.node.persistence.key_writer import BUFFER, SMALL, KeyWriter
+from sentrio.node.persistence.aof_replay import AofReplay
+from sentrio.node.persistence.key_writer import BUFFER_BYTES, MAX_MSET_VALUE_BYTES, KeyWriter
 from sentrio.node.protocol.slots import iterate_slots
 from tests.inprocess import LocalServer
 from tests.keyspaces import TYPES
@@ -26,7 +26,10 @@ def encode(db: Database, entries: list[Entry]) -> list[list[bytes]]:
     writer = KeyWriter(TYPES, parts.append)
     writer.slot(db, entries)
     writer.flush()
-    assert all(len(part) < 2 * BUFFER + SMALL * ELEMENTS_PER_REQUEST for part in parts)
+    assert all(
+        len(part) < 2 * BUFFER_BYTES + MAX_MSET_VALUE_BYTES * MAX_ELEMENTS_PER_REQUEST
+        for part in parts
+    )
     octets = b"".join(parts)
     return AofParser(len(octets)).feed(octets)
 
@@ -34,7 +37,7 @@ def encode(db: Database, entries: list[Entry]) -> list[list[bytes]]:
 def replay_requests(requests: list[list[bytes]]) -> Reply:
     """Return the digest of the data that requests make."""
     with LocalServer("--enable-debug-command", "yes") as other:
-        replay = Replay(other.engine)
+        replay = AofReplay(other.engine)
         replay.run(requests, [0] * len(requests))
         replay.close()
         return other.connect()("DEBUG", "DIGEST")
@@ -71,7 +74,11 @@ def test_commands_restore_the_data() -> None:
             elif kind == "array":
                 client("SETBIT", key, 7, 1)
             else:
-                size = draw.choice((SMALL, 0, 5)) if kind == "small" else 2 * SMALL
+                size = (
+                    draw.choice((MAX_MSET_VALUE_BYTES, 0, 5))
+                    if kind == "small"
+                    else 2 * MAX_MSET_VALUE_BYTES
+                )
                 client("SET", key, draw.randbytes(size))
             if kind == "timed":
                 client("PEXPIREAT", key, 1_900_000_000_000 + number)
@@ -79,6 +86,6 @@ def test_commands_restore_the_data() -> None:
         requests = encode(database, index.entries(slot))
         expected = client("DEBUG", "DIGEST")
     together = [argv for argv in requests if argv[0] == b"MSET"]
-    assert max(map(len, together)) == 1 + 2 * ELEMENTS_PER_REQUEST
-    assert max(len(word) for argv in together for word in argv) == SMALL
+    assert max(map(len, together)) == 1 + 2 * MAX_ELEMENTS_PER_REQUEST
+    assert max(len(word) for argv in together for word in argv) == MAX_MSET_VALUE_BYTES
     assert replay_requests(requests) == expected

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.rdb.lzf import SAVING, compress, decompress
+from sentrio.node.rdb.lzf import MIN_SAVING_BYTES, compress, decompress
 
 # Compressed by redis-server 7.0.15.
 KNOWN = {
@@ -32,7 +32,7 @@ def test_as_the_real_server(data: bytes) -> None:
 def test_round_trip(data: bytes) -> None:
     compressed = compress(data)
     if compressed is not None:
-        assert len(compressed) <= len(data) - SAVING
+        assert len(compressed) <= len(data) - MIN_SAVING_BYTES
         assert decompress(compressed, len(data)) == data
 
 

@@ -17,7 +17,11 @@ from sentrio.node.rdb.packed import (
     encode_intset,
     encode_listpack,
 )
-from sentrio.node.structures.listpack import HEADER, encode_backward_length, measure_entry
+from sentrio.node.structures.listpack import (
+    EMPTY_LISTPACK_BYTES,
+    encode_backward_length,
+    measure_entry,
+)
 from tests.rdb_files import EDGES, intset, ziplist, zipmap
 from tests.unit.persistence.drawn import texts
 
@@ -38,7 +42,7 @@ def test_listpack_of_the_real_server() -> None:
 def test_listpacks(entries: list[bytes]) -> None:
     packed = encode_listpack(entries)
     assert decode_listpack(packed) == entries
-    assert len(packed) == HEADER + sum(map(measure_entry, entries))
+    assert len(packed) == EMPTY_LISTPACK_BYTES + sum(map(measure_entry, entries))
 
 
 def test_listpack_with_long_entries() -> None:

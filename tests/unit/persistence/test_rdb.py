@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from sentrio.node.rdb.crc64 import POLYNOMIAL, crc64
 from sentrio.node.rdb.format import (
+    DEFAULT_VERSION,
     VALKEY_VERSION,
-    VERSION_WRITTEN,
     RdbError,
     encode_length,
     module_name,
@@ -21,7 +21,7 @@ from sentrio.node.rdb.format import (
 from sentrio.node.rdb.output import encode_string
 from sentrio.node.rdb.packed import encode_listpack
 from sentrio.node.rdb.reader import RdbReader, Record
-from sentrio.node.rdb.writer import BUFFER, RdbWriter
+from sentrio.node.rdb.writer import BUFFER_BYTES, RdbWriter
 from sentrio.node.structures.collection import Collection, Limits, Value
 from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 from sentrio.node.types.list.value import List
@@ -48,7 +48,7 @@ def write(
     entries: list[tuple[bytes, Value]],
     compress: bool = True,
     checksum: bool = True,
-    version: int = VERSION_WRITTEN,
+    version: int = DEFAULT_VERSION,
 ) -> bytes:
     """Return a file with these keys."""
     parts: list[bytes] = []
@@ -154,7 +154,7 @@ def test_writes_are_of_moderate_size() -> None:
     large = Set.from_members(Limits(), [b"member:%d" % number for number in range(50_000)])
     writer.entry(b"set", large, None, None, None)
     writer.end()
-    assert max(sizes) < 2 * BUFFER
+    assert max(sizes) < 2 * BUFFER_BYTES
     assert sum(sizes) == writer.size
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.node.persistence.child import Child, Exit
+from sentrio.node.persistence.child import ChildExit, ForkChild
 from sentrio.node.persistence.snapshots import MISCONF, Snapshots
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
@@ -34,7 +34,7 @@ class Fixture:
         self.node = LocalServer(*options, files=self.files)
         vars(self.node.clock)["sleep"] = time.sleep  # in the child
         parts = self.node.engine.components
-        self.child = next(part for part in parts if isinstance(part, Child))
+        self.child = next(part for part in parts if isinstance(part, ForkChild))
         self.snapshots = next(part for part in parts if isinstance(part, Snapshots))
         self.client = self.node.connect()
 
@@ -350,7 +350,7 @@ def test_a_child_refers_to_no_text_of_the_data(fixture: Fixture) -> None:
 
     before = read()
     assert sorted(before) == ["hash", "list", "set", "sorted set", "string"]
-    ends: list[Exit] = []
+    ends: list[ChildExit] = []
 
     def work() -> None:
         assert {key for key, texts in read().items() if texts & before[key]} == set()

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sentrio.node.protocol.number import format_integer
-from sentrio.node.structures.collection import SMALL
+from sentrio.node.structures.collection import MAX_SMALL_ELEMENTS
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
 from sentrio.node.types.set.members import HASHTABLE, INTSET, LISTPACK
@@ -15,7 +15,7 @@ from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
 from tests.unit.persistence.drawn import LIMITS, scores, texts
 
-SIZES = (0, 1, 5, 11, SMALL, SMALL + 1, 700)
+SIZES = (0, 1, 5, 11, MAX_SMALL_ELEMENTS, MAX_SMALL_ELEMENTS + 1, 700)
 
 
 @given(pairs=st.lists(st.tuples(texts, texts), max_size=12))

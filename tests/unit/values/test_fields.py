@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from sentrio.node.structures.fields import ALL, PlainFields, make_fields
+from sentrio.node.structures.fields import ALL_BUCKETS, PlainFields, make_fields
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
 
@@ -65,14 +65,14 @@ def test_random_changes(make: Callable[[], Fields], names: int, seed: int) -> No
     copies.append((fields, model))
     for each, expected in copies:
         assert {name: (each.get(name), each.deadline(name)) for name in expected} == expected
-        assert sorted(each.names(ALL)) == sorted(expected)
-        words = each.entries(ALL)
+        assert sorted(each.names(ALL_BUCKETS)) == sorted(expected)
+        words = each.entries(ALL_BUCKETS)
         assert dict(zip(words[::2], words[1::2], strict=True)) == {
             name: text for name, (text, _) in expected.items()
         }
-        assert words[1::2] == each.values(ALL)
+        assert words[1::2] == each.values(ALL_BUCKETS)
         parts = [name for bucket in range(each.size) for name in each.names(bucket)]
-        assert parts == each.names(ALL) == words[::2]
+        assert parts == each.names(ALL_BUCKETS) == words[::2]
         assert each.get(b"no such field") is None
         assert each.get(b"no such field", b"x") == b"x"
         while len(each):
@@ -100,7 +100,7 @@ def test_order_of_a_small_hash(make: Callable[[], Fields]) -> None:
     for number in range(128):
         fields.put(b"%d" % (number * 7 % 128), b"", False)
     fields.put(b"7", b"a longer value than before", False)
-    assert fields.names(ALL) == [b"%d" % (number * 7 % 128) for number in range(128)]
+    assert fields.names(ALL_BUCKETS) == [b"%d" % (number * 7 % 128) for number in range(128)]
 
 
 @pytest.mark.parametrize("count", [1, 100, 600])

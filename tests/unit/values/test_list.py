@@ -13,7 +13,7 @@ import pytest
 
 from sentrio.node.protocol.resp import encode
 from sentrio.node.structures.collection import Limits
-from sentrio.node.structures.listpack import HEADER, measure_entry
+from sentrio.node.structures.listpack import EMPTY_LISTPACK_BYTES, measure_entry
 from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.list.elements import PlainElements, make_elements
 from sentrio.node.types.list.value import BASE_BYTES, List
@@ -52,7 +52,7 @@ def check(value: List, model: list[bytes]) -> None:
     assert len(value) == value.count == count
     assert value.range(0, count) == model
     assert value.encode(0, count) == encode(model, 2)
-    assert value.elements.listpack_size == HEADER + sum(map(measure_entry, model))
+    assert value.elements.listpack_size == EMPTY_LISTPACK_BYTES + sum(map(measure_entry, model))
     assert value.memory == BASE_BYTES + value.elements.allocated
 
 

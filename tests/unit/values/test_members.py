@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from sentrio.node.structures.fields import ALL
+from sentrio.node.structures.fields import ALL_BUCKETS
 from sentrio.node.types.set.members import (
     DIFFERENCE,
     HASHTABLE,
@@ -33,7 +33,7 @@ def make(implementation: Implementation) -> Callable[[], Members]:
 
 
 def draw_names(draw: Random, count: int) -> list[bytes]:
-    """Return distinct members, some of them of a length at which their form changes."""
+    """Return distinct members, some of them of a length at which their encoding changes."""
     sizes = [0, 0, 0, 1, 8, 126, 127, 250, 254, 255, 300, 4000]
     names = [b"%d" % number + draw.randbytes(draw.choice(sizes)) for number in range(count)]
     return [b"", *names[1:]]
@@ -68,9 +68,9 @@ def test_random_changes(make: Callable[[], Members], names: int, seed: int) -> N
             copies.append((members.copy(), model.copy()))
     copies.append((members, model))
     for each, expected in copies:
-        assert sorted(each.names(ALL)) == sorted(expected)
+        assert sorted(each.names(ALL_BUCKETS)) == sorted(expected)
         parts = [name for bucket in range(each.size) for name in each.names(bucket)]
-        assert parts == each.names(ALL)
+        assert parts == each.names(ALL_BUCKETS)
         assert each.encoding == HASHTABLE
         while len(each):
             count = len(each)
@@ -89,7 +89,7 @@ def test_many_at_once(make: Callable[[], Members], count: int) -> None:
     single = make()
     for name in names:
         single.add(name)
-    assert sorted(members.names(ALL)) == sorted(names)
+    assert sorted(members.names(ALL_BUCKETS)) == sorted(names)
     assert members.allocated == single.allocated
     assert members.allocated == pytest.approx(measure(members) - measure(make()), rel=0.02, abs=300)
     repeated = make()
@@ -122,17 +122,19 @@ def test_integers_are_in_order(make: Callable[[], Members]) -> None:
         members = make()
         assert members.encoding == INTSET
         members.add_all([b"%d" % number for number in numbers])
-        assert members.names(ALL) == [b"%d" % number for number in sorted(numbers)]
+        assert members.names(ALL_BUCKETS) == [b"%d" % number for number in sorted(numbers)]
         assert members.summarize()[1] == len(numbers)
 
 
-def draw_set(draw: Random, make: Callable[[], Members], form: int) -> tuple[Members, set[bytes]]:
+def draw_set(
+    draw: Random, make: Callable[[], Members], encoding: int
+) -> tuple[Members, set[bytes]]:
     size = draw.choice([0, 3, 16, 17, 60, 128, 129, 800])
     names = {b"%d" % draw.randrange(2 * size) for _ in range(size)}
-    if form != INTSET:
+    if encoding != INTSET:
         names |= {b"x" * draw.randrange(245, 265) for _ in range(size // 9)}
     members = make()
-    members.encoding = form
+    members.encoding = encoding
     members.add_all(list(names))
     return members, names
 
@@ -140,9 +142,9 @@ def draw_set(draw: Random, make: Callable[[], Members], form: int) -> tuple[Memb
 @pytest.mark.slow
 @pytest.mark.parametrize("encoding", [INTSET, HASHTABLE])
 @pytest.mark.parametrize("seed", range(150))
-def test_operations(make: Callable[[], Members], form: int, seed: int) -> None:
+def test_operations(make: Callable[[], Members], encoding: int, seed: int) -> None:
     draw = Random(seed)
-    drawn = [draw_set(draw, make, form) for _ in range(draw.choice([1, 2, 2, 3, 9]))]
+    drawn = [draw_set(draw, make, encoding) for _ in range(draw.choice([1, 2, 2, 3, 9]))]
     (first, names), *rest = drawn
     others = [members for members, _ in rest]
     sets = [model for _, model in rest]
@@ -152,18 +154,18 @@ def test_operations(make: Callable[[], Members], form: int, seed: int) -> None:
         (DIFFERENCE, names.difference(*sets)),
     ):
         found = first.combine(operation, others)
-        if form == INTSET:
+        if encoding == INTSET:
             assert found == sorted(expected, key=int)
         assert sorted(found) == sorted(expected)
         merged = first.merge(operation, others)
         merged.encoding = HASHTABLE
         single = make()
         single.add_all(found)
-        assert sorted(merged.names(ALL)) == sorted(expected)
+        assert sorted(merged.names(ALL_BUCKETS)) == sorted(expected)
         assert merged.allocated == single.allocated
         for most in (1, 5, 100_000):
             assert first.count(operation, others, most) == min(len(expected), most)
-    assert sorted(first.names(ALL)) == sorted(names)
+    assert sorted(first.names(ALL_BUCKETS)) == sorted(names)
 
 
 def test_the_order_of_a_small_result(make: Callable[[], Members]) -> None:

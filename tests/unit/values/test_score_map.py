@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from sentrio.node.structures.draws import random_name
-from sentrio.node.structures.fields import ALL
+from sentrio.node.structures.fields import ALL_BUCKETS
+from sentrio.node.structures.sampling import random_name
 from sentrio.node.types.zset.score_map import PlainScoreMap, make_score_map
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
@@ -29,7 +29,7 @@ def make(implementation: Implementation) -> Callable[[], ScoreMap]:
 
 def check(scores: ScoreMap, model: dict[bytes, float]) -> None:
     assert len(scores) == len(model)
-    assert sorted(scores.names(ALL)) == sorted(model)
+    assert sorted(scores.names(ALL_BUCKETS)) == sorted(model)
     assert sum(len(scores.names(bucket)) for bucket in range(scores.size)) == len(model)
     assert all(scores.get(member) == score for member, score in model.items())
 
@@ -62,7 +62,7 @@ def test_random_changes(make: Callable[[], ScoreMap], names: int, seed: int) -> 
     while len(scores):
         left = len(scores)
         assert scores.drain(100) == left - len(scores) > 0
-    assert scores.names(ALL) == []
+    assert scores.names(ALL_BUCKETS) == []
     check(copy, model)
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from sentrio.node.protocol.resp import encode
-from sentrio.node.structures.collection import SMALL
+from sentrio.node.structures.collection import MAX_SMALL_ELEMENTS
 from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.zset.ranking import FULL, UNCHANGED, UPDATED
 from sentrio.node.types.zset.small_scores import MAX_MEMBER_BYTES, PlainScores, make_scores
@@ -71,7 +71,7 @@ def test_random_changes(make: Callable[[], Scores], names: int, seed: int) -> No
             change = scores.put(score, member)
             if old is not None:
                 assert change == (UNCHANGED if old == score else UPDATED)
-            elif len(model) == SMALL:
+            elif len(model) == MAX_SMALL_ELEMENTS:
                 assert change == FULL
             else:
                 assert change == scores.allocated > UPDATED
@@ -82,7 +82,7 @@ def test_random_changes(make: Callable[[], Scores], names: int, seed: int) -> No
             if old is not None:
                 scores.move(old, score, member)
             elif not scores.insert(score, member):
-                assert len(model) == SMALL
+                assert len(model) == MAX_SMALL_ELEMENTS
                 continue
             model[member] = score
         elif action < 0.99:
@@ -150,14 +150,14 @@ def test_there_is_room_for_few_members(make: Callable[[], Scores]) -> None:
     assert scores.insert(1.0, b"y")
     assert scores.insert(1.0, b"")
     assert [len(member) for member in scores.members(0, 3)] == [0, MAX_MEMBER_BYTES - 1, 1]
-    many = {b"%d" % number: 0.0 for number in range(SMALL + 1)}
+    many = {b"%d" % number: 0.0 for number in range(MAX_SMALL_ELEMENTS + 1)}
     assert not make().fill(many)
     assert not make().fill({b"x" * MAX_MEMBER_BYTES: 0.0, b"y": 0.0})
     del many[b"0"]
     scores = make()
     assert scores.fill(many)
     assert not scores.insert(1.0, b"0")
-    assert all(one < other for one, other in pairwise(scores.entries(0, SMALL)))
+    assert all(one < other for one, other in pairwise(scores.entries(0, MAX_SMALL_ELEMENTS)))
 
 
 def test_ranges_beyond_the_ends(make: Callable[[], Scores]) -> None:

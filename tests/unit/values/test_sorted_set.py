@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.node.protocol.resp import encode
 from sentrio.node.structures.collection import Limits
-from sentrio.node.structures.fields import ALL
+from sentrio.node.structures.fields import ALL_BUCKETS
 from sentrio.node.types.zset.large_scores import LargeScores
 from sentrio.node.types.zset.lex_range import LexBound
 from sentrio.node.types.zset.ranking import UNCHANGED, UPDATED
@@ -45,7 +45,7 @@ def check(value: SortedSet, model: dict[bytes, float]) -> None:
     check_memory(value)
     scores = value.scores
     if isinstance(scores, LargeScores):
-        held = {member: member for member in scores.map.names(ALL)}
+        held = {member: member for member in scores.map.names(ALL_BUCKETS)}
         assert all(held[member] is member for _, member in entries), "map and ranking share members"
         assert len(scores.ranking) == len(scores.map) == len(model)
 
@@ -70,7 +70,7 @@ def test_a_member_without_memory_is_nowhere() -> None:
         finally:
             memory.remove_mem_hooks()
         members = scores.members(0, len(scores.ranking))
-        assert sorted(members) == sorted(scores.map.names(ALL))
+        assert sorted(members) == sorted(scores.map.names(ALL_BUCKETS))
         assert len(members) in (64, 65)
     assert failures
 
@@ -90,7 +90,9 @@ def test_a_score_changes_in_both_parts_or_in_none() -> None:
         finally:
             memory.remove_mem_hooks()
         entries = scores.entries(0, 1000)
-        assert entries == sorted((scores[member], member) for member in scores.map.names(ALL))
+        assert entries == sorted(
+            (scores[member], member) for member in scores.map.names(ALL_BUCKETS)
+        )
         assert len(entries) == 1000
     assert failures
 

@@ -13,11 +13,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from sentrio.node.structures.collection import measure_dict
 from sentrio.node.structures.table import (
-    LOAD,
+    MAX_BYTES_PER_ENTRY,
+    MAX_LOAD,
+    MIN_LOAD,
+    POSITION_COUNT,
     SLOT_BYTES,
-    SPACIOUS,
-    SPAN,
-    SPARSE,
     Table,
     find_position,
 )
@@ -31,7 +31,7 @@ def check(table: Table[Any]) -> None:
     assert list(table.counts) == list(map(len, table.buckets))
     assert (table.mask + 1) // 2 <= table.size <= table.mask
     assert table.mask & (table.mask + 1) == 0
-    assert SPARSE * (table.size - 1) <= table.count <= 2 * LOAD * table.size + LOAD
+    assert MIN_LOAD * (table.size - 1) <= table.count <= 2 * MAX_LOAD * table.size + MAX_LOAD
     empty = Table[int]().buckets[0]
     assert table.allocated == SLOT_BYTES * (table.size - 1) - measure_dict(
         empty.__sizeof__()
@@ -101,7 +101,7 @@ class TableModel(RuleBasedStateMachine):
     def drain(self, budget: int) -> None:
         before = len(self.table)
         removed = self.table.drain(budget)
-        assert min(before, budget) <= removed < budget + LOAD * 8
+        assert min(before, budget) <= removed < budget + MAX_LOAD * 8
         assert len(self.table) == before - removed
         self.model = {key: value for key, value in self.model.items() if key in self.table}
 
@@ -158,7 +158,7 @@ def test_one_change_touches_at_most_two_buckets() -> None:
             del table[b"%d" % (step - 4000)]
         assert abs(int(table.size) - size) <= 1
         assert len({id(bucket) for bucket in table.buckets} - before) <= 2
-        assert max(map(len, table.buckets)) < 8 * LOAD
+        assert max(map(len, table.buckets)) < 8 * MAX_LOAD
     assert table.size == 1
     assert len(table) == 0
 
@@ -213,16 +213,18 @@ def test_scan_costs_about_its_count() -> None:
         assert len(keys) <= 11
         if cursor == 0:
             break
-        assert cursor < SPAN
+        assert cursor < POSITION_COUNT
     assert calls <= 5000 // 10 + 2 + table.size
 
 
-@pytest.mark.parametrize("cursor", [1, SPAN - 1, SPAN, 2**64 - 1, 2**63, 12345678901234567, -1])
+@pytest.mark.parametrize(
+    "cursor", [1, POSITION_COUNT - 1, POSITION_COUNT, 2**64 - 1, 2**63, 12345678901234567, -1]
+)
 def test_scan_accepts_any_cursor(cursor: int) -> None:
     table: Table[int] = Table({b"%d" % i: i for i in range(1000)})
     following, keys = table.scan(cursor, 5)
-    assert 0 <= following < SPAN
-    assert all(find_position(key) >= cursor % SPAN for key in keys)
+    assert 0 <= following < POSITION_COUNT
+    assert all(find_position(key) >= cursor % POSITION_COUNT for key in keys)
 
 
 def test_scan_of_an_empty_table() -> None:
@@ -289,7 +291,7 @@ def test_dicts_of_keys_that_come_and_go_are_made_anew(size: int) -> None:
         table[there[at]] = None
     check(table)
     # The smallest dicts are not rebuilt, and a bucket may have shrunk since its dict was built.
-    assert table.allocated < SPACIOUS * size * 1.25
+    assert table.allocated < MAX_BYTES_PER_ENTRY * size * 1.25
 
 
 def test_pop_bucket_leaves_an_intact_table() -> None:

@@ -1,9 +1,9 @@
 """The protocol of a MIGRATE: the requests to the target, and the interpretation of its replies.
 
-A shipment does no I/O. On each connection it starts again (:meth:`Shipment.begin`) and pipelines
+A shipment does no I/O. On each connection it starts again (:meth:`KeyTransfer.begin`) and pipelines
 its requests: AUTH if there is a password, SELECT if the connection is in another database, then a
-RESTORE for each key. :meth:`Shipment.load` returns the next portion to send.
-:meth:`Shipment.receive` takes the replies, which arrive in the order of the requests.
+RESTORE for each key. :meth:`KeyTransfer.next_batch` returns the next portion to send.
+:meth:`KeyTransfer.receive` takes the replies, which arrive in the order of the requests.
 
 - A key is serialized when it is about to be sent. Keys that have been deleted or have expired by
   then are skipped.
@@ -34,19 +34,19 @@ from sentrio.node.rdb.payload import dump, dump_chunks
 from sentrio.node.structures.collection import Collection, Value
 
 # The size of a portion in bytes.
-PORTION: Final = 64 * 1024
+BATCH_BYTES: Final = 64 * 1024
 # Collections with more elements, and strings longer than a portion, are serialized in steps.
-LARGE_SIZE: Final = 512
+MAX_INLINE_ELEMENTS: Final = 512
 # Parts of a large value (some hundred elements each) that are serialized in one step.
-BITS_PER_TURN: Final = 4
+CHUNKS_PER_STEP: Final = 4
 # How a target refuses a payload of the other kind of server; the latter if Valkey's directive
 # `rdb-version-check` is "relaxed".
-REFUSALS: Final = (b"-ERR DUMP payload version", b"-ERR Bad data format")
+PAYLOAD_ERRORS: Final = (b"-ERR DUMP payload version", b"-ERR Bad data format")
 # The longest valid reply in bytes. All replies are single lines.
 MAX_LINE_BYTES: Final = 64 * 1024
 
 
-def find_present(db: Database, names: list[bytes]) -> list[bytes]:
+def find_existing(db: Database, names: list[bytes]) -> list[bytes]:
     """Return the keys that exist."""
     return [name for name in names if db.find(name) is not None]
 
@@ -56,18 +56,18 @@ def _is_same(stored: Value | None, sent: Value) -> bool:
     return stored is sent or (type(stored) is bytes and stored == sent)
 
 
-class Sent:
+class SentKey:
     """A key whose RESTORE has been sent, the value that was sent, and its RDB type."""
 
-    __slots__ = ("key", "value", "kind")
+    __slots__ = ("key", "value", "rdb_type")
 
-    def __init__(self, key: bytes, value: Value, kind: int) -> None:
+    def __init__(self, key: bytes, value: Value, rdb_type: int) -> None:
         self.key = key
         self.value = value
-        self.kind = kind
+        self.rdb_type = rdb_type
 
 
-class Shipment:
+class KeyTransfer:
     """Moves ``keys`` of ``db`` to database ``target_db`` of a target.
 
     ``asking``: the target imports the keys' slot (RESTORE-ASKING). ``moved`` are the keys that the
@@ -89,15 +89,15 @@ class Shipment:
         "_tail",
         "_queue",
         "_at",
-        "_again",
-        "_turned",
+        "_retry_keys",
+        "_format_switched",
         "_pending",
         "_preamble",
         "_preamble_left",
         "_denied",
         "_received",
         "_large",
-        "_large_bits",
+        "_large_chunks",
         "_large_size",
         "_large_value",
         "_replies",
@@ -133,15 +133,15 @@ class Shipment:
         """
         self.error: bytes | None = None
         self.valkey = valkey
-        self._turned = False  # `valkey` has changed since
-        self.moved: list[Sent] = []
+        self._format_switched = False  # `valkey` has changed since
+        self.moved: list[SentKey] = []
         # True when the target has answered the RESTORE of any key.
         self.answered = False
         # Bytes of unanswered requests.
         self.in_flight = 0
         self._queue = self.keys
         self._at = 0  # position of the next key to send in `_queue`
-        self._again: list[bytes] = []  # keys to send after these, in the other form
+        self._retry_keys: list[bytes] = []  # keys to send after these, in the other form
         self._preamble: list[bytes] = []  # AUTH and SELECT, until they are sent
         if self.credentials:
             self._preamble.append(encode_request([b"AUTH", *self.credentials]))
@@ -151,10 +151,10 @@ class Shipment:
         self._denied = False  # AUTH or SELECT has failed
         # The keys that have been sent, with the size of their requests in bytes. The first
         # ``_received`` of them have been answered.
-        self._pending: list[tuple[Sent, int]] = []
+        self._pending: list[tuple[SentKey, int]] = []
         self._received = 0
         self._large: Iterator[bytes] | None = None
-        self._large_bits: list[bytes] = []
+        self._large_chunks: list[bytes] = []
         self._large_size = 0
         self._large_value: Value = b""
         self._input = LineReader(MAX_LINE_BYTES)  # the beginning of an incomplete reply
@@ -169,7 +169,7 @@ class Shipment:
         """True when everything has been sent."""
         return (
             self._at == len(self._queue)
-            and not self._again
+            and not self._retry_keys
             and not self._preamble
             and self._large is None
         )
@@ -191,31 +191,31 @@ class Shipment:
 
     # Requests.
 
-    def load(self) -> list[bytes]:
+    def next_batch(self) -> list[bytes]:
         """Return the next pieces to send: about a portion, or one large value.
 
         The result is empty while a large value is being serialized. The caller then serves clients
         and calls again.
         """
-        pieces: list[bytes] = []
-        if self._has_begun_large():
-            self._serialize_more(pieces)
-            return pieces
-        pieces.extend(self._preamble)
+        chunks: list[bytes] = []
+        if self._is_serializing_large():
+            self._serialize_more(chunks)
+            return chunks
+        chunks.extend(self._preamble)
         self._preamble = []
         size = 0
-        if self._at == len(self._queue) and self._again:
-            self._queue = self._again
-            self._again = []
+        if self._at == len(self._queue) and self._retry_keys:
+            self._queue = self._retry_keys
+            self._retry_keys = []
             self._at = 0
         keys = self._queue
-        while self._at < len(keys) and size < PORTION and not self._has_begun_large():
+        while self._at < len(keys) and size < BATCH_BYTES and not self._is_serializing_large():
             key = keys[self._at]
             self._at += 1
-            size += self._load_key(key, pieces)
-        return [b"".join(pieces)] if pieces else pieces
+            size += self._add_request(key, chunks)
+        return [b"".join(chunks)] if chunks else chunks
 
-    def _has_begun_large(self) -> bool:
+    def _is_serializing_large(self) -> bool:
         """Return whether a large value is being serialized.
 
         This is a method because mypyc assumes that an attribute found to be None stays None across
@@ -223,7 +223,7 @@ class Shipment:
         """
         return self._large is not None
 
-    def _load_key(self, key: bytes, pieces: list[bytes]) -> int:
+    def _add_request(self, key: bytes, chunks: list[bytes]) -> int:
         """Append the request for a key and return its size, or start serializing a large value."""
         value = self.db.stored(key)
         if value is None:
@@ -232,47 +232,47 @@ class Shipment:
         if ttl < 0:
             return 0
         codecs = self.db.keyspace.types.codecs
-        if len(value) > (LARGE_SIZE if isinstance(value, Collection) else PORTION):
+        if len(value) > (MAX_INLINE_ELEMENTS if isinstance(value, Collection) else BATCH_BYTES):
             # Elements that expire are deleted even while the key is being moved.
-            fixed: Value = value
+            frozen: Value = value
             if isinstance(value, Collection) and value.has_expiring_elements():
-                fixed = value.copy()
-            self._large = dump_chunks(codecs, fixed, False, self.valkey)
+                frozen = value.copy()
+            self._large = dump_chunks(codecs, frozen, False, self.valkey)
             self._large_value = value
             return 0
         payload = dump(codecs, value, False, self.valkey)
         request = self._head(key, ttl, len(payload)) + payload + self._tail
-        pieces.append(request)
-        self._note(key, value, payload[0], len(request))
+        chunks.append(request)
+        self._add_pending(key, value, payload[0], len(request))
         return len(request)
 
-    def _serialize_more(self, pieces: list[bytes]) -> None:
-        """Continue with a large value, and append it to ``pieces`` when it is complete."""
+    def _serialize_more(self, chunks: list[bytes]) -> None:
+        """Continue with a large value, and append it to ``chunks`` when it is complete."""
         large = self._large
         assert large is not None
         key = self._queue[self._at - 1]
         value = self._large_value
         if not _is_same(self.db.stored(key), value):
-            self._forget_large()  # the value was deleted, and may already be partly freed
+            self._reset_large()  # the value was deleted, and may already be partly freed
             return
-        bits = self._large_bits
-        for _ in range(BITS_PER_TURN):
-            bit = next(large, None)
-            if bit is None:
+        parts = self._large_chunks
+        for _ in range(CHUNKS_PER_STEP):
+            part = next(large, None)
+            if part is None:
                 ttl = self._ttl(key)
                 if ttl >= 0:
-                    pieces.append(self._head(key, ttl, self._large_size))
-                    pieces.extend(bits)
-                    pieces.append(self._tail)
-                    self._note(key, value, bits[0][0], sum(map(len, pieces)))
-                self._forget_large()
+                    chunks.append(self._head(key, ttl, self._large_size))
+                    chunks.extend(parts)
+                    chunks.append(self._tail)
+                    self._add_pending(key, value, parts[0][0], sum(map(len, chunks)))
+                self._reset_large()
                 return
-            bits.append(bit)
-            self._large_size += len(bit)
+            parts.append(part)
+            self._large_size += len(part)
 
-    def _forget_large(self) -> None:
+    def _reset_large(self) -> None:
         self._large = None
-        self._large_bits = []
+        self._large_chunks = []
         self._large_size = 0
         self._large_value = b""
 
@@ -295,8 +295,8 @@ class Shipment:
             size,
         )
 
-    def _note(self, key: bytes, value: Value, kind: int, size: int) -> None:
-        self._pending.append((Sent(key, value, kind), size))
+    def _add_pending(self, key: bytes, value: Value, rdb_type: int, size: int) -> None:
+        self._pending.append((SentKey(key, value, rdb_type), size))
         self.in_flight += size
 
     # Replies.
@@ -326,8 +326,8 @@ class Shipment:
         if not failed:
             if not self._denied:
                 self.moved.append(sent)
-        elif line.startswith(REFUSALS) and self._tries_other_form(sent.kind):
-            self._again.append(sent.key)
+        elif line.startswith(PAYLOAD_ERRORS) and self._should_retry_in_other_format(sent.rdb_type):
+            self._retry_keys.append(sent.key)
         else:
             self._fail(line)
 
@@ -336,11 +336,11 @@ class Shipment:
         if self.error is None:
             self.error = line[1:]
 
-    def _tries_other_form(self, kind: int) -> bool:
+    def _should_retry_in_other_format(self, rdb_type: int) -> bool:
         """Return whether a refused value of this RDB type is worth sending in the other form."""
-        if kind not in (HASH_METADATA, VALKEY_HASH):
+        if rdb_type not in (HASH_METADATA, VALKEY_HASH):
             return False
-        if (kind == VALKEY_HASH) == self.valkey and not self._turned:
+        if (rdb_type == VALKEY_HASH) == self.valkey and not self._format_switched:
             self.valkey = not self.valkey
-            self._turned = True
-        return (kind == VALKEY_HASH) != self.valkey
+            self._format_switched = True
+        return (rdb_type == VALKEY_HASH) != self.valkey

@@ -5,13 +5,13 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.structures.collection import SMALL
-from sentrio.node.structures.fields import ALL
+from sentrio.node.structures.collection import MAX_SMALL_ELEMENTS
+from sentrio.node.structures.fields import ALL_BUCKETS
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields, Members, ScoreMap
 
-LARGE_PART: Final = 10
+SHUFFLE_RATIO: Final = 10
 """To draw a tenth of the elements or more, it is faster to make objects of all of them first."""
 
 
@@ -30,8 +30,8 @@ def random_names(elements: Fields | Members | ScoreMap, rng: Random, n: int) -> 
     Raises IndexError if there are none.
     """
     count = len(elements)
-    if n > 2 and (count <= SMALL or n >= count):
-        names = elements.names(ALL)
+    if n > 2 and (count <= MAX_SMALL_ELEMENTS or n >= count):
+        names = elements.names(ALL_BUCKETS)
         draw = rng.random
         return [names[int(draw() * count)] for _ in range(n)]
     return [random_name(elements, rng) for _ in range(n)]
@@ -41,9 +41,9 @@ def sample_names(elements: Fields | Members | ScoreMap, rng: Random, n: int) -> 
     """Return n distinct elements, or all if there are fewer; every subset is equally likely."""
     count = len(elements)
     if n >= count:
-        return elements.names(ALL)
-    if n * LARGE_PART >= count:
-        names = elements.names(ALL)
+        return elements.names(ALL_BUCKETS)
+    if n * SHUFFLE_RATIO >= count:
+        names = elements.names(ALL_BUCKETS)
         draw = rng.random
         for at in range(n):
             other = at + int(draw() * (count - at))

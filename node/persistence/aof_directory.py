@@ -24,49 +24,49 @@ from sentrio.node.system.log import Log, once_per_text
 from sentrio.node.system.replacement import Replacement, restore_file
 
 
-class AofFolder:
+class AofDirectory:
     """The folder that holds a log's files and its manifest."""
 
-    __slots__ = ("name", "label", "home", "path", "manifest", "_files", "_log", "_warn")
+    __slots__ = ("name", "dirname", "parent", "path", "manifest", "_files", "_log", "_warn")
 
-    def __init__(self, files: Files, log: Log, name: str, label: str) -> None:
+    def __init__(self, files: Files, log: Log, name: str, dirname: str) -> None:
         self.name: Final = name  # the directive `appendfilename`: prefix of all file names
-        self.label: Final = label  # the directive `appenddirname`
-        self.home = ""  # the directive `dir`, which contains the log's folder
-        self.path = ""  # the log's folder; set by settle(), like `home`
+        self.dirname: Final = dirname  # the directive `appenddirname`
+        self.parent = ""  # the directive `dir`, which contains the log's folder
+        self.path = ""  # the log's folder; set by set_parent(), like `parent`
         # The manifest on disk. Never changed in place: change a copy and persist() it.
         self.manifest = Manifest(name)
         self._files = files
         self._log = log
         self._warn = once_per_text(log.warning)
 
-    def settle(self, home: str) -> None:
-        """Use the log's folder inside the folder ``home`` from now on."""
-        self.home = home
-        self.path = os.path.join(home, self.label)  # noqa: PTH118
+    def set_parent(self, parent: str) -> None:
+        """Use the log's folder inside the folder ``parent`` from now on."""
+        self.parent = parent
+        self.path = os.path.join(parent, self.dirname)  # noqa: PTH118
 
-    def place(self, name: str) -> str:
+    def path_of(self, name: str) -> str:
         """Return the path of one of the log's files."""
         return os.path.join(self.path, name)  # noqa: PTH118
 
-    def beside(self, name: str) -> str:
-        """Return the path of a file in ``home``, next to the log's folder."""
-        return os.path.join(self.home, name)  # noqa: PTH118
+    def path_in_parent(self, name: str) -> str:
+        """Return the path of a file in ``parent``, next to the log's folder."""
+        return os.path.join(self.parent, name)  # noqa: PTH118
 
-    def make(self) -> bool:
+    def create(self) -> bool:
         """Create the folder unless it exists; return False, and log why, if that failed."""
         try:
             self._files.make_folder(self.path)
         except OSError as error:
             self._log.warning(
-                f"Can't open or create append-only dir {self.label}: {explain(error)}"
+                f"Can't open or create append-only dir {self.dirname}: {explain(error)}"
             )
             return False
         return True
 
-    def length(self, name: str) -> int:
+    def file_size(self, name: str) -> int:
         """Return the bytes of one of the log's files, 0 if there is none. Raises OSError."""
-        return self._files.length(self.place(name)) or 0
+        return self._files.length(self.path_of(name)) or 0
 
     def remove(self, path: str) -> None:
         """Remove a file; ignore errors."""
@@ -78,7 +78,7 @@ class AofFolder:
     def read(self) -> None:
         """Read the manifest, if there is one. Raises LoadFailed after logging the reason."""
         self.manifest = Manifest(self.name)
-        path = self.place(manifest_name(self.name))
+        path = self.path_of(manifest_name(self.name))
         log = self._log
         try:
             content = restore_file(path, self._files, log.warning)
@@ -107,7 +107,7 @@ class AofFolder:
 
         If only the sync of the folder failed, :attr:`manifest` is the new one nevertheless.
         """
-        path = self.place(manifest_name(self.name))
+        path = self.path_of(manifest_name(self.name))
         content = format_manifest(manifest)
         replacement = Replacement(path, content, self._files)
         try:
@@ -136,12 +136,12 @@ class AofFolder:
         for file in manifest.history:
             self._log.notice(f"Removing the history file {file.name} in the background")
             with contextlib.suppress(OSError):
-                remove(self.place(file.name))
+                remove(self.path_of(file.name))
         manifest.history.clear()
         self.persist(manifest)
 
-    def adopt_single_file(self) -> None:
-        """Make the single-file log of Redis 6, if there is one in ``home``, the base of this log.
+    def upgrade_single_file(self) -> None:
+        """Make the single-file log of Redis 6, if there is one in ``parent``, the base of this log.
 
         The manifest is written before the file is moved. If that was interrupted, the next start
         moves the file. Raises LoadFailed after logging the reason.
@@ -150,13 +150,13 @@ class AofFolder:
         files = self._files
         base = self.manifest.base
         try:
-            if files.length(self.beside(name)) is None:
+            if files.length(self.path_in_parent(name)) is None:
                 return
             interrupted = (
                 base is not None
                 and not self.manifest.incremental
                 and base.name == name
-                and files.length(self.place(name)) is None
+                and files.length(self.path_of(name)) is None
             )
         except OSError as error:
             self._log.warning(f"Can't look for the AOF file {name}: {error.strerror}")
@@ -165,19 +165,19 @@ class AofFolder:
             return
         manifest = self.manifest.copy()
         manifest.adopt_base(name)
-        if not self.make() or not self.persist(manifest):
+        if not self.create() or not self.persist(manifest):
             raise LoadFailed
         try:
-            files.rename(self.beside(name), self.place(name))
+            files.rename(self.path_in_parent(name), self.path_of(name))
             files.sync_folder(self.path)
-            files.sync_folder(self.home)
+            files.sync_folder(self.parent)
         except OSError as error:
             self._log.warning(
-                f"Error trying to move the old AOF file {name} into dir {self.label}: "
+                f"Error trying to move the old AOF file {name} into dir {self.dirname}: "
                 f"{error.strerror}"
             )
             raise LoadFailed from None
         self._log.notice(
             f"Successfully migrated an old-style AOF configuration ({name}) into the AOF "
-            f"directory ({self.label})."
+            f"directory ({self.dirname})."
         )

@@ -7,7 +7,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error, Reply
 
 
-def refuse_changes(session: Session, command: Command, text: bytes) -> Reply:
+def reject_writes(session: Session, command: Command, text: bytes) -> Reply:
     """Return the error ``text`` for commands that write, and for PING; None for all others.
 
     PING is refused so that monitoring notices. Commands from this server's master are always
