@@ -1,7 +1,7 @@
-"""What a server knows about its data types.
+"""The description of a data type, and the registry of a server's types.
 
-Code outside ``node/types`` names no type: it finds a value's :class:`DataType` in the server's
-:class:`TypeRegistry` (``Keyspace.types``). CONTRIBUTING.md shows how to add one.
+Code outside ``node/types`` never refers to a specific type: it looks up a value's :class:`DataType`
+in the server's :class:`TypeRegistry` (``Keyspace.types``). CONTRIBUTING.md shows how to add a type.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
 
 MAX_ELEMENTS_PER_REQUEST: Final = 64
-"""How many elements a request of a rewritten file adds at most (AOF_REWRITE_ITEMS_PER_CMD)."""
+"""The limit for one command of a rewritten AOF (Redis's AOF_REWRITE_ITEMS_PER_CMD)."""
 
 
 _MakePortable = Callable[[bytes, Any], tuple[Value, list[list[bytes]]]]
@@ -34,9 +34,8 @@ def batch_requests(
 ) -> Iterator[list[bytes]]:
     """Yield requests that add ``elements`` to ``key``. Each element is a list of arguments.
 
-    Example::
-
-        batch_requests(b"HSET", key, ([field, text] for field, text in value.items()))
+    >>> list(batch_requests(b"HSET", b"user", [[b"name", b"Ada"], [b"age", b"36"]]))
+    [[b'HSET', b'user', b'name', b'Ada', b'age', b'36']]
     """
     left = iter(elements)
     while batch := list(islice(left, MAX_ELEMENTS_PER_REQUEST)):
@@ -61,15 +60,15 @@ def _already_portable(key: bytes, value: Value) -> tuple[Value, list[list[bytes]
 class DataType:
     """Everything that generic commands, persistence, replication and migration need of a type.
 
-    The memory of a value and the cost of freeing it are needed with each change, so the value
-    itself has them (:class:`Collection`).
+    The memory of a value and the cost of freeing it are needed on every change, so they are part of
+    the value itself (:class:`Collection`).
 
     Required:
 
     name            the reply of TYPE, and the argument of SCAN's option TYPE; in lower case
     value_classes   the exact classes of its values
     groups          its commands. A group also brings their ACL category (`Group`)
-    codec           its form in RDB files, for replicas, and for DUMP, RESTORE and MIGRATE
+    codec           its RDB encoding, also used for replication and for DUMP, RESTORE and MIGRATE
     rewrite         ``(key, value)``: yields the requests that recreate a key, for a rewritten
                     append-only file and for atomic slot migration
     digest          ``(digest, value)``: returns the digest extended by the value, for DEBUG DIGEST
@@ -78,7 +77,7 @@ class DataType:
     Optional:
 
     titles          the headings of its groups in docs/commands.md, by their names
-    components      make the components that it needs, for periodic work for example
+    components      factories of the components that the type needs, e.g. for periodic work
     make_index      makes a database's index of the values that need one (:class:`ValueIndex`)
     copy            for COPY; by default `Collection.copy`
     encoding        for OBJECT ENCODING; by default `Collection.encoding`
@@ -135,7 +134,7 @@ class DataType:
 
 
 class TypeRegistry:
-    """The data types of one server. Raises ValueError if two of them claim the same thing."""
+    """The data types of one server. Raises ValueError if two share a name, class or RDB type."""
 
     __slots__ = ("all", "codecs", "_by_class")
 
@@ -153,7 +152,7 @@ class TypeRegistry:
         return found
 
     def make_packer(self, limits: Limits) -> Packer | None:
-        """Return the packer for key tables, or None unless all types that they pack are here."""
+        """Return the packer for key tables, or None if a packable type is not registered."""
         classes = {each.packed_kind: each.value_classes[0] for each in self.all}
         packed = [classes[kind] for kind in range(PACKED_KINDS) if kind in classes]
         if len(packed) < PACKED_KINDS:

@@ -8,8 +8,8 @@ A handler changes a key in two steps. First it changes the data: it stores a val
 which counts the change, updates the memory account, fails transactions that WATCH the key, and
 emits the keyspace event.
 
-This class has what commands do to single keys. Operations on all keys are in :mod:`.replacement`
-and :mod:`.listing`, WATCH is in :mod:`.watches`, and what a data type keeps in a database is in
+This module covers operations on single keys. Operations on all keys are in :mod:`.replacement`
+and :mod:`.listing`, WATCH is in :mod:`.watches`, and per-type indexes are in
 :mod:`.value_index`.
 """
 
@@ -53,7 +53,7 @@ CLIENTS_PAUSED: Final = 1 << 0  # CLIENT PAUSE: the data must not change
 # expired since still existed.
 LOADING_DATA: Final = 1 << 1
 REPLICA_ROLE: Final = 1 << 2  # the master deletes expired keys, and replicates the deletion
-# A command of the master is running. Keys that the master has not deleted exist for it.
+# A command from the master is running. It sees every key that the master has not deleted.
 APPLYING_MASTER_STREAM: Final = 1 << 3
 # A script is suspended, and other code is running. Only `Suspension.pause` refers to this.
 SCRIPT_SUSPENDED: Final = 1 << 4
@@ -97,7 +97,7 @@ class Database:
         self.table: KeyTable
         self.use_table(make_table(keyspace.packer))
         self.value_memory = 0  # bytes of collections, strings changed in place, and indexes
-        # The indexes of data types, by the class of their values. None is empty.
+        # The indexes of data types, by the class of their values. Empty ones are removed.
         self.value_indexes: dict[type, ValueIndex] = {}
         # An index of all keys in `table`, or None. A flush replaces it by an empty one.
         self.key_index: KeyIndex | None = None
@@ -105,9 +105,9 @@ class Database:
 
         # Fields that SWAPDB leaves in place.
         self.watches: dict[bytes, dict[Watch, None]] = {}  # by watched key; no empty dicts
-        self.has_observers = False  # :meth:`_report_change` has work
-        # The keys that clients are blocked on, and how many of these clients also need to know when
-        # the key is deleted or replaced. `Blocking` has the clients.
+        self.has_observers = False  # changes must go through `_report_change`
+        # The keys that clients are blocked on, each with the number of clients that must also be
+        # woken when the key is deleted or replaced. `Blocking` tracks the clients.
         self.blocking_keys: dict[bytes, int] = {}
         self.average_ttl = 0  # in milliseconds, an estimate of active expiry; 0: unknown
 
@@ -153,7 +153,7 @@ class Database:
         return value
 
     def find_many(self, words: list[bytes]) -> list[Value | None]:
-        """Do the same as :meth:`find` for several keys: all of ``words`` but the first."""
+        """Return the results of :meth:`find` for the keys ``words[1:]``."""
         keyspace = self.keyspace
         if not keyspace.lru:
             return [self.find(words[at]) for at in range(1, len(words))]
@@ -184,7 +184,7 @@ class Database:
         return self._find_expired(key) if value is None else value
 
     def stored(self, key: bytes) -> Value | None:
-        """Do the same as :meth:`peek`, but return the value even if the key has expired."""
+        """Like :meth:`peek`, but return the value even if the key has expired."""
         return self.table.stored(key)
 
     def _find_expired(self, key: bytes) -> Value | None:
@@ -273,7 +273,7 @@ class Database:
         if old is False:
             # The key has expired.
             if keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
-                # It had not when the command first ran, so it keeps its deadline if it did then.
+                # The key was still live when the command originally ran, so KEEPTTL applies.
                 deadline = self.deadline(key)
                 assert deadline is not None
                 self.persist(key)
@@ -300,10 +300,10 @@ class Database:
     def create(
         self, kind: type[Packable], words: list[bytes], max_count: int, max_size: int
     ) -> int:
-        """Store the elements in a request as a small collection, if its key is new.
+        """Store the elements ``words[2:]`` as a packed collection, if the key ``words[1]`` is new.
 
-        Return how many there are, or 0 if the caller must make the collection: see
-        ``KeyTable.create``. The caller must call :meth:`changed` afterwards.
+        Return the number of elements, or 0 if the caller must build the collection itself (see
+        ``KeyTable.create``). The caller must call :meth:`changed` afterwards.
         """
         keyspace = self.keyspace
         count = self.table.create(kind, words, max_count, max_size, keyspace.boxed_now)
@@ -324,7 +324,7 @@ class Database:
             self.changed(words[at], None, event_class, event)
 
     def _account_replacement(self, key: bytes, old: Value | None, value: Value) -> None:
-        """Account for a value that has replaced another one. ``old`` is None if that was bytes."""
+        """Update the accounting for a replaced value. ``old`` is None if it was bytes or packed."""
         if old is value:
             return
         if isinstance(old, Collection):
@@ -363,7 +363,7 @@ class Database:
         return True
 
     def _added(self, key: bytes, value: Value) -> None:
-        """Account for a new key, and tell those that wait for it."""
+        """Account for a new key, index it, wake blocked clients and emit the event ``new``."""
         if type(value) is not bytes:
             self._account_value(key, value)
         if self.key_index is not None:
@@ -390,7 +390,7 @@ class Database:
     def take(self, key: bytes, keep: bool = True) -> Value | None:
         """Remove ``key``, without calling :meth:`changed`. Return its value, for use elsewhere.
 
-        Unless ``keep``, the value is only good for :meth:`Trash.discard`.
+        Unless ``keep``, the result may only be passed to :meth:`Trash.discard`.
         """
         entry = None if self.key_index is None else self.table.get_entry(key)
         value = self.table.take(key, keep)
@@ -429,16 +429,13 @@ class Database:
             keyspace.emit(self, key, event_class, event)
 
     def signal_ready(self, key: bytes) -> None:
-        """Let the engine serve the clients that are blocked on ``key``, which has changed."""
+        """Mark ``key`` as ready, so that the engine serves the clients blocked on it."""
         if key in self.blocking_keys:
             self.keyspace.ready.append((self, key))
             self.keyspace.pending = True
 
     def changed_quietly(self, key: bytes, value: Collection, dirty: int = 1) -> None:
-        """Record a change that is no reason to fail transactions, such as one of consumer groups.
-
-        There is no event, either.
-        """
+        """Record a change that neither fails watches nor emits an event, as of a consumer group."""
         keyspace = self.keyspace
         keyspace.dirty += dirty
         keyspace.pending = True
@@ -486,7 +483,7 @@ class Database:
         return self.table.deadline(key)
 
     def set_deadline(self, key: bytes, deadline: int) -> None:
-        """Let ``key``, which must exist, expire at ``deadline`` (Unix milliseconds)."""
+        """Set the expiry time of ``key``, which must exist, in Unix milliseconds."""
         self.table.set_deadline(key, deadline)
 
     def persist(self, key: bytes) -> bool:
@@ -541,7 +538,7 @@ class Database:
             self.value_memory += index.add(entry)
 
     def __len__(self) -> int:
-        """Return the number of keys that are not concealed, including expired ones."""
+        """Return the number of keys that are not hidden, including expired ones."""
         return self.count - (0 if self.key_index is None else self.key_index.hidden_count)
 
     def is_hidden(self, key: bytes) -> bool:
@@ -566,7 +563,7 @@ class Database:
             yield from rows
 
     def items(self) -> Iterator[tuple[bytes, Value]]:
-        """Iterate over all (key, value) in the same way."""
+        """Iterate over all (key, value) pairs, under the same conditions as :meth:`rows`."""
         for key, value, _, _ in self.rows():
             yield key, value
 
@@ -578,7 +575,7 @@ class Database:
         self.has_observers = keyspace.lrm or bool(keyspace.key_observers) or bool(self.watches)
 
     def _report_change(self, key: bytes) -> None:
-        """Report that ``key`` has changed to its clock, its watches and the observers."""
+        """Update the LRM clock of a changed key, fail its watches and notify the observers."""
         if self.keyspace.lrm:
             self._update_lrm_clock(key)
         if key in self.watches:

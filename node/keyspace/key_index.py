@@ -35,28 +35,31 @@ class KeyIndex:
         raise NotImplementedError
 
     def is_hidden(self, key: bytes) -> bool:
-        """Return whether clients must not see ``key`` yet. It neither expires nor is evicted."""
+        """Return whether clients must not see ``key`` yet, e.g. while its slot is being imported.
+
+        A hidden key neither expires nor is evicted.
+        """
         return False
 
     @property
     def has_hidden_keys(self) -> bool:
-        """Whether there are, or may soon be, such keys."""
+        """Whether there are, or may soon be, hidden keys."""
         return False
 
     @property
     def hidden_count(self) -> int:
-        """The number of such keys."""
+        """The number of hidden keys."""
         return 0
 
     def count_unlisted(self) -> int:
         """Return how many keys SCAN, KEYS, RANDOMKEY and DBSIZE leave out.
 
-        These are the concealed keys, and those that another server lists.
+        These are the hidden keys, and those that another server lists.
         """
         return 0
 
     def select_listed(self, keys: list[bytes]) -> list[bytes]:
-        """Return the keys that those commands show."""
+        """Return those of ``keys`` that SCAN, KEYS and RANDOMKEY may return."""
         return keys
 
     def new_empty(self) -> KeyIndex:

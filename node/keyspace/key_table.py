@@ -1,10 +1,9 @@
-"""The hash table of a database's keys.
+"""The hash table of a database's keys: selects the C extension or the Python fallback.
 
-With a compiler it is in C (``key_table``): a key of a dozen bytes with such a value takes 90 bytes,
-less than half of what it takes as Python's objects, and a forked child can read it without copying
-pages. Small collections that no command has needed for a while are packed like strings. Without a
-compiler, the keys are in a :class:`Table`, which this module wraps. ``key_table.pyi`` describes the
-methods of both.
+In C, a 12-byte key with a 12-byte value takes 90 bytes, less than half of what Python objects take,
+and a forked child can read it without copy-on-write. Small collections that have not been used
+recently are packed like strings. The fallback, :class:`PlainTable`, wraps a :class:`Table`.
+``native/key_table.pyi`` documents the methods of both.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ ENTRY_MEMORY: Final = 57
 """The bytes that a key takes in the compiled table, besides its name and its value."""
 
 DEADLINE_MEMORY: Final = 18
-"""The bytes that a deadline takes there."""
+"""The bytes that a deadline takes in the compiled table."""
 
 PREFETCH_BATCH: Final = 32
 """The number of requests whose cache misses can overlap."""
@@ -52,7 +51,7 @@ def entry_memory(entry: Entry) -> int:
 
 
 class PlainEntry:
-    """A key, its value and its metadata. ``place`` is the position in ``PlainTable``'s list."""
+    """A key with its value and metadata. ``position`` is its index among the expiring keys."""
 
     __slots__ = ("key", "value", "deadline", "clock", "position", "index_position")
 
@@ -70,7 +69,7 @@ class PlainEntry:
 
 
 class PlainTable:
-    """A table in Python's own objects, which no compiler is needed for."""
+    """The pure-Python fallback for ``KeyTable``. It never packs values."""
 
     __slots__ = ("memory", "_entries", "_expiring")
 
@@ -232,7 +231,7 @@ class PlainTable:
     def records(
         self, slot: int, max_count: int, clock: int, compress: bool
     ) -> tuple[int, int, bytes, list[Row]]:
-        # No key is simple here: the caller writes them all.
+        # Nothing is encoded here: the caller serializes all rows.
         slot, rows = self.rows(slot, max_count)
         return slot, 0, b"", rows
 
@@ -278,9 +277,9 @@ def _ignore_shared(is_shared: bool) -> None:
 
 
 def enter_fork_child() -> None:
-    """Read all texts of the data as copies from now on, in a child that shares the memory.
+    """Make the C extensions return copies of stored strings. Call this in a forked child.
 
-    References would be counted in the texts' objects, and the system would copy those pages.
+    Returning a stored object would write to its reference count, and so cause copy-on-write.
     """
     for begin in _fork_child_hooks:
         begin()

@@ -42,7 +42,14 @@ class KeyspaceStatistics:
 
 
 class Keyspace:
-    """All databases, and the state that they share."""
+    """All databases of a server, and the state that they share.
+
+    The keyspace does no I/O and reads no clock. The engine sets :attr:`now` between commands, so
+    time stands still within a command, and checks ``pending`` after each one. Other components
+    follow changes through a :class:`KeyspaceObserver`.
+
+    ``count`` is the number of databases. ``seed`` makes random choices reproducible.
+    """
 
     __slots__ = (
         "databases",
@@ -85,8 +92,7 @@ class Keyspace:
         self._now = 0
         self.boxed_now: object = 0
 
-        # Access clocks of keys.
-        # What they hold: exactly one of these is true (`use_policy`).
+        # What the access clocks of keys record. Exactly one is true, see `use_policy`.
         self.lru = True  # the time of the last use
         self.lrm = False  # the time of the last change
         self.lfu = False  # LFU counters
@@ -94,7 +100,7 @@ class Keyspace:
         self.lfu_decay_minutes = 1
         self.touches_keys = True  # False while a command must not update access clocks (NO-TOUCH)
         self.is_shared = False  # see `set_shared`
-        set_tables_shared(False)  # perhaps a former server of this process ended during a save
+        set_tables_shared(False)  # an earlier server in this process may have ended during a save
 
         # Changes, which the engine settles after each command.
         self.dirty = 0  # number of changes since the start (``server.dirty``); never decreases
@@ -133,6 +139,11 @@ class Keyspace:
 
     @now.setter
     def now(self, now: int) -> None:
+        """The time in Unix milliseconds, which the engine sets between commands.
+
+        `boxed_now` holds it as a Python object, so that compiled code need not allocate one for
+        each call into a key table.
+        """
         self._now = now
         self.boxed_now = now
 
@@ -173,9 +184,9 @@ class Keyspace:
         return used
 
     def set_shared(self, is_shared: bool) -> None:
-        """Note whether a child process shares the memory.
+        """Set whether a forked child shares the memory.
 
-        Then reading updates no access clocks, since each changed page would be copied.
+        While it does, reads do not update access clocks, which would cause copy-on-write.
         """
         self.is_shared = is_shared
         set_tables_shared(is_shared)
@@ -188,7 +199,7 @@ class Keyspace:
         self.expiring = not self.expiry_inhibitors
 
     def use_policy(self, policy: str) -> None:
-        """Let the access clocks of keys record what this `maxmemory-policy` needs."""
+        """Make the access clocks of keys record what this `maxmemory-policy` needs."""
         self.lfu = policy.endswith("lfu")
         self.lrm = policy.endswith("lrm")
         self.lru = not self.lfu and not self.lrm
@@ -198,11 +209,11 @@ class Keyspace:
     # Observers.
 
     def observe(self, observer: KeyspaceObserver) -> None:
-        """Tell ``observer`` about changes from now on. What it asks for must stay the same."""
+        """Register ``observer``. Its `observes_keys` and `event_classes` must not change later."""
         self._set_observers([*self.observers, observer])
 
     def unobserve(self, observer: KeyspaceObserver) -> None:
-        """Stop telling ``observer`` about changes, if it is told."""
+        """Remove ``observer``, if it is registered."""
         self._set_observers([each for each in self.observers if each is not observer])
 
     def _set_observers(self, observers: list[KeyspaceObserver]) -> None:

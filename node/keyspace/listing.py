@@ -8,7 +8,7 @@ from typing import Final
 from sentrio.node.keyspace.database import Database
 
 MAX_DRAWS: Final = 100
-"""How often a random key is drawn before the keys are searched for one that is not hidden."""
+"""The number of random draws before falling back to a linear search for a visible key."""
 
 
 def count_listed(db: Database) -> int:
@@ -22,7 +22,7 @@ def select_listed(db: Database, keys: list[bytes]) -> list[bytes]:
 
 
 def random_listed_key(db: Database) -> bytes | None:
-    """Do the same as :func:`random_key`, for the keys that clients can list."""
+    """Like :func:`random_key`, but choose among the keys that clients can list."""
     if count_listed(db) == 0:
         return None
     for _ in range(MAX_DRAWS):
@@ -32,9 +32,9 @@ def random_listed_key(db: Database) -> bytes | None:
 
 
 def random_key(db: Database) -> bytes | None:
-    """Return a random key that is not concealed, or None if there is none.
+    """Return a random key that is not hidden, or None if there is none.
 
-    The key may have expired. Each has the same probability, unless most keys are concealed.
+    The key may have expired. Each has the same probability, unless most keys are hidden.
     """
     if len(db) == 0:
         return None

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class KeyspaceObserver:
-    """Is told about changes from `Keyspace.observe` on. A subclass overrides what it needs.
+    """Receives changes once registered with `Keyspace.observe`. Override the methods you need.
 
     Each method is called after the change, within the command that made it, and must not change the
     data. The two frequent ones cost nothing unless an observer asks for them:
@@ -46,14 +46,14 @@ class KeyspaceObserver:
     def deleted_automatically(self, db: Database, request: list[bytes]) -> None:
         """Called when keys or elements expired, were evicted, or left with their slot.
 
-        ``request`` has the same effect.
+        ``request`` is the command to propagate, such as ``DEL key``.
         """
 
     def flushed(self, databases: list[Database]) -> None:
         """Called when the data of these databases were dropped, perhaps to load others."""
 
     def erased(self) -> None:
-        """Called after :meth:`flushed` if all data must stay gone, as after FLUSHALL."""
+        """Called after :meth:`flushed` if all data were deleted for good, as by FLUSHALL."""
 
     def swapped(self, first: Database, second: Database) -> None:
         """Called when two databases have exchanged their data."""

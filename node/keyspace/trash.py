@@ -50,7 +50,7 @@ class Trash:
             self.notify_added()
 
     def notify_added(self) -> None:
-        """Tell the component that frees the trash that there is some."""
+        """Wake the component that drains the trash."""
         for notify in self.on_added:
             notify()
 
@@ -90,7 +90,7 @@ class Trash:
 
 
 class DiscardedTable:
-    """The keys of a flushed database. It has the same ``drain`` as a collection."""
+    """The key table of a flushed database, freed incrementally like a collection."""
 
     __slots__ = ("memory", "_trash", "_table")
 
@@ -112,7 +112,7 @@ class DiscardedTable:
         return not len(table)
 
     def _defer(self, value: Collection) -> int:
-        """Return a small value's number of elements. Put a large value aside and return 0."""
+        """Return the cost of freeing a small value now, or queue a large one and return 0."""
         self.memory -= value.accounted
         size = len(value)
         if size <= LAZYFREE_THRESHOLD:

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 class ValueIndex:
     """The keys of one type whose values need work in the background (`Collection.needs_index`).
 
-    The database adds a key when it stores such a value, and discards it when the value goes. A
-    command that changes a value in place calls `Database.reindex`. An index exists only while it
+    The database adds a key when it stores such a value, and discards it when the value is removed.
+    A command that changes a value in place calls `Database.reindex`. An index exists only while it
     has keys, so it costs nothing otherwise. It belongs to the data: SWAPDB moves it.
 
     memory        its size in bytes; part of ``Database.value_memory``
@@ -43,7 +43,7 @@ class ValueIndex:
         raise NotImplementedError
 
     def discard(self, key: bytes) -> None:
-        """Remove a key if it is here."""
+        """Remove a key if it is present."""
         raise NotImplementedError
 
     def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:

@@ -1,8 +1,8 @@
 """The protocol of a MIGRATE: the requests to the target, and the interpretation of its replies.
 
-A shipment does no I/O. On each connection it starts again (:meth:`KeyTransfer.begin`) and pipelines
+A transfer does no I/O. On each connection it starts again (:meth:`KeyTransfer.begin`) and pipelines
 its requests: AUTH if there is a password, SELECT if the connection is in another database, then a
-RESTORE for each key. :meth:`KeyTransfer.next_batch` returns the next portion to send.
+RESTORE for each key. :meth:`KeyTransfer.next_batch` returns the next batch to send.
 :meth:`KeyTransfer.receive` takes the replies, which arrive in the order of the requests.
 
 - A key is serialized when it is about to be sent. Keys that have been deleted or have expired by
@@ -33,13 +33,13 @@ from sentrio.node.rdb.format import HASH_METADATA, VALKEY_HASH
 from sentrio.node.rdb.payload import dump, dump_chunks
 from sentrio.node.structures.collection import Collection, Value
 
-# The size of a portion in bytes.
+# The approximate size of one batch of requests.
 BATCH_BYTES: Final = 64 * 1024
-# Collections with more elements, and strings longer than a portion, are serialized in steps.
+# Larger collections, and strings longer than BATCH_BYTES, are serialized in steps.
 MAX_INLINE_ELEMENTS: Final = 512
 # Parts of a large value (some hundred elements each) that are serialized in one step.
 CHUNKS_PER_STEP: Final = 4
-# How a target refuses a payload of the other kind of server; the latter if Valkey's directive
+# The errors with which Redis and Valkey reject each other's payloads. The second occurs if Valkey's
 # `rdb-version-check` is "relaxed".
 PAYLOAD_ERRORS: Final = (b"-ERR DUMP payload version", b"-ERR Bad data format")
 # The longest valid reply in bytes. All replies are single lines.
@@ -129,11 +129,11 @@ class KeyTransfer:
     def begin(self, selected: int, valkey: bool = False) -> None:
         """Start from the first key on a connection in database ``selected`` (-1: unknown).
 
-        ``valkey`` is what an earlier shipment on this connection has learned about the target.
+        ``valkey`` is what an earlier transfer on this connection has learned about the target.
         """
         self.error: bytes | None = None
         self.valkey = valkey
-        self._format_switched = False  # `valkey` has changed since
+        self._format_switched = False  # `valkey` has been toggled on this connection
         self.moved: list[SentKey] = []
         # True when the target has answered the RESTORE of any key.
         self.answered = False
@@ -192,7 +192,7 @@ class KeyTransfer:
     # Requests.
 
     def next_batch(self) -> list[bytes]:
-        """Return the next pieces to send: about a portion, or one large value.
+        """Return the next chunks to send: about BATCH_BYTES, or one large value.
 
         The result is empty while a large value is being serialized. The caller then serves clients
         and calls again.

@@ -1,3 +1,9 @@
+"""The interface of bits.c: kernels for checksums, bitmaps, HyperLogLogs and geo searches.
+
+Import it only if `compilation.USE_C` is true. The functions are documented with their Python
+fallbacks, in node/rdb/crc64.py and node/types.
+"""
+
 from typing import Any
 
 def checksum(data: bytes, crc: int, /) -> int: ...

@@ -1,11 +1,29 @@
+"""The interface of containers.c: compact storage for the elements of collections.
+
+Import it only if `compilation.USE_C` is true. Each class has a Python fallback that documents its
+methods, in node/structures/fields.py or in the type's package under node/types.
+
+Conventions:
+
+- ``allocated`` is the memory in bytes beyond that of an empty container.
+- ``size`` and ``mask`` describe the buckets of a hash table, see node/structures/table.py. The
+  bucket number -1 selects all buckets.
+- ``fraction`` is a random number in [0, 1). It may select an empty slot, in which case the method
+  returns None and the caller draws again.
+- ``unpack`` fills an empty container with elements that the key table has packed.
+- ``drain`` frees about ``budget`` elements, for lazy freeing.
+"""
+
 from collections.abc import Sequence
 
 from sentrio.node.types.zset.ranking import Entry
 
 def enter_fork_child() -> None:
-    """Return copies of elements from now on (key_table.pyi)."""
+    """Return copies of elements from now on, see `enter_fork_child` in key_table.pyi."""
 
 class Fields:
+    """The fields of a hash, with their values and optional deadlines (Unix milliseconds)."""
+
     @property
     def size(self) -> int: ...
     @property
@@ -29,6 +47,8 @@ class Fields:
     def drain(self, budget: int, /) -> int: ...
 
 class Members:
+    """The members of a set. ``encoding`` is the one that OBJECT ENCODING reports, as a number."""
+
     encoding: int
     @property
     def size(self) -> int: ...
@@ -53,6 +73,8 @@ class Members:
     def drain(self, budget: int, /) -> int: ...
 
 class Scores:
+    """The members and scores of a small sorted set, ordered by score, then by member."""
+
     @property
     def allocated(self) -> int: ...
     def __len__(self) -> int: ...
@@ -81,6 +103,8 @@ class Scores:
     def unpack(self, packed: bytes, /) -> None: ...
 
 class ScoreMap:
+    """The scores of a large sorted set, by member."""
+
     @property
     def size(self) -> int: ...
     @property
@@ -99,6 +123,8 @@ class ScoreMap:
     def drain(self, budget: int, /) -> int: ...
 
 class Ranking:
+    """The (score, member) pairs of a large sorted set, in order and addressable by rank."""
+
     @property
     def allocated(self) -> int: ...
     @property
@@ -122,6 +148,11 @@ class Ranking:
     def packed_scores(self, start: int, stop: int, /) -> bytes: ...
 
 class Elements:
+    """The elements of a list, as a quicklist of ``size`` nodes.
+
+    ``fill`` is the value of `list-max-listpack-size`.
+    """
+
     compact: bool
     @property
     def listpack_size(self) -> int: ...

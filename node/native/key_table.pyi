@@ -1,7 +1,8 @@
-"""The hash table of a database, in C (key_table.c). key_table.py has a version in Python.
+"""The hash table of a database (key_table.c). node/keyspace/key_table.py has a Python fallback.
 
-Times are in Unix milliseconds. ``now`` decides what has expired, and sets access clocks. A *note*
-is a key, its deadline (None if it does not expire), and its access clock.
+Times are in Unix milliseconds. ``now`` decides which keys have expired, and is the source of LRU
+clocks. A ``KeyInfo`` is (key, deadline or None, access clock), and a ``Row`` is (key, value,
+deadline or None, access clock).
 """
 
 from random import Random
@@ -13,23 +14,23 @@ KeyInfo = tuple[bytes, int | None, int]
 Row = tuple[bytes, Value, int | None, int]
 
 def set_shared(is_shared: bool, /) -> None:
-    """Note whether a child process shares the memory of all tables.
+    """Tell all tables whether a forked child shares their memory.
 
-    Meanwhile, commands do not update access clocks, since that would copy the memory.
+    While it does, commands do not update access clocks, which would cause copy-on-write.
     """
 
 def enter_fork_child() -> None:
-    """Return copies of strings from now on, in a child process that shares the memory.
+    """Return copies of strings from now on. Call this in a forked child.
 
-    A reference would be counted in the string's object, and the system would copy that page.
+    Returning a stored object would write to its reference count, and so cause copy-on-write.
     """
 
 class Entry:
     """A key in a table.
 
-    ``value`` is None if it is packed: ``KeyTable.view`` returns it then. ``memory``: its bytes,
-    without a value that is an object. ``index_position`` is for the key index, which may keep
-    entries.
+    value            None while the value is packed; use ``KeyTable.view`` to read it
+    memory           the entry's size in bytes, excluding a collection or bytearray object
+    index_position   reserved for the key index, which may keep references to entries
     """
 
     index_position: int
@@ -41,13 +42,14 @@ class Entry:
     def memory(self) -> int: ...
 
 class KeyTable:
-    """Keys with their values, deadlines and access clocks.
+    """Maps keys to their values, deadlines and access clocks.
 
-    With a ``packer``, small collections that no command has needed for a while are packed. While a
-    caller has a reference to a value, it stays the same object.
+    With a ``packer``, small collections that have not been used recently are packed into bytes. A
+    value keeps its identity as long as a caller holds a reference to it.
 
-    ``memory``: its bytes, without values that are objects. ``size``: the number of slots.
-    ``volatile``: the number of keys with a deadline.
+    memory     the table's size in bytes, excluding collection and bytearray objects
+    size       the number of slots
+    volatile   the number of keys with a deadline
     """
 
     def __init__(self, packer: Packer | None = None, /) -> None: ...
@@ -66,15 +68,16 @@ class KeyTable:
         """Return the value of a key that has not expired, and set its clock if ``touch``."""
 
     def find_many(self, words: list[bytes], now: object, touch: bool, /) -> list[Value | None]:
-        """Do the same for all words but the first, for a command that changes no collection."""
+        """Return the results of :meth:`find` for ``words[1:]``. They must not be modified."""
 
     def stored(self, key: bytes, /) -> Value | None:
         """Return the value of a key, even if it has expired."""
 
     def view(self, key: bytes, /) -> Value:
-        """Return the value of an existing key, only for reading: a packed one remains packed."""
+        """Return the value of an existing key for reading only. A packed value stays packed."""
 
-    def get_entry(self, key: bytes, /) -> Entry | None: ...
+    def get_entry(self, key: bytes, /) -> Entry | None:
+        """Return the entry of a key, even if it has expired."""
 
     # Changing.
 
@@ -84,8 +87,8 @@ class KeyTable:
         """Store a value, and return True if the key is new.
 
         Return False, and change nothing, if the key exists but has expired. Otherwise return the
-        value that was replaced, or None if it was no object. Raises OverflowError if the key has
-        4 GiB or more.
+        replaced value, or None if it was bytes or packed. Raises OverflowError for a key of 4 GiB
+        or more.
         """
 
     def create(
@@ -97,27 +100,30 @@ class KeyTable:
         now: object,
         /,
     ) -> int:
-        """Store the elements in a request, from the third word on, under its second word.
+        """Store the elements ``words[2:]`` as a packed collection under the new key ``words[1]``.
 
-        Return how many there are. Return 0, and change nothing, if the key exists, if there are
-        more than ``most`` elements, if one is longer than ``longest`` bytes or equals another, or
-        if the collection would not be packed for another reason.
+        Return the number of elements. Return 0, and change nothing, if the key exists, if there are
+        more than ``max_count`` elements, if an element is a duplicate or longer than ``max_size``
+        bytes, or if the collection cannot be packed for another reason.
         """
 
     def replace(self, key: bytes, value: Value, /) -> Value | None:
-        """Do the same for an existing key, which keeps its deadline and clock."""
+        """Replace the value of an existing key, keeping its deadline and clock.
+
+        Return the replaced value, or None if it was bytes or packed.
+        """
 
     def prefetch_keys(self, words: list[bytes], /) -> None:
-        """Prepare for storing many keys: every second word, from the second one on."""
+        """Prefetch the slots of the keys ``words[1::2]`` into the CPU cache, as for MSET."""
 
     def prefetch_requests(self, requests: list[list[bytes]], at: int, /) -> None:
-        """Prepare for up to 32 requests, from ``at`` on. Their second words may be keys."""
+        """Prefetch the slots for up to 32 requests from ``at`` on, taking argv[1] as the key."""
 
     def take(self, key: bytes, keep: bool, /) -> Value | None:
-        """Remove a key, and return its value, or, unless ``keep``, bytes for a packed one."""
+        """Remove a key and return its value. Unless ``keep``, a packed one is returned as bytes."""
 
     def drain(self, budget: int, /) -> list[Value]:
-        """Free about ``budget`` keys. Return the values among them that are objects."""
+        """Free about ``budget`` keys. Return their collection and bytearray objects."""
 
     def load(
         self,
@@ -129,13 +135,13 @@ class KeyTable:
         entries: list[Entry] | None,
         /,
     ) -> tuple[int, int]:
-        """Insert the keys that follow each other in an RDB file, from a place in ``data`` on.
+        """Insert consecutive RDB records from ``data[at:]``.
 
-        Return the place of the first record that is left to the caller, and how many keys were
-        inserted. Their entries are appended to ``entries``. Left are long strings, collections that
-        would not be packed, keys that exist, and those that expire before ``earliest``.
+        Return the offset of the first record that the caller must read itself, and the number of
+        keys inserted. Their entries are appended to ``entries``. Loading stops at a long string, a
+        collection that would not be packed, an existing key, or a deadline before ``min_deadline``.
 
-        ``clock``: that from which idle times are subtracted, or -1 if they do not count.
+        ``clock`` is the LRU clock that idle times are subtracted from, or -1 to ignore them.
         """
 
     def reserve(self, count: int, /) -> None:
@@ -148,32 +154,31 @@ class KeyTable:
     def deadline(self, key: bytes, /) -> int | None: ...
     def set_deadline(self, key: bytes, deadline: int, /) -> None: ...
     def drop_deadline(self, key: bytes, /) -> bool:
-        """Let a key never expire. Return whether it had a deadline."""
+        """Remove the deadline of a key. Return whether it had one."""
 
     # Iteration and sampling.
 
     def rows(self, slot: int, max_count: int, /) -> tuple[int, list[Row]]:
-        """Return about ``most`` keys with all that belongs to them, from a slot on.
+        """Return the next slot and about ``max_count`` rows, starting at ``slot``.
 
-        The first item is the slot to continue from, which is ``size`` at the end. The caller must
-        not change the values.
+        The next slot is ``size`` at the end of the table. The caller must not modify the values.
         """
 
     def records(
         self, slot: int, max_count: int, clock: int, compress: bool, /
     ) -> tuple[int, int, bytes, list[Row]]:
-        """Return keys from a slot on, those that are simple as records of an RDB file.
+        """Like :meth:`rows`, but encode the keys that C can serialize as RDB records.
 
-        The items are the slot to continue from, the number of simple keys, their records, and about
-        ``most`` rows of other keys. ``clock``: that from which idle times are measured, or -1 for a
-        file without them. ``compress``: whether long strings are compressed.
+        Return (next slot, number of encoded keys, their records, about ``max_count`` rows of other
+        keys). ``clock`` is the LRU clock that idle times are measured from, or -1 to omit them.
+        ``compress`` enables LZF for long strings.
         """
 
     def requests(self, slot: int, max_count: int, /) -> tuple[int, int, bytes, list[Row]]:
-        """Do the same, but write simple keys as the commands that recreate them."""
+        """Like :meth:`records`, but encode keys as the commands that recreate them."""
 
     def keys(self, slot: int, max_count: int, /) -> tuple[int, list[bytes]]:
-        """Return the keys alone, in the same order."""
+        """Like :meth:`rows`, but return only the keys."""
 
     def scan(self, cursor: int, count: int, /) -> tuple[int, list[bytes]]:
         """Return the next cursor, 0 at the end of the scan, and about ``count`` keys.
@@ -184,12 +189,15 @@ class KeyTable:
         """
 
     def expiring_key(self, position: int, /) -> KeyInfo:
-        """Return one of the ``volatile`` keys. The last one takes the place of a removed one."""
+        """Return the key at ``position``, 0 to ``volatile`` - 1, among the keys with a deadline.
+
+        When a key loses its deadline, the last key moves into its position.
+        """
 
     def sample(self, fraction: float, max_count: int, /) -> list[KeyInfo]:
-        """Return up to ``most`` keys of consecutive slots. A sparse table may yield fewer.
+        """Return up to ``max_count`` keys from consecutive slots; fewer if the table is sparse.
 
-        ``share``, from 0 to below 1, is the place of the first slot.
+        ``fraction``, in [0, 1), selects the first slot.
         """
 
     def random_key(self, random: Random, /) -> bytes:

@@ -3,24 +3,24 @@
 from typing_extensions import Buffer
 
 class Argument(Buffer):
-    """A large argument that arrives in pieces. It is a buffer for the bytes that are missing.
+    """A writable buffer for a large argument that arrives in chunks.
 
-    missing   the number of these bytes, with the line break at the end
+    missing   the number of bytes still to come, including the final CRLF
     """
 
     missing: int
     def __init__(self, size: int, data: bytes, start: int, /) -> None:
-        """Make one of ``size`` bytes. It begins with ``data`` from ``start`` on."""
+        """Allocate an argument of ``size`` bytes that begins with ``data[start:]``."""
 
     def __buffer__(self, flags: int, /) -> memoryview: ...
     def add(self, data: bytes, /) -> int:
-        """Fill in the next bytes. Return how many belong to the argument."""
+        """Append the next bytes. Return how many of them belong to the argument."""
 
     def advance(self, count: int, /) -> None:
         """Note that ``count`` bytes have been written to the buffer."""
 
     def take(self) -> bytes:
-        """Return the complete argument, and have none any more."""
+        """Return the complete argument and release the buffer."""
 
 def take_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]], /) -> int:
     """See `take_requests` in node/protocol/resp.py."""

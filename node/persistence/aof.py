@@ -1,8 +1,9 @@
 """The append-only file (AOF): a log of every change to the data.
 
-The log is a folder of files, which a manifest lists (:mod:`aof_manifest`): a *base* with all data
-as of the last rewrite, and *incremental* files with the changes since. The command log delivers
-each change to the writer (:mod:`aof_writer`), which appends it to the last incremental file.
+The log is a directory of files, which a manifest lists (:mod:`aof_manifest`): a *base* with all
+data as of the last rewrite, and *incremental* files with the changes since. The command log
+delivers each change to the writer (:mod:`aof_writer`), which appends it to the last incremental
+file.
 
 A rewrite keeps the size of the log proportional to the data, not to their history:
 
@@ -73,7 +74,11 @@ REWRITE_FAILED: Final = (
 
 
 class AppendOnlyFile(Component):
-    """The server's append-only file: loads, writes and rewrites it."""
+    """The server's append-only file: loads, writes and rewrites it.
+
+    ``state`` is OFF, ON or WAIT_REWRITE, like ``aof_state`` in Redis. ``end`` terminates the
+    process with an exit code, when a write or sync fails under ``appendfsync always``.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The folder of the append-only file: the manifest on disk, and the paths of the log's files.
+"""The directory of the append-only file: the manifest on disk, and the paths of the log's files.
 
 The manifest is replaced in one step, so it lists a complete log at every moment. Log lines follow
 aof.c of Redis 7.2.
@@ -25,15 +25,15 @@ from sentrio.node.system.replacement import Replacement, restore_file
 
 
 class AofDirectory:
-    """The folder that holds a log's files and its manifest."""
+    """The directory that holds a log's files and its manifest."""
 
     __slots__ = ("name", "dirname", "parent", "path", "manifest", "_files", "_log", "_warn")
 
     def __init__(self, files: Files, log: Log, name: str, dirname: str) -> None:
         self.name: Final = name  # the directive `appendfilename`: prefix of all file names
         self.dirname: Final = dirname  # the directive `appenddirname`
-        self.parent = ""  # the directive `dir`, which contains the log's folder
-        self.path = ""  # the log's folder; set by set_parent(), like `parent`
+        self.parent = ""  # the directive `dir`, which contains the log's directory
+        self.path = ""  # the log's directory; set by set_parent(), like `parent`
         # The manifest on disk. Never changed in place: change a copy and persist() it.
         self.manifest = Manifest(name)
         self._files = files
@@ -41,7 +41,7 @@ class AofDirectory:
         self._warn = once_per_text(log.warning)
 
     def set_parent(self, parent: str) -> None:
-        """Use the log's folder inside the folder ``parent`` from now on."""
+        """Use the log's directory inside the directory ``parent`` from now on."""
         self.parent = parent
         self.path = os.path.join(parent, self.dirname)  # noqa: PTH118
 
@@ -50,11 +50,11 @@ class AofDirectory:
         return os.path.join(self.path, name)  # noqa: PTH118
 
     def path_in_parent(self, name: str) -> str:
-        """Return the path of a file in ``parent``, next to the log's folder."""
+        """Return the path of a file in ``parent``, next to the log's directory."""
         return os.path.join(self.parent, name)  # noqa: PTH118
 
     def create(self) -> bool:
-        """Create the folder unless it exists; return False, and log why, if that failed."""
+        """Create the directory unless it exists; return False, and log why, if that failed."""
         try:
             self._files.make_folder(self.path)
         except OSError as error:
@@ -105,7 +105,7 @@ class AofDirectory:
     def persist(self, manifest: Manifest) -> bool:
         """Replace the manifest on disk; return False, and log why, if that failed.
 
-        If only the sync of the folder failed, :attr:`manifest` is the new one nevertheless.
+        If only the sync of the directory failed, :attr:`manifest` is the new one nevertheless.
         """
         path = self.path_of(manifest_name(self.name))
         content = format_manifest(manifest)

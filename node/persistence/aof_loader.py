@@ -1,6 +1,6 @@
 """Loads an append-only file: its base, which may be a snapshot, then the incremental files.
 
-Files are read in small portions, between which other tasks run. Only the last file may end inside a
+Files are read in small chunks, between which other tasks run. Only the last file may end inside a
 command or transaction, and only with ``aof-load-truncated``: the incomplete end is then truncated,
 so that new changes can be appended. Any other damage aborts the start and leaves the files
 unchanged.

@@ -1,6 +1,6 @@
 """The manifest of an append-only file: the files of the log, and their order.
 
-The log of Redis 7 is a folder with three kinds of files:
+The log of Redis 7 is a directory with three kinds of files:
 
 - the *base*, at most one: the data as of the last rewrite, as a snapshot or as commands;
 - *incremental* files: the changes since, in order. Each rewrite begins another one;
@@ -50,7 +50,7 @@ class ManifestError(Exception):
 
 
 class AofFile:
-    """One file of the log: its name inside the folder, its sequence number, its kind."""
+    """One file of the log: its name inside the directory, its sequence number, its kind."""
 
     __slots__ = ("name", "sequence", "kind")
 
@@ -170,7 +170,12 @@ def format_manifest(manifest: Manifest) -> bytes:
 
 
 def parse_manifest(content: bytes, name: str) -> Manifest:
-    """Parse a manifest; ``name`` is the directive `appendfilename`. Raises ManifestError."""
+    r"""Parse a manifest; ``name`` is the directive `appendfilename`. Raises ManifestError.
+
+    >>> manifest = parse_manifest(b"file log.1.incr.aof seq 1 type i\n", "log")
+    >>> manifest.add_incremental()
+    AofFile('log.2.incr.aof', 2, 'i')
+    """
     manifest = Manifest(name)
     lines = content.split(b"\n")
     unfinished = lines.pop()

@@ -16,9 +16,9 @@ from sentrio.node.protocol.resp import take_requests_with_ends
 
 _CACHED_NUMBERS: Final = 1000
 MAX_ARGUMENT_BYTES: Final = 1 << 40
-"""No argument is too large."""
+"""Effectively unlimited: `proto-max-bulk-len` does not apply to the log."""
 MAX_HEADER_BYTES: Final = 128
-"""Bytes, for the header of a request or argument."""
+"""The limit for the line that starts a request or an argument."""
 
 _HEADERS: Final = {b"%d\r" % number: number for number in range(_CACHED_NUMBERS)}
 _NUMBER: Final = re.compile(rb"[0-9]{1,18}\r?\Z")
@@ -34,7 +34,7 @@ class AofFormatError(Exception):
 
 
 class AofParser:
-    """Parses one file, which is fed in portions of any size."""
+    """Parses one file, which is fed in chunks of any size."""
 
     __slots__ = (
         "total",
@@ -54,10 +54,10 @@ class AofParser:
         # The end offset of each request that feed() or finish() returned last.
         self.ends: list[int] = []
         self.is_truncated = False  # a string would end beyond the end of the file: stop feeding
-        # The last annotation of the replication offset: the ID, the offset that the start of the
-        # file would have by it, and the number of failed commands. None: there has been none.
+        # From the last #REPL annotation, or None: the replication ID, the replication offset
+        # extrapolated back to the start of the file, and the number of failed commands.
         self.position: tuple[bytes, int, int] | None = None
-        self._chunks: list[bytes] = []  # portions of an incomplete request
+        self._chunks: list[bytes] = []  # chunks of an incomplete request
         self._chunk_bytes = 0  # their length in bytes
         self._needed_bytes = 0  # bytes that must be held before parsing them again is worthwhile
 
@@ -86,7 +86,7 @@ class AofParser:
         size = len(data)
         at = 0
         self._needed_bytes = 0
-        is_canonical = True  # all requests so far had the form in which servers write them
+        is_canonical = True  # all requests so far were encoded as servers write them
         while at < size:
             if is_canonical:
                 at += take_requests_with_ends(
@@ -120,7 +120,7 @@ class AofParser:
             rest = data[at:]
             self._chunks = [rest]
             self._chunk_bytes = len(rest)
-            # Do not parse a long request again from its start for each portion of it.
+            # Do not parse a long request again from its start for each chunk of it.
             self._needed_bytes = max(self._needed_bytes - at, 2 * len(rest))
         else:
             self._chunks = []

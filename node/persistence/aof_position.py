@@ -8,7 +8,7 @@ example. Redis and Valkey skip lines that begin with ``#``.
 
 On a replica where commands of the master have failed, the line ends with ``:<their number>``.
 
-A server that has never had a master or a replica writes none.
+A server that has never had a master or a replica writes no annotations.
 """
 
 from __future__ import annotations
@@ -20,13 +20,17 @@ _LINE: Final = re.compile(rb"#REPL:([0-9a-f]{40}):([0-9]{1,18})(?::([0-9]{1,18})
 
 
 def parse_position(line: bytes) -> tuple[bytes, int, int] | None:
-    """Return replication ID, offset and failures of a comment, or None if it is another one."""
+    """Return (replication ID, offset, failures) of a #REPL line, or None for another comment.
+
+    >>> parse_position(b"#REPL:" + b"a" * 40 + b":1500")[1:]
+    (1500, 0)
+    """
     found = _LINE.fullmatch(line)
     return None if found is None else (found[1], int(found[2]), int(found[3] or 0))
 
 
 class ReplicationPosition(Protocol):
-    """Where the server's data are in the history of replication, at this moment."""
+    """The current replication ID and offset of the server's data."""
 
     @property
     def counted_id(self) -> bytes:
@@ -60,7 +64,7 @@ class PositionAnnotator:
         return replid != b"" and (replid != self._id or self._position.failures != self._failures)
 
     def reset(self) -> None:
-        """Forget what the file says: it is a new one, or a write has failed."""
+        """Force an annotation with the next write, for a new file or after a failed write."""
         self._id = b""
 
     def next_annotation(self, size: int, offset: int) -> bytes:

@@ -73,11 +73,10 @@ def write_base(
     snapshot: bool,
     on_progress: Callable[[int], None],
 ) -> bool:
-    """Write a base to the file ``path``; return False if that failed.
+    """Write a base to the file ``path``. On failure, log why, remove the file and return False.
 
-    A failure is logged, and the file is removed. ``now`` is in Unix seconds. ``snapshot`` selects
-    an RDB file instead of commands. ``on_progress`` is
-    called as by :func:`write_commands`.
+    ``now`` is in Unix seconds. ``snapshot`` selects the RDB format instead of commands.
+    ``on_progress`` is called as by :func:`write_commands`.
     """
     autosync_bytes = AUTOSYNC_BYTES if config.boolean("aof-rewrite-incremental-fsync") else 0
     try:

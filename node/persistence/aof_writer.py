@@ -1,4 +1,4 @@
-"""The open end of the append-only file: writes and syncs what has been logged.
+"""Appends logged changes to the append-only file, and syncs them.
 
 Changes are buffered and written once per batch, before the batch's replies are sent
 (:meth:`AofWriter.flush` is a barrier of the hub). When the file is synced depends on the policy
@@ -14,7 +14,7 @@ After a failed write, the file is cut back to its last complete batch, and the w
 every second. Until it succeeds, the server refuses writes. Rules and texts follow
 ``flushAppendOnlyFile`` (aof.c) and the background jobs (bio.c) of Redis.
 
-To know which changes are permanent, the writer counts bytes written since the server started,
+To know which changes are durable, the writer counts bytes written since the server started,
 across all files of the log. After a failed sync this count stops until a rewrite has put all data
 into a new base, since the kernel may have dropped the pages that it could not write and does not
 report that again.
@@ -54,18 +54,18 @@ class LogPosition:
     def __init__(self, written: int, offset: int, generation: int) -> None:
         self.written = written  # bytes since the server started, across all files
         self.offset = offset  # the replication offset at that moment
-        self.generation = generation  # must equal the writer's era for the point to count
+        self.generation = generation  # stale if the writer's generation differs
 
 
 class AofWriter:
-    """Writes one log: its open file, if any, and what is buffered for it.
+    """Buffers the changes of one log, and writes them to its open file, if any.
 
-    busy          returns whether a child is writing to disk, too
-    report_stall  (latency event, nanoseconds): called when writing or syncing blocked the server
-    end           exits the process at once with an exit code; a test's may return
-    position      of the data in the history of replication
-    on_change     called when `error` may have changed
-    on_recovery   called when a sync succeeds after one that failed: a rewrite is needed then
+    has_child      returns whether a forked child is writing to disk, too
+    report_stall   (latency event, nanoseconds): called when writing or syncing blocked the server
+    exit_process   exits immediately with the given code; a test double may return
+    position       the current replication ID and offset
+    on_change      called when `error` may have changed
+    on_recovery    called when a sync succeeds after a failed one, which requires a rewrite
     """
 
     __slots__ = (
@@ -155,19 +155,20 @@ class AofWriter:
         self._error_logged_ns = -ERROR_LOG_INTERVAL_NS  # last log message about a failed write
         self._retry_ns = 0  # earliest retry after a failed write
         self._syncing_fd = -1  # the file that the worker is syncing for the policy; -1: none
-        self._syncing_to = LogPosition(0, 0, 0)  # what is permanent once that sync succeeds
+        self._syncing_to = LogPosition(0, 0, 0)  # what is durable once that sync succeeds
         self._wakeup = trio.Event()  # set when the worker has something to do
-        # Files to be closed by the worker. Those with a point are synced first, which makes
-        # everything up to that point permanent.
+        # Files for the worker to close. A file with a position is synced first, which makes
+        # everything up to that position durable.
         self._retired: list[tuple[int, LogPosition | None]] = []
         self._worker_running = (
             False  # whether the worker task runs; if not, files are closed at once
         )
         self._written = 0  # bytes taken out of the buffer since the server started
         self._durable_offset = 0  # replication offset at `durable`
-        # Incremented when a sync fails or the log ends, which invalidates earlier points.
+        # Incremented when a sync fails or the log ends, which invalidates earlier positions.
         self._generation = 0
-        # False from a failed sync until a new base makes up for what the kernel may have dropped.
+        # False from a failed sync until a new base replaces the pages that the kernel may have
+        # dropped.
         self._syncs_reliable = True
 
     @property
@@ -198,7 +199,7 @@ class AofWriter:
 
     @property
     def durable_offset(self) -> int:
-        """The replication offset up to which all changes are permanent."""
+        """The replication offset up to which all changes are durable."""
         if not self.buffer and self.durable == self._written:
             return self._position.offset
         return self._durable_offset
@@ -236,7 +237,7 @@ class AofWriter:
         self._written += self.buffered
         self.buffer.clear()
 
-    # What is permanent.
+    # Durability.
 
     def mark(self) -> LogPosition:
         """Return the current position."""
@@ -251,7 +252,7 @@ class AofWriter:
             notify()
 
     def _confirm(self, position: LogPosition) -> None:
-        """Mark everything up to ``position`` as permanent, unless a sync has failed since."""
+        """Mark everything up to ``position`` as durable, unless a sync has failed since."""
         if (
             position.generation == self._generation
             and self._syncs_reliable

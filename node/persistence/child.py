@@ -68,7 +68,11 @@ class ChildExit:
 
 
 class ForkChild(Component):
-    """The forked child, as seen from the parent. Some fields serve the child itself."""
+    """Starts, monitors and kills the server's only forked child.
+
+    Both processes have this object: the parent calls :meth:`start` and :meth:`kill`, the child
+    :meth:`report` and :meth:`check_parent`.
+    """
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)

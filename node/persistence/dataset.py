@@ -147,7 +147,7 @@ class RecordInserter:
     ) -> None:
         self.loaded = 0  # keys inserted
         self.expired = 0  # keys skipped because they had expired
-        self.header_read = False  # the head of the file, which precedes the keys, has been read
+        self.header_read = False  # the header, which precedes the keys, has been read
         self._on_skip = on_skip
         self._keyspace = keyspace
         self._now = now
@@ -158,10 +158,10 @@ class RecordInserter:
         self._sizes = sizes if sizes is not None else {}
 
     def bulk_load(self, db: int, data: bytes, at: int) -> int:
-        """Insert keys from a place in a file on, without records. Return the place behind them.
+        """Let the key table insert keys straight from ``data[at:]``. Return the offset after them.
 
-        Large values, and those of other types, are left. The first piece of a file must not be read
-        in this way, since its head comes first.
+        This fast path builds no Record objects. It stops at a value that is large or not packable.
+        Use it only after the file's header has been processed.
         """
         databases = self._keyspace.databases
         if db >= len(databases):
@@ -171,7 +171,7 @@ class RecordInserter:
         keyspace = self._keyspace
         target = databases[db]
         if keyspace.lfu or target.blocking_keys or keyspace.notify_flags & EVENT_NEW:
-            return at  # Each key needs more than the table can do by itself.
+            return at  # These need per-key work that the table cannot do.
         clock = keyspace.clock if self._policy.endswith(("lru", "lrm")) else -1
         index = target.key_index
         entries: list[Entry] | None = None if index is None else []

@@ -159,9 +159,10 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _propagate_portable(ctx: Session, argv: list[bytes], deadline: int, value: Value) -> None:
-    """Log a RESTORE with a payload that replicas of any kind read, though the given one is newer.
+    """Propagate a RESTORE of a newer payload version in a form that every replica can read.
 
-    What such a payload cannot hold, such as deadlines of fields, follows in further requests.
+    Whatever the portable payload cannot hold, such as field deadlines, follows as separate
+    commands.
     """
     if not ctx.engine.command_log.readers:
         return

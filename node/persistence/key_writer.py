@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
 
 MAX_MSET_VALUE_BYTES: Final = 1024
-"""The longest string, in bytes, that is set together with others."""
+"""Longer strings get a SET of their own instead of being batched into an MSET."""
 BUFFER_BYTES: Final = 65536
 """Bytes that are buffered before each write."""
 

@@ -1,7 +1,7 @@
 """Loads the data at start, and again for DEBUG RELOAD.
 
 The port is open while the server loads. Commands with the flag ``loading`` (INFO and SHUTDOWN, but
-not PING) are executed; all others are answered with LOADING. The file is read in small portions,
+not PING) are executed; all others are answered with LOADING. The file is read in small chunks,
 and the other tasks run about every millisecond.
 
 A file that cannot be loaded completely aborts the start. The log says where the fault is and how to
@@ -100,7 +100,7 @@ class Loading(Component):
         if not serving:
             self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
         self.engine.guards.add(STAGE_LOADING, self.guard)
-        self._server.hub.urgent.add(self)  # or it would wait for requests in each turn
+        self._server.hub.urgent.add(self)  # keeps the hub from waiting for requests in each turn
         self.begin(0)
 
     def leave(self) -> None:
@@ -213,7 +213,7 @@ class Loading(Component):
             await self.report_progress(done)
         check_end(reader)
 
-    # Shared by all that read RDB files.
+    # Helpers for all RDB loaders: startup, the AOF base, and replication.
 
     def open_reader(
         self,
@@ -223,7 +223,7 @@ class Loading(Component):
         keyspace: Keyspace | None = None,
         on_skip: Callable[[int, bytes], None] | None = None,
     ) -> tuple[RdbReader, RecordInserter]:
-        """Return a parser for an RDB file, and an intake that inserts its records.
+        """Return a parser for an RDB file, and an inserter for its records.
 
         They go into ``keyspace``, by default the server's own. A replica keeps expired keys, since
         its master sends their deletion.
@@ -254,7 +254,7 @@ class Loading(Component):
     ) -> list[Record]:
         """Read the next bytes of a file. Return the keys that are left to insert.
 
-        Once the head has been read, its contents are logged, and passed to ``on_header``.
+        Once the header has been read, its contents are logged, and passed to ``on_header``.
         """
         records = reader.feed(data)
         if not inserter.header_read and (records or reader.finished):
@@ -310,7 +310,7 @@ class Loading(Component):
     # DEBUG RELOAD and LOADAOF.
 
     def replace_blocking(self, load: Coroutine[object, None, None]) -> None:
-        """Delete all data, and load others to the end without running other tasks.
+        """Delete all data, then run the coroutine ``load`` to completion without yielding.
 
         Raises what ``load`` raises.
         """

@@ -1,4 +1,4 @@
-"""The progress of writing keys, by which a forked child reports, and is slowed down."""
+"""Reports the progress of a save, and applies `rdb-key-save-delay`."""
 
 from __future__ import annotations
 
@@ -13,10 +13,7 @@ MAX_SLEEP_SECONDS: Final = 0.1  # longest sleep between two checks for signals
 
 
 class SaveProgress:
-    """Takes the number of keys written so far, and sleeps for each key (rdb-key-save-delay).
-
-    ``child`` is None if the server itself writes.
-    """
+    """The progress callback of a save. ``child`` is None for a foreground save."""
 
     __slots__ = ("_child", "_delay", "_sleep", "_last_written")
 
@@ -27,7 +24,7 @@ class SaveProgress:
         self._last_written = 0
 
     def report(self, written: int) -> None:
-        """Report. Raises OSError if the parent of the child has exited."""
+        """Report the total of keys written. In a child, raises OSError if the parent has exited."""
         if self._delay > 0:
             left = self._delay * (written - self._last_written)
             self._last_written = written

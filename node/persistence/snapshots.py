@@ -80,7 +80,7 @@ class Snapshots(Component):
         self.saves = 0  # saves started, for INFO
         # BGSAVE SCHEDULE: a save starts as soon as no child is running.
         self.scheduled = False
-        # They return auxiliary fields that name the replication ID and offset of the data.
+        # Callbacks that return the auxiliary fields with the replication ID and offset.
         self.replication_aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
         # Values of the keyspace's change counter: in the last snapshot, and when the child was
         # forked.
@@ -122,7 +122,7 @@ class Snapshots(Component):
         summary="Writes a snapshot of all data to disk, blocking all clients.",
     )
     def save_now(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK once the snapshot is permanent."""
+        """Return OK once the snapshot is durable."""
         if self._child.kind == KIND_SNAPSHOT:
             raise ReplyError(IN_PROGRESS)
         self.saves += 1
@@ -318,7 +318,7 @@ class Snapshots(Component):
         )
         progress = SaveProgress(self._server, child)
         aux = make_aux_fields(keyspace, self._clock.wall(), base=False)
-        # Without keys that are being imported, the data match no offset.
+        # Keys that are being imported are left out, so the snapshot matches no offset.
         between_commands = between_commands and not keyspace.has_hidden_keys
         replication_aux: dict[bytes, bytes] = {}
         if between_commands:

@@ -1,7 +1,6 @@
-"""The checksum of RDB files and DUMP payloads: CRC-64 by Jones, reflected, with initial value 0.
+"""The checksum of RDB files and DUMP payloads: CRC-64/Jones, reflected, with initial value 0.
 
-With a compiler it is computed in C (``formats/crc64.h``), four times as fast as by crcmod, which
-computes it otherwise.
+The C extension (``formats/crc64.h``) is four times as fast as the fallback, crcmod.
 """
 
 from __future__ import annotations
@@ -24,5 +23,9 @@ if USE_C:
 
 
 def crc64(data: bytes, crc: int = 0) -> int:
-    """Return the checksum of data that follow data with the checksum ``crc``."""
+    """Return the checksum of ``data``, continuing from the checksum ``crc`` of preceding data.
+
+    >>> hex(crc64(b"6789", crc64(b"12345")))
+    '0xe9c6d914c4b8d9ca'
+    """
     return _update(data, crc)

@@ -71,7 +71,7 @@ FIRST_OPCODE: Final = 64  # no type is this high, and no other record this low
 VALKEY_HASH: Final = 22
 """Fields with deadlines in Valkey, where the number has another meaning than in Redis."""
 HASH_DEADLINES: Final = 64
-"""What the reader calls that type. No file contains this number."""
+"""The reader's internal number for VALKEY_HASH. It never appears in a file."""
 
 STREAMS: Final = (STREAM, STREAM_2, STREAM_3, STREAM_4, STREAM_5)
 
@@ -148,7 +148,11 @@ def write_length(out: BytesWriter, length: i64) -> None:
 
 
 def encode_length(length: int) -> bytes:
-    """Return an encoded length; modules use this encoding for any unsigned 64-bit number."""
+    """Return an encoded length. Modules use this encoding for any unsigned 64-bit number.
+
+    >>> encode_length(10).hex(), encode_length(700).hex()
+    ('0a', '42bc')
+    """
     if length >= 1 << 63:
         return b"\x81" + length.to_bytes(8, "big")
     out = BytesWriter()

@@ -1,4 +1,4 @@
-"""The lengths, strings and numbers of an RDB file that may have arrived only in part."""
+"""Reads the lengths, strings and numbers of RDB data that may be incomplete."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class RdbInput:
         return self.data[at : at + size]
 
     def begin_step(self) -> None:
-        """Declare that everything up to here need not be read again."""
+        """Start a new step: after IncompleteInput, reading resumes at the current position."""
         self.mark = self.at
 
     def read_byte(self) -> int:

@@ -24,7 +24,7 @@ MIN_SAVING_BYTES: Final = 4
 """Redis compresses a string only if that saves at least this many bytes."""
 
 MAX_EXPANSION: Final = 132
-"""An upper bound for the bytes per compressed byte: three of these produce at most 264."""
+"""An upper bound for the compression ratio: three input bytes yield at most 264 output bytes."""
 
 _SLOTS: Final = 1 << 16
 
@@ -37,11 +37,11 @@ _MAX_SKIP_BYTES: Final = 64
 
 
 class _MatchTable:
-    """The last position of each three-byte sequence, by its hash.
+    """The last position of each three-byte sequence, indexed by its hash.
 
-    Positions count through all strings that were ever compressed with it. The current string begins
-    at `origin`, so lower positions belong to earlier strings, and the table need not be cleared. It
-    takes half a megabyte, so it is created when it is first needed.
+    Positions keep increasing from one string to the next. The current string begins at `origin`, so
+    lower positions are stale, and the table never needs clearing. It takes half a megabyte, so it
+    is allocated on first use.
     """
 
     __slots__ = ("origin", "table")
@@ -51,12 +51,18 @@ class _MatchTable:
         self.table: vec[i64] = vec[i64]([-1] * _SLOTS)
 
 
-# Those that are not in use. There is only one, unless threads of one process compress at once.
+# A pool of tables. It has only one, unless several threads compress concurrently.
 _FREE_TABLES: Final[list[_MatchTable]] = []
 
 
 def compress(data: bytes) -> bytes | None:
-    """Return the compressed data, or None if it would save fewer than MIN_SAVING_BYTES."""
+    """Return the compressed data, or None if it would save fewer than MIN_SAVING_BYTES.
+
+    >>> decompress(compress(b"ab" * 50), 100) == b"ab" * 50
+    True
+    >>> compress(b"abcdefgh") is None
+    True
+    """
     if len(data) <= MIN_SAVING_BYTES:
         return None
     try:
@@ -163,7 +169,7 @@ def decompress(data: bytes, size: int) -> bytes:
     """Return the decompressed data, which must have `size` bytes.
 
     Raises ValueError if the data is damaged. Memory is allocated as data is decompressed, not by
-    `size`, which may be false.
+    `size`, which is untrusted.
     """
     out = BytesWriter()
     count: i64 = 0  # bytes in `out`

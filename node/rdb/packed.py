@@ -27,7 +27,11 @@ _SMALL: Final = tuple(b"%d" % number for number in range(-1, 128))
 
 
 def encode_listpack(entries: Sequence[bytes]) -> bytes:
-    """Return a listpack of the entries, with integers in their short form; at most 4 GiB."""
+    """Return a listpack of the entries, with integers in their short form; at most 4 GiB.
+
+    >>> decode_listpack(encode_listpack([b"name", b"42"]))
+    [b'name', b'42']
+    """
     out = BytesWriter()
     out.write(b"\0\0\0\0\0\0")  # size and count, filled in at the end
     for entry in entries:

@@ -84,7 +84,7 @@ def serialized_size(codecs: Codecs, value: Value, compress: bool) -> int:
 
 
 def _find_version(rdb_type: int) -> bytes:
-    """Return the first version that has this type of value, among those written."""
+    """Return the encoded RDB version to write for a value of this type."""
     if rdb_type == STREAM_5:
         return _MAX_VERSION
     if rdb_type == HASH_METADATA:
@@ -100,10 +100,7 @@ def dump_libraries(texts: Sequence[bytes], compress: bool) -> bytes:
 
 
 def load_libraries(payload: bytes, *, verify_checksum: bool = True) -> list[bytes]:
-    """Return the source texts in such a payload. Raises DumpError and RdbError.
-
-    ``verify_checksum``: verify the checksum.
-    """
+    """Return the source texts in a FUNCTION DUMP payload. Raises DumpError and RdbError."""
     source = RdbInput(payload[: _check_footer(payload, verify_checksum)])
     texts: list[bytes] = []
     try:
@@ -130,7 +127,7 @@ def _read_version(payload: bytes) -> int:
 
 
 def _check_footer(payload: bytes, verify_checksum: bool) -> int:
-    """Return where a payload's version begins. Raises DumpError."""
+    """Verify the footer of a payload and return its offset. Raises DumpError."""
     start = len(payload) - FOOTER_BYTES
     version = _read_version(payload) if start >= 0 else 0
     if start < 0 or (version > MAX_VERSION and version != VALKEY_VERSION):
@@ -141,11 +138,10 @@ def _check_footer(payload: bytes, verify_checksum: bool) -> int:
 
 
 def load(codecs: Codecs, payload: bytes, limits: Limits, *, verify_checksum: bool = True) -> Value:
-    """Return the value of a payload.
+    """Return the value in a DUMP payload.
 
-    Raises DumpError if the version or the checksum is wrong, and RdbError if the payload contains
-    no value that this server supports. A value is returned whole or not at all.
-    ``verify_checksum``: verify the checksum.
+    Raises DumpError if the version is too new or, with ``verify_checksum``, the checksum is wrong.
+    Raises RdbError if the payload contains no valid value of a supported type.
     """
     start = _check_footer(payload, verify_checksum)
     if start > 1 and payload[0] == STRING and payload[1] == start - 2 < 64:

@@ -91,14 +91,14 @@ class Record:
 class RdbReader:
     """Reads one file: call `feed` until `finished` is true.
 
-    - `version`: the file's version, 0 until its head has been read.
+    - `version`: the file's version, 0 until its header has been read.
     - `aux`: the auxiliary fields, which describe the file's origin.
     - `functions`: the source texts of the function libraries.
     - `empty_keys`: the number of keys that were skipped because they have no elements.
     - `sizes`: the number of keys by database, as stated by the file; it may be wrong.
     - `rest`: the bytes after the end of the file.
-    - `bulk_load`: if set, it is called before each record, with the database, the data and a
-      place in it. It may read any number of keys itself, and returns the place behind them.
+    - `bulk_load`: if set, it is called before each record, with the database number, the data and
+      an offset. It may load any number of keys itself, and returns the offset after them.
 
     Once `finished` is true, the checksum has been verified, provided that the file has one and
     `checksum` is true. All methods raise RdbError for data that cannot be loaded; the reader must

@@ -1,4 +1,4 @@
-"""Writes RDB files: the head, the opcodes around the values, and the checksum."""
+"""Writes RDB files: the header, the opcodes around the values, and the checksum."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class RdbWriter:
         return self._written + len(self._out)
 
     def begin(self, aux: dict[bytes, bytes], version: int = DEFAULT_VERSION) -> None:
-        """Write the head of the file with its auxiliary fields, which describe its origin."""
+        """Write the header with its auxiliary fields, which describe its origin."""
         self._valkey = version == VALKEY_VERSION
         head = VALKEY_MAGIC + b"%03d" if self._valkey else MAGIC + b"%04d"
         self._out.write(head % version)
@@ -136,7 +136,7 @@ class RdbWriter:
         self._flush_if_full()
 
     def records(self, records: bytes) -> None:
-        """Write the records of keys that are encoded already."""
+        """Write records that are already encoded (see ``KeyTable.records``)."""
         self._out.write(records)
         self._flush_if_full()
 

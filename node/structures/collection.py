@@ -16,7 +16,7 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 MAX_SMALL_ELEMENTS: Final = 512
-"""Up to this many elements are in one dict or list; more are in a structure that grows in steps."""
+"""Up to this many elements are kept in one dict or list; more need an incremental structure."""
 
 OBJECT_BYTES: Final = 48
 """`(len(b) + OBJECT_BYTES) & ALIGNMENT_MASK` is the size of a bytes object: 33 bytes of header and
@@ -162,20 +162,20 @@ Value = bytes | Collection | bytearray  # in the order in which compiled code te
 class Packable(Collection):
     """A collection that the key table may pack while it is small (:mod:`.packer`).
 
-    The table may also let an unused object become another value: it replaces the elements in
-    `packable_elements`. Until the first change, `memory` and `accounted` are those of the former
-    value then.
+    The table may also recycle an unreferenced object for another key, by replacing the contents of
+    `packable_elements`. Until the next change, `memory` and `accounted` then still describe the
+    previous value.
     """
 
     __slots__ = ()
 
     @property
     def packable_elements(self) -> object:
-        """The packed elements if they are all that there is to this value, or None."""
+        """The native container if it holds the value's entire state, otherwise None."""
         raise NotImplementedError
 
     def measure(self) -> None:
-        """Calculate `memory` anew."""
+        """Recompute `memory` from scratch."""
         raise NotImplementedError
 
     def unpack(self, packed: bytes) -> None:

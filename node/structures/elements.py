@@ -1,7 +1,7 @@
-"""The map that holds the elements of most collections: a dict while small, a Table beyond.
+"""Helpers for the map that holds a collection's elements: a dict while small, then a Table.
 
-A dict takes the least memory and is the fastest. Above SMALL elements, however, resizing it and
-picking a random element both cause noticeable pauses.
+A dict is the smallest and fastest choice, but above MAX_SMALL_ELEMENTS both resizing it and picking
+a random element cause noticeable pauses.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""The fields of a hash with their values and, if they expire, their times.
+"""The fields of a hash, with their values and optional deadlines.
 
-With a compiler they are packed (``fields.h``): a field of a dozen bytes takes a fifth of the memory
-that it takes as two bytes objects in a dict, and a forked child can read it without copying pages.
-Without one, they are in a dict, or a Table, which this module wraps.
+The C extension packs them (``native/types/fields.h``): a 12-byte field takes a fifth of the memory
+of two bytes objects in a dict, and a forked child can read it without copy-on-write. The fallback,
+:class:`PlainFields`, wraps a dict or a Table.
 
-A field is in one of ``size`` buckets, which :mod:`sentrio.node.structures.table` addresses in the
-same way. While a hash is small, it has one, whose entries are in the order in which they were
-added.
+Each field is in one of ``size`` buckets, addressed as in :mod:`sentrio.node.structures.table`. A
+small hash has a single bucket, which keeps insertion order.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ ALL_BUCKETS: Final = -1
 
 
 class PlainFields:
-    """Fields in Python's own objects, which no compiler is needed for."""
+    """The pure-Python fallback for ``Fields``. Deadlines are Unix milliseconds; 0 means none."""
 
     __slots__ = ("_fields", "_object_bytes", "_deadlines")
 
@@ -56,7 +55,7 @@ class PlainFields:
 
     @property
     def allocated(self) -> int:
-        """Bytes beyond an empty object of this kind."""
+        """The memory in bytes beyond that of an empty instance."""
         deadlines = measure_dict(self._deadlines.__sizeof__()) - DICT_BYTES[0]
         return self._object_bytes + measure_allocated(self._fields) + deadlines
 
@@ -71,7 +70,7 @@ class PlainFields:
         return self._fields.get(name, default)
 
     def put(self, name: bytes, value: bytes, keep_deadline: bool, /) -> int:
-        """Set a field. Return -1 if it is new, or else the time that it no longer has, or 0."""
+        """Set a field. Return -1 if it is new, otherwise the deadline that was removed, or 0."""
         fields = self._fields
         old = fields.get(name)
         fields[name] = value
@@ -85,13 +84,13 @@ class PlainFields:
         return -1
 
     def fill(self, words: list[bytes], /) -> int:
-        """Set the fields in a list that has their values in between. Return the longest size."""
+        """Set fields from alternating names and values. Return the length of the longest word."""
         for at in range(0, len(words) - 1, 2):
             self.put(words[at], words[at + 1], False)
         return max(map(len, words), default=0)
 
     def delete(self, name: bytes, /) -> int:
-        """Delete a field. Return -1 if there is none, or else its time, or 0."""
+        """Delete a field. Return -1 if it does not exist, otherwise its deadline, or 0."""
         old = self._fields.pop(name, None)
         if old is None:
             return -1
@@ -102,7 +101,7 @@ class PlainFields:
         return deadline
 
     def _clear(self) -> None:
-        """Begin anew, without the room that deleted fields leave behind."""
+        """Reset to empty, which releases the space that deleted fields leave in the dicts."""
         self._fields = {}
         self._deadlines = {}
         self._object_bytes = 0
@@ -112,7 +111,7 @@ class PlainFields:
         return self._deadlines.get(name, 0)
 
     def set_deadline(self, name: bytes, deadline: int, /) -> int:
-        """Set when a field expires, or 0 for never. Return the previous time.
+        """Set when a field expires, or 0 for never. Return the previous deadline.
 
         Raises KeyError if there is no such field.
         """
@@ -141,9 +140,10 @@ class PlainFields:
         return [word for each in self._buckets(bucket) for pair in each.items() for word in pair]
 
     def draw(self, fraction: float, /) -> bytes | None:
-        """Return the field, or None, at a place from 0 to below 1; all fields have equal shares.
+        """Return the field that ``fraction``, in [0, 1), selects, or None for an empty slot.
 
-        Raises IndexError if there are no fields.
+        All fields are equally likely for a uniform ``fraction``. Raises IndexError if there are no
+        fields.
         """
         buckets = self._buckets(ALL_BUCKETS)
         rows = max(map(len, buckets))
@@ -153,7 +153,7 @@ class PlainFields:
         return nth_key(buckets[place], row) if row < len(buckets[place]) else None
 
     def copy(self) -> PlainFields:
-        """Return independent fields."""
+        """Return an independent copy."""
         other = PlainFields()
         self._copy_to(other)
         return other
@@ -165,7 +165,7 @@ class PlainFields:
 
     def unpack(self, packed: bytes, /) -> None:
         """Add the fields that the key table has packed. There must be none yet."""
-        raise NotImplementedError  # Without a compiler, it packs nothing.
+        raise NotImplementedError  # The fallback key table never packs values.
 
     def drain(self, budget: int, /) -> int:
         """Delete about ``budget`` fields, at least one if there are any. Return how many."""
@@ -179,7 +179,7 @@ class PlainFields:
 
 
 def _measure(value: bytes) -> int:
-    """Return the memory of a text. The whole process shares the empty one."""
+    """Return the memory of a bytes object. The empty one is a singleton and costs nothing."""
     return (len(value) + OBJECT_BYTES) & ALIGNMENT_MASK if value else 0
 
 

@@ -3,8 +3,8 @@
 An entry is an integer or a text, followed by its own length, so that a listpack can be read from
 both ends. The sizes decide how a list is encoded. A stream keeps its contents as such entries.
 
-The greatest length that fits into two, three or four bytes has two forms. Older servers take one
-byte more and begin with a zero, like this module. Redis 8.8 and Valkey 9.1 do not. Both are read.
+The largest backward length that fits into two, three or four bytes has two encodings. Older servers
+and this module write an extra leading zero byte; Redis 8.8 and Valkey 9.1 do not. Both are read.
 """
 
 from __future__ import annotations
@@ -27,7 +27,11 @@ SIZE_SAFETY_LIMIT_BYTES: Final = 8192
 
 
 def measure_entry(value: bytes) -> int:
-    """Return the size of an element in a listpack, in bytes."""
+    """Return the size of an element in a listpack, in bytes. Integers take less than strings.
+
+    >>> measure_entry(b"100"), measure_entry(b"abc")
+    (2, 5)
+    """
     length = len(value)
     if 0 < length < 21 and value[0] < 58:
         # Only a digit, a minus sign or a smaller byte can begin a number here.

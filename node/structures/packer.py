@@ -1,7 +1,7 @@
 """Unpacks the small values that the key table packs while no command needs them.
 
-Only the compiled table does so (:mod:`sentrio.node.keyspace.key_table`). The bytes are only for
-this process.
+Only the compiled table packs values (:mod:`sentrio.node.keyspace.key_table`). The packed
+format is internal to the process and is never persisted.
 
 To pack the values of another type:
 
@@ -30,7 +30,7 @@ PACKED_KINDS: Final = 4
 
 @mypyc_attr(acyclic=True)
 class Packer:
-    """Makes values of packed bytes.
+    """Rebuilds collections from packed bytes.
 
     The key table reads `types`, the classes in the order of their kinds, and `limits`, which has
     the sizes up to which values are packed.

@@ -54,11 +54,12 @@ MIN_LOAD: Final = 6
 """The average number of entries per bucket below which two buckets are merged."""
 
 MAX_BYTES_PER_ENTRY: Final = 64
-"""The most bytes per entry for which a dict is kept as it is; beyond, it is copied.
+"""A dict that takes more than this per entry is replaced by a compact copy.
 
-A dict from which keys are deleted while others are added grows to three times the size that its
-entries need. The limit is half as much again as the most that a dict takes which only grew. The
-copy has room for a few more keys, so that it is not copied again at once."""
+Under a mix of insertions and deletions, a dict grows to three times the size that its entries need.
+The limit is 1.5 times the worst case of a dict that has only grown. The copy has spare capacity, so
+it is not copied again immediately.
+"""
 
 BUCKET_SIZE_SIGMAS: Final = 5.0
 """How many standard deviations above the mean random picks expect the fullest bucket to be.
@@ -156,9 +157,9 @@ def scan_buckets(
 
 
 def scan_keys(keys: list[bytes], cursor: int, count: int) -> tuple[int, list[bytes]]:
-    """Scan up to some hundred keys that are in no table, as if they were in one.
+    """Scan a list of up to a few hundred keys in the order that a Table would use.
 
-    So an iteration may go on after they have moved into one.
+    A cursor therefore stays valid if the keys move into a Table during the iteration.
     """
     size = 1
     while size * MAX_LOAD < len(keys):
@@ -205,12 +206,17 @@ class Table(Generic[V]):
     `count` is the number of entries. `allocated` is the memory of the buckets beyond an empty one,
     in bytes, without keys and values; it is always up to date.
 
-    `counts` repeats the number of entries of each bucket in one compact array, so that random picks
-    do not touch buckets in vain. In a large table each of those would be a cache miss.
+    `counts` caches the number of entries of each bucket in one compact array, so that random picks
+    can reject a bucket without touching it, which in a large table would be a cache miss.
+
+    >>> table = Table({b"a": 1, b"b": 2})
+    >>> cursor, keys = table.scan(0, 10)
+    >>> cursor, sorted(keys)
+    (0, [b'a', b'b'])
     """
 
-    # While a table only grows, the number of a dict's entries implies its size. Once a key was
-    # deleted, the table is `has_deletions` and has to measure its dicts.
+    # While a table only grows, a dict's size follows from its number of entries. After the first
+    # deletion (`has_deletions`), dicts have to be measured.
     __slots__ = (
         "buckets",
         "count",
@@ -365,10 +371,10 @@ class Table(Generic[V]):
         other._measure_all()
         return other
 
-    # The account.
+    # Memory accounting.
 
     def _account_insertion(self, i: i64, size: int) -> None:
-        """Account for a new key in bucket i; `size` is the previous size of its dict if worn."""
+        """Account for a new key in bucket i. `size` is the old size of its dict, if measured."""
         bucket = self.buckets[i]
         if self.has_deletions:
             after: int = bucket.__sizeof__()
@@ -470,7 +476,7 @@ class Table(Generic[V]):
             self.counts = counts
         self._resize(size)
 
-    # What a dict cannot do.
+    # Scanning, random sampling and incremental freeing.
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Return the next cursor (0 at the end) and about `count` keys (see `scan_buckets`)."""

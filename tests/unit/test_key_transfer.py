@@ -205,7 +205,7 @@ def test_answers(
     assert transfer.in_flight == 0
     with pytest.raises(InvalidReply):
         transfer.receive(b"+OK\r\n")
-    # On another connection, the shipment starts again.
+    # On another connection, the transfer starts again.
     transfer.begin(0)
     assert not transfer.answered
     assert len(requests(transfer)) == 3
