@@ -79,14 +79,14 @@ class SlotIndex(KeyIndex):
 
     def __init__(
         self,
-        hidden_count: ConcealedSlots | None = None,
+        concealed: ConcealedSlots | None = None,
         select_foreign: Callable[[int], int] = _select_none,
     ) -> None:
         """``select_foreign`` returns which of some slots another shard serves, both as bits."""
         super().__init__()
         self.mark = b""
         # The indexes of all databases share this object.
-        self._concealed = ConcealedSlots() if hidden_count is None else hidden_count
+        self._concealed = ConcealedSlots() if concealed is None else concealed
         self._select_foreign = select_foreign
         # None for a slot that has no keys. Indexes without any keys share one list.
         self._slots: list[list[Entry] | None] = unused_slots()

@@ -202,7 +202,7 @@ class ThreadChild(ForkChild):
     ) -> int:
         """Do the work. ``done`` is called in a later tick, as if a process had ended."""
         assert not self.pid
-        began = self.told_ns = self._clock.monotonic_ns()
+        began = self.last_report_ns = self._clock.monotonic_ns()
         self.kind = kind
         self.pid = os.getpid()  # as in the names of the files
         self.total = total

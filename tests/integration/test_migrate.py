@@ -199,7 +199,7 @@ def waiting(client: Client) -> bool:
     return not client.has_input()
 
 
-def test_others_are_served_and_keys_under_way_are_not(start_node: StartServer) -> None:
+def test_others_are_served_and_migrating_keys_are_not(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES)
     with Target() as target, Client(node) as mover, Client(node) as other:
         other("MSET", "a", 1, "b", 2, "c", 3)

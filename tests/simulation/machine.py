@@ -118,7 +118,7 @@ class SimulatedChild(ForkChild):
         self.pid = os.getpid()  # as in the names of its files
         self.total = total
         self.forks += 1
-        self._started_ns = self.told_ns = self._clock.monotonic_ns()
+        self._started_ns = self.last_report_ns = self._clock.monotonic_ns()
         self._done = done
         return self.pid
 

@@ -16,7 +16,7 @@ from tests.faulty import FaultyFiles
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import Error, Simple
 
-PATIENCE = 60.0
+TIMEOUT_SECONDS = 60.0
 NO_SPACE = Error(b"MISCONF Errors writing to the AOF file: No space left on device")
 IO_ERROR = Error(b"MISCONF Errors writing to the AOF file: Input/output error")
 STARTED = Simple(b"Background append only file rewriting started")
@@ -79,7 +79,7 @@ class LoggedNode:
 
     def settle(self) -> None:
         """Wait until the child has ended."""
-        deadline = time.monotonic() + scale_timeout(PATIENCE)
+        deadline = time.monotonic() + scale_timeout(TIMEOUT_SECONDS)
         while self.child.running:
             self.child.tick(0)
             assert time.monotonic() < deadline

@@ -24,10 +24,10 @@ def parse(octets: bytes, sizes: list[int]) -> tuple[list[list[bytes]], list[int]
     ends: list[int] = []
     at = 0
     for size in [*sizes, len(octets)]:
-        portion = octets[at : at + size]
+        chunk = octets[at : at + size]
         at += size
-        if portion:
-            found += parser.feed(portion)
+        if chunk:
+            found += parser.feed(chunk)
             ends += parser.ends
     found += parser.finish()
     ends += parser.ends
@@ -35,7 +35,7 @@ def parse(octets: bytes, sizes: list[int]) -> tuple[list[list[bytes]], list[int]
 
 
 @given(wanted=requests, sizes=st.lists(st.integers(1, 400)), times=st.booleans(), data=st.data())
-def test_any_portions(
+def test_any_chunks(
     wanted: list[list[bytes]], sizes: list[int], times: bool, data: st.DataObject
 ) -> None:
     octets = b""
@@ -65,7 +65,7 @@ def test_any_bytes_are_read_or_refused(
         assert len(found) == len(ends)
 
 
-def test_many_arguments_in_many_portions_take_no_time() -> None:
+def test_many_arguments_in_many_chunks_take_no_time() -> None:
     argv = [b"%d" % number for number in range(200_000)]
     octets = encode_request(argv)
     parser = AofParser(len(octets))

@@ -1,4 +1,4 @@
-"""RDB files: they can be read again, in pieces of any size, and damaged files are refused."""
+"""RDB files: they can be read again, in chunks of any size, and damaged files are refused."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.unit.persistence.drawn import LIMITS, texts, values
 
 
 def read(data: bytes, step: int = 1 << 30, limits: Limits = LIMITS) -> list[Record]:
-    """Return all keys of a complete file that is read in pieces of ``step`` bytes."""
+    """Return all keys of a complete file that is read in chunks of ``step`` bytes."""
     reader = RdbReader(CODECS, limits)
     records = [
         record for at in range(0, len(data), step) for record in reader.feed(data[at : at + step])
@@ -116,7 +116,7 @@ def test_what_belongs_to_keys() -> None:
     assert reader.version == 10
 
 
-def test_large_values_come_in_pieces() -> None:
+def test_large_values_come_in_chunks() -> None:
     limits = Limits()
     members = [b"member:%d" % number for number in range(5000)]
     large: list[tuple[bytes, Value]] = [(b"string", bytes(range(256)) * 2000)]

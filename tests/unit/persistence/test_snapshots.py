@@ -22,7 +22,7 @@ from tests.faulty import FaultyFiles
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import OK, PONG, Error, Simple
 
-PATIENCE = 60.0
+TIMEOUT_SECONDS = 60.0
 FAILED = Error(b"ERR")
 
 
@@ -40,7 +40,7 @@ class Fixture:
 
     def settle(self) -> None:
         """Wait until the child has ended."""
-        deadline = time.monotonic() + scale_timeout(PATIENCE)
+        deadline = time.monotonic() + scale_timeout(TIMEOUT_SECONDS)
         while self.child.running:
             self.child.tick(0)
             assert time.monotonic() < deadline
@@ -212,7 +212,7 @@ def test_one_child_at_a_time(fixture: Fixture) -> None:
     assert client("SAVE") == busy
     fixture.child.kill()
 
-    fixture.child.start("aof", lambda: time.sleep(PATIENCE), lambda end: None)
+    fixture.child.start("aof", lambda: time.sleep(TIMEOUT_SECONDS), lambda end: None)
     reply = client("BGSAVE")
     assert isinstance(reply, Error)
     assert reply.text.startswith(b"ERR Another child process is active (AOF?): can't BGSAVE")
@@ -251,7 +251,7 @@ def test_a_child_that_is_killed(
     fill(client)
     assert client("BGSAVE") == Simple(b"Background saving started")
     pid = fixture.child.pid
-    deadline = time.monotonic() + scale_timeout(PATIENCE)
+    deadline = time.monotonic() + scale_timeout(TIMEOUT_SECONDS)
     while not (folder / f"temp-{pid}.rdb").exists():
         assert time.monotonic() < deadline
     # These signals are meant for the parent, but a terminal sends them to both processes.
