@@ -1,1 +1,1 @@
-"""Hashes, whose fields may expire."""
+"""Hashes, with per-field expiry."""

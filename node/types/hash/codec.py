@@ -1,7 +1,7 @@
-"""Hashes in RDB files, in rewritten append-only files, and in digests.
+"""RDB encoding, AOF rewrite and DEBUG DIGEST for hashes.
 
-They are saved as Redis 7.0 saves them, and loaded with the encodings of Redis 7.2.
-For fields that expire, Redis 7.4 and Valkey 9 each have a form that the other does not read.
+Hashes are saved in Redis 7.0's format and get Redis 7.2's encodings when loaded. For fields with a
+TTL, Redis 7.4 and Valkey 9 use mutually incompatible formats; both are supported.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ from sentrio.node.structures.digest import hash_bytes, hash_digest, mix, mix_num
 from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 
 OBJECT_TYPE: Final = 4
-"""Redis's number for the type, which is part of a digest."""
+"""Redis's object type number, which is mixed into the digest."""
 
 EXPIRING_FIELD_MARKER: Final = b"!!hexpire!!"
-"""Part of the digest of a field with an expiry, whatever its time."""
+"""Mixed into the digest of a field that has a TTL. The deadline itself is not."""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> Hash | ValueReader:
-    """Read a value that is stored as one string, or return a reader for its elements."""
+    """Load a value stored as a single blob, or return an incremental reader for its elements."""
     if rdb_type == HASH_LISTPACK:
         return _from_pairs(limits, decode_listpack(source.read_string()))
     if rdb_type == HASH_ZIPLIST:
@@ -58,7 +58,7 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> Hash | ValueReader:
         if rdb_type == HASH_LISTPACK_EX:
             source.read_time()  # the earliest deadline
         return _from_triples(limits, decode_listpack(source.read_string()))
-    # Deadlines count from the earliest one. 0 means none, so they begin with 1.
+    # Deadlines are stored relative to the earliest one, plus 1, because 0 means no TTL.
     base_time = source.read_time() - 1 if rdb_type == HASH_METADATA else 0
     return _PairReader(limits, rdb_type, source.read_length(), base_time)
 
@@ -89,7 +89,7 @@ def _from_triples(limits: Limits, entries: list[bytes]) -> Hash:
 
 
 def _set_deadline(value: Hash, field: bytes, deadline: int) -> None:
-    """Let a field expire at this time, in Unix milliseconds, unless it is 0."""
+    """Set a field's deadline, in Unix milliseconds. 0 means no TTL."""
     if not 0 <= deadline <= MAX_DEADLINE_MS:
         raise ValueError("Hash with an invalid expiry of a field")
     if deadline:
@@ -118,7 +118,7 @@ class _PairReader(ValueReader):
             field = source.read_string()
             text = source.read_string()
             if self._rdb_type == HASH_DEADLINES:
-                # -1 means none. Valkey permits any time, even beyond the latest that we do.
+                # -1 means no TTL. Valkey allows deadlines beyond our maximum, so clamp them.
                 time = min(max(0, source.read_time()), MAX_DEADLINE_MS)
             if not value.set(field, text):
                 raise ValueError("Duplicate hash fields detected")
@@ -146,7 +146,7 @@ def save(out: BytesWriter, value: Hash, rdb_type: int, compress: bool) -> Iterat
         for field, text in islice(pairs, CHUNK_ELEMENTS):
             deadline = None if rdb_type == HASH else value.deadline(field)
             if rdb_type == HASH_METADATA:
-                # 0 if the field does not expire, otherwise the time since `min_deadline`, plus 1.
+                # 0 means no TTL; otherwise the offset from `min_deadline`, plus 1.
                 write_length(out, 0 if deadline is None else deadline - value.min_deadline + 1)
             write_string(out, field, compress)
             write_string(out, text, compress)
@@ -162,7 +162,7 @@ def rewrite(key: bytes, value: Hash) -> Iterator[list[bytes]]:
 
 
 def make_portable(key: bytes, value: Hash) -> tuple[Hash, list[list[bytes]]]:
-    """Return the hash without deadlines, and the requests that set them again."""
+    """Return the hash without field TTLs, plus the commands that restore them."""
     fields_by_time: dict[int, list[bytes]] = {}
     for time, field in value.iter_deadlines():
         fields_by_time.setdefault(time, []).append(field)

@@ -1,4 +1,4 @@
-"""The commands of hashes (Redis's ``t_hash.c``)."""
+"""Hash commands (Redis's ``t_hash.c``)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from sentrio.node.types.hash.value import Hash
 GROUP: Final = Group("hash")
 
 MAX_LAZY_EXPIRED_FIELDS: Final = 1000
-"""The most expired fields that are deleted for a command that reads a whole hash."""
+"""The maximum number of expired fields that a whole-hash read, such as HGETALL, deletes."""
 
 
 # Expired fields.
@@ -36,10 +36,11 @@ MAX_LAZY_EXPIRED_FIELDS: Final = 1000
 def expire_fields_if_needed(
     db: Database, name: bytes, value: Hash, fields: list[bytes], writing: bool = False
 ) -> Hash:
-    """Delete those of ``fields`` that have expired, and return the hash, which may be empty then.
+    """Lazily expire ``fields`` and return the hash to read them from, which may now be empty.
 
-    Where expired data must not be deleted, as on a replica, return another hash for a command that
-    only reads: it has those of ``fields`` that have not expired.
+    If expired data must not be deleted (on a replica, for example) and the command is not
+    ``writing``, the stored hash is left untouched. The result is then a temporary hash that holds
+    only the requested fields that are still live.
     """
     keyspace = db.keyspace
     now = keyspace.now
@@ -252,7 +253,7 @@ def hincrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
             raise ReplyError(b"ERR increment would produce NaN or Infinity") from None
     result = format_long_double(number)
     _set_field(db, name, value, field, result, b"hincrbyfloat")
-    # Log the result, since another machine may round differently.
+    # Propagate the result, not the increment: another machine may round differently.
     if value is None or value.deadline(field) is None:
         ctx.propagate(b"HSET", name, field, result)
     else:
@@ -403,7 +404,7 @@ def hvals(ctx: Session, argv: list[bytes]) -> Reply:
     summary="Returns the number of fields in a hash.",
     syntax="key",
 )
-# Like Redis, count expired fields until they are deleted, which takes a fraction of a second.
+# As in Redis, expired fields are counted until active expiry deletes them, moments later.
 def hlen(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Hash)
     return 0 if value is None else len(value.fields)

@@ -1,4 +1,4 @@
-"""Deletes the fields of hashes that have expired."""
+"""Deletion of expired hash fields, and the index that drives their active expiry."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.zset.value import SortedSet
 
 FIELDS_PER_STEP: Final = 64
-"""The number of fields that active expiry deletes between two readings of the clock."""
+"""The number of fields that active expiry deletes between two checks of its time budget."""
 
 
 def delete_expired(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> None:
@@ -25,9 +25,9 @@ def delete_expired(db: Database, key: bytes, value: Hash, fields: list[bytes]) -
 
 
 class ExpiringHashes(ValueIndex):
-    """The hashes of a database that have fields with deadlines.
+    """The per-database index of hashes that have at least one field with a TTL.
 
-    `keys` ranks their keys by `Hash.soonest`.
+    `keys` is a sorted set of their keys, scored by `Hash.min_deadline`.
     """
 
     __slots__ = ("keys",)
@@ -49,9 +49,9 @@ class ExpiringHashes(ValueIndex):
         self.memory = self.keys.memory
 
     def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:
-        """Delete fields in the order of their deadlines."""
+        """Delete expired fields, earliest first. Return True if the time budget ran out."""
         now = db.keyspace.now
-        skipped = 0  # hashes that clients must not see yet
+        skipped = 0  # hashes that are still hidden from clients
         while skipped < len(self.keys):
             ((min_deadline, key),) = self.keys.range(skipped, skipped + 1)
             if min_deadline > now:

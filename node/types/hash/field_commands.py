@@ -1,7 +1,7 @@
-"""The commands that list fields after FIELDS: their expiry, HGETEX, HSETEX and HGETDEL.
+"""Commands with a FIELDS argument: the HEXPIRE and HTTL families, HGETEX, HSETEX and HGETDEL.
 
-Semantics follow ``t_hash.c`` of Redis 8.8, where options may also follow the fields. As with keys,
-the command log contains no relative time.
+Semantics follow ``t_hash.c`` of Redis 8.8, which also accepts options after the fields. As with key
+expiry, relative times are propagated as absolute ones.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ DUPLICATE_FIELDS: Final = b"ERR FIELDS keyword specified multiple times"
 TOO_FEW_ARGUMENTS: Final = b"ERR wrong number of arguments"
 NO_TIME: Final = b"ERR missing expire time"
 
-# Replies for a field.
+# Per-field reply codes.
 MISSING: Final = -2
-NO_TTL: Final = -1  # it does not expire
-CONDITION_NOT_MET: Final = 0  # the condition is not met
+NO_TTL: Final = -1  # the field exists but has no TTL
+CONDITION_NOT_MET: Final = 0  # NX, XX, GT or LT rejected the change
 CHANGED: Final = 1
 DELETED: Final = 2  # the time is in the past
 
@@ -50,10 +50,10 @@ _COMPLEXITY: Final = "O(N) for N fields."
 
 
 class _FieldSyntax:
-    """What distinguishes the commands whose options and fields are parsed by
-    :class:`_FieldOptions`.
+    """The per-command differences in the syntax that :class:`_FieldOptions` parses.
 
-    ``width`` is the number of words per field. ``ttl_keyword`` is the option that replaces a time.
+    ``start`` is the index of the first option, and ``width`` the number of arguments per field.
+    ``ttl_keyword`` is the alternative to an expiry time (PERSIST or KEEPTTL), or empty.
     """
 
     __slots__ = (
@@ -79,7 +79,7 @@ class _FieldSyntax:
         self.start = start
         self.width = width
         self.conditions = conditions
-        self.conflict_error = conflict_error  # the error for several conditions
+        self.conflict_error = conflict_error  # for conflicting conditions
         self.ttl_keyword = ttl_keyword
         self.count_error = count_error
         self.no_field_error = no_field_error
@@ -105,13 +105,13 @@ _HSETEX: Final = _FieldSyntax(
 
 
 class _FieldOptions:
-    """Options and fields, in any order.
+    """The parsed options and fields of a command, which may come in any order.
 
-    condition  one of the form's, or empty
-    existence  Valkey's NX or XX of HSETEX, which is about the key, or empty
-    lasts      whether PERSIST or KEEPTTL was given
-    deadline   the time in Unix milliseconds, or None
-    words      the words after FIELDS and the number of fields
+    condition        one of the syntax's conditions, or empty
+    key_condition    Valkey's NX or XX for HSETEX, which applies to the key, or empty
+    has_ttl_keyword  whether PERSIST or KEEPTTL was given
+    deadline         the expiry time in Unix milliseconds, or None
+    words            the arguments after ``FIELDS numfields``
     """
 
     __slots__ = ("condition", "key_condition", "has_ttl_keyword", "deadline", "words")
@@ -131,7 +131,7 @@ class _FieldOptions:
                     raise ReplyError(DUPLICATE_FIELDS)
                 self.words = _take_fields(ctx, args, syntax)
             elif option in syntax.conditions:
-                # HEXPIRE permits the same condition twice, and complains last.
+                # HEXPIRE allows a repeated condition, and reports conflicts after other errors.
                 if self.condition and syntax is not _HEXPIRE:
                     raise ReplyError(syntax.conflict_error)
                 has_conflict |= self.condition not in (b"", option)
@@ -159,7 +159,7 @@ class _FieldOptions:
 
 
 def _take_fields(ctx: Session, args: ArgumentCursor, syntax: _FieldSyntax) -> list[bytes]:
-    """Take the number of fields, and the words of that many."""
+    """Consume ``numfields`` and the arguments of that many fields."""
     if not args.remaining():
         raise arity_error(command_name(ctx))
     if args.remaining() == 1:
@@ -169,7 +169,7 @@ def _take_fields(ctx: Session, args: ArgumentCursor, syntax: _FieldSyntax) -> li
 
 
 def _parse_fields(argv: list[bytes]) -> list[bytes]:
-    """Return the fields of a command without options: all that follows FIELDS and their number."""
+    """Parse ``FIELDS numfields field ...`` for a command that has no other options."""
     if argv[2].upper() != b"FIELDS":
         raise ReplyError(b"ERR Mandatory argument FIELDS is missing or not at the right position")
     count = bounded_integer(argv[3], 1, error=b"ERR Number of fields must be a positive integer")
@@ -186,7 +186,7 @@ def _parse_deadline(ctx: Session, text: bytes, unit: int) -> int:
     deadline = to_deadline(amount, unit, ctx.now)
     if deadline > MAX_DEADLINE_MS:
         if not ctx.db.keyspace.expiring:
-            return MAX_DEADLINE_MS  # from a log of Valkey, which has no such limit
+            return MAX_DEADLINE_MS  # propagated by Valkey, which has no such limit
         raise expiry_error(ctx)
     return deadline
 
@@ -209,7 +209,7 @@ def _delete(ctx: Session, name: bytes, value: Hash, fields: list[bytes], count: 
 def _propagate_deadline(
     ctx: Session, name: bytes, deadline: int, condition: list[bytes], fields: list[bytes]
 ) -> None:
-    """Log a new deadline. Replicas check the condition, too."""
+    """Propagate a new deadline as HPEXPIREAT. Replicas evaluate the condition again."""
     if not ctx.engine.command_log.readers:
         return
     count = b"%d" % len(fields)
@@ -221,7 +221,7 @@ def _propagate_deadline(
 
 
 def _is_condition_met(condition: bytes, current: int | None, deadline: int) -> bool:
-    """Return whether a field may get a new deadline. One without counts as later than any."""
+    """Evaluate NX, XX, GT or LT. A field without a TTL counts as expiring infinitely late."""
     if condition == b"nx":
         return current is None
     if condition == b"xx":
@@ -340,7 +340,7 @@ def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
     fields = _parse_fields(argv)
     if value is None:
         return [MISSING] * len(fields)
-    # A request that is replayed ran in the past, when its fields had not expired.
+    # A replayed command originally ran in the past, before its fields had expired.
     is_replayed = db.keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE
     replies: list[Reply] = []
     current: list[bytes] = []
@@ -357,7 +357,7 @@ def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
     if count:
         _record_change(db, argv[1], value, b"hpersist", count)
         if len(current) < len(fields):
-            # A replay would revive the expired fields.
+            # Omit the expired fields, which a replay would otherwise revive.
             ctx.propagate(b"HPERSIST", argv[1], b"FIELDS", b"%d" % len(current), *current)
     return replies
 
@@ -484,7 +484,7 @@ def hgetex(ctx: Session, argv: list[bytes]) -> Reply:
         deleted: set[bytes] = set()
         for at, field in enumerate(fields):
             if field in deleted:
-                replies[at] = None  # it was deleted before it was read again
+                replies[at] = None  # a repeated field was deleted by its first occurrence
             deleted.add(field)
     else:
         for field in present:
@@ -515,7 +515,7 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
     words = options.words
     fields = words[::2]
     if value is not None and (options.condition or options.has_ttl_keyword):
-        # With KEEPTTL, Redis keeps even a time that has passed, and so loses the new value.
+        # With KEEPTTL, Redis would keep an elapsed TTL and lose the new value; expire it first.
         value = expire_fields_if_needed(db, name, value, fields, writing=True)
         if not len(value):
             value = None
@@ -530,7 +530,7 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
         value = Hash(db.keyspace.limits)
     value.prepare_for_insert(len(fields))
     deadline = options.deadline
-    # A deadline that is replaced is not removed first.
+    # Keep a deadline that is about to be replaced, instead of removing and re-adding it.
     keep = options.has_ttl_keyword or deadline is not None
     for at in range(0, len(words), 2):
         value.set(words[at], words[at + 1], keep_deadline=keep)
@@ -540,7 +540,7 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
     count = b"%d" % len(fields)
     if deadline is None:
         db.reindex(name, value)
-        # Valkey refuses options after the fields, which Redis permits.
+        # Put the option first: unlike Redis, Valkey rejects options after the fields.
         ttl_option = [b"KEEPTTL"] if options.has_ttl_keyword else []
         ctx.propagate(b"HSETEX", name, *ttl_option, b"FIELDS", count, *words)
         return 1

@@ -1,4 +1,4 @@
-"""The fields of a hash that expire, ranked by their times."""
+"""The index of a hash's expiring fields, ordered by deadline."""
 
 from __future__ import annotations
 
@@ -14,34 +14,35 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Ranking, Scores
 
 BASE_BYTES: Final = 48 + EMPTY_BYTES
-"""The memory without fields: this object and that of the ranking."""
+"""The memory of an empty index: this object and its ranking."""
 
 NO_DEADLINE: Final = 1 << 62
-"""`FieldDeadlines.soonest` where no field expires."""
+"""The value of `FieldDeadlines.min_deadline` when no field has a TTL."""
 
 TIEBREAK_BITS: Final = 7
-"""The bits of a field's name in its score."""
+"""The number of low bits of a score that are derived from the field name."""
 
 
 def deadline_score(field: bytes, time: int) -> float:
-    """Return the score of a field in the ranking.
+    """Return a field's score in the ranking: its deadline, followed by tie-break bits.
 
-    Many fields may get the same time in milliseconds. The last bits of a score are taken from the
-    field's name, so that few fields have the same, and one is found without looking at others.
+    Many fields may share a deadline. Deriving the low bits from the name keeps runs of equal scores
+    short, so that a lookup rarely has to compare names.
     """
     size: i64 = len(field)
     tiebreak: i64 = 0
     if size > 1:
-        tiebreak = field[size - 1] + 10 * field[size - 2]  # different for all numbers of two digits
+        tiebreak = field[size - 1] + 10 * field[size - 2]  # distinct for all two-digit suffixes
     score: i64 = time
     return float(score << TIEBREAK_BITS | tiebreak & (1 << TIEBREAK_BITS) - 1)
 
 
 @mypyc_attr(acyclic=True)
 class FieldDeadlines:
-    """Fields and when they expire, in Unix milliseconds.
+    """The fields of one hash that have a TTL, ordered by deadline in Unix milliseconds.
 
-    ``min_deadline`` is the earliest time.
+    ``min_deadline`` caches the earliest deadline. There is no lookup by name, so callers pass a
+    field's current deadline to move or remove it.
     """
 
     __slots__ = ("ranking", "min_deadline")
@@ -56,7 +57,7 @@ class FieldDeadlines:
         return BASE_BYTES + self.ranking.allocated
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
-        """Iterate over pairs (time, field), in the order of times."""
+        """Iterate over (deadline, field) pairs, earliest first."""
         return (
             (int(score) >> TIEBREAK_BITS, field) for score, field in iterate_entries(self.ranking)
         )
@@ -72,12 +73,12 @@ class FieldDeadlines:
         self._update_min_deadline()
 
     def move(self, field: bytes, old: int, time: int) -> None:
-        """Change the time of a field."""
+        """Change a field's deadline from ``old`` to ``time``."""
         self.ranking.move(deadline_score(field, old), deadline_score(field, time), field)
         self._update_min_deadline()
 
     def discard(self, field: bytes, time: int) -> None:
-        """Remove a field, which has this time."""
+        """Remove a field. ``time`` must be its current deadline."""
         self.ranking.take(deadline_score(field, time), field)
         self._update_min_deadline()
 
@@ -95,7 +96,7 @@ class FieldDeadlines:
         return ranking.members(0, min(limit, ranking.count_below(float(now + 1 << TIEBREAK_BITS))))
 
     def copy(self) -> FieldDeadlines:
-        """Return independent deadlines."""
+        """Return an independent copy."""
         other = FieldDeadlines()
         other.ranking = self.ranking.copy()
         other.min_deadline = self.min_deadline

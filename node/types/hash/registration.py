@@ -1,4 +1,4 @@
-"""The registration of hashes."""
+"""Registers the hash type."""
 
 from __future__ import annotations
 

@@ -19,21 +19,29 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields
 
 BASE_BYTES: Final = 80 + EMPTY_BYTES
-"""The memory of an empty hash: this object and that of its fields."""
+"""The memory of an empty hash: this object and its field container."""
 
 MAX_DEADLINE_MS: Final = (1 << 46) - 1
-"""The latest time at which a field can expire, in Unix milliseconds (HFE_MAX_ABS_TIME_MSEC)."""
+"""The latest allowed field deadline, in Unix milliseconds (HFE_MAX_ABS_TIME_MSEC)."""
 
 
 @mypyc_attr(acyclic=True)
 class Hash(Packable):
-    """Fields and their values, both bytes.
+    """A map from fields to values, both bytes, with an optional TTL per field.
 
-    `fields` may be read directly (see :mod:`sentrio.node.structures.fields`). `compact` is true
-    while the encoding is "listpack".
+    `fields` may be read directly (see :mod:`sentrio.node.structures.fields`), but must be changed
+    only through this class, which keeps `memory` and `deadlines` up to date. `compact` is true
+    while Redis would use a listpack; a hash never converts back.
 
-    `deadlines` is None until a field expires. Fields that have expired remain until they are
-    deleted like others.
+    `deadlines` is None until a field first gets a TTL. This class never reads the clock: expired
+    fields stay visible until the caller deletes them.
+
+    >>> value = Hash(Limits())
+    >>> value.set(b"name", b"Ada")
+    True
+    >>> value.set_deadline(b"name", 1000)
+    >>> value.encoding(), value.expired_fields(now=1000, limit=10)
+    ('listpackex', [b'name'])
     """
 
     __slots__ = ("compact", "deadlines", "fields")
@@ -48,17 +56,17 @@ class Hash(Packable):
 
     @property
     def min_deadline(self) -> int:
-        """When the next field expires, in Unix milliseconds, or NO_DEADLINE."""
+        """The earliest field deadline, in Unix milliseconds, or NO_DEADLINE."""
         deadlines = self.deadlines
         return NO_DEADLINE if deadlines is None else deadlines.min_deadline
 
     @property
     def packable_elements(self) -> Fields | None:
-        """The fields if they are all that there is to this hash, or None."""
+        """The fields if the hash can be packed (it is compact and never had a TTL), or None."""
         return self.fields if self.compact and self.deadlines is None else None
 
     def measure(self) -> None:
-        """Calculate `memory` anew."""
+        """Recompute `memory`."""
         deadlines = self.deadlines
         deadline_bytes = 0 if deadlines is None else deadlines.memory
         self.memory = BASE_BYTES + self.fields.allocated + deadline_bytes
@@ -114,7 +122,7 @@ class Hash(Packable):
         return old < 0
 
     def prepare_for_insert(self, count: int) -> None:
-        """Choose the encoding for a command that is about to set `count` fields, new or not."""
+        """Convert the encoding early if a command is about to set too many fields, new or not."""
         if count > self.limits.hash_max_listpack_entries:
             self.compact = False
 
@@ -136,7 +144,7 @@ class Hash(Packable):
         return None if self.deadlines is None else self.fields.deadline(field) or None
 
     def set_deadline(self, field: bytes, time: int) -> None:
-        """Let a field, which must exist, expire at `time`."""
+        """Set the deadline of an existing field to `time`, in Unix milliseconds."""
         time = max(1, time)  # 0 would mean that it does not expire
         old = self.fields.set_deadline(field, time)
         if old == time:
@@ -151,7 +159,7 @@ class Hash(Packable):
         self.measure()
 
     def remove_deadline(self, field: bytes) -> bool:
-        """Let a field not expire and return whether it would have."""
+        """Remove a field's TTL and return whether it had one."""
         if self.deadlines is None or field not in self.fields:
             return False
         old = self.fields.set_deadline(field, 0)
@@ -166,11 +174,11 @@ class Hash(Packable):
         return self.min_deadline <= now and 0 < self.fields.deadline(field) <= now
 
     def expired_fields(self, now: int, limit: int) -> list[bytes]:
-        """Return up to `limit` fields that have expired by `now`, in the order of their times."""
+        """Return up to `limit` fields that have expired by `now`, earliest first."""
         return [] if self.deadlines is None else self.deadlines.expired_fields(now, limit)
 
     def iter_deadlines(self) -> Iterator[tuple[int, bytes]]:
-        """Iterate over the fields that expire, as pairs (time, field), in the order of times."""
+        """Iterate over (deadline, field) pairs for the fields with a TTL, earliest first."""
         return iter(()) if self.deadlines is None else iter(self.deadlines)
 
     def without_expired(self, now: int) -> Hash:
@@ -208,10 +216,7 @@ class Hash(Packable):
         return scan_buckets(fields.names, fields.mask, fields.size, cursor, count)
 
     def random_field(self, rng: Random) -> bytes:
-        """Return a random field, all being equally likely.
-
-        Raises IndexError if the hash is empty.
-        """
+        """Return a uniformly random field. Raises IndexError if the hash is empty."""
         return random_name(self.fields, rng)
 
     def random_fields(self, rng: Random, n: int) -> list[bytes]:
@@ -225,7 +230,7 @@ class Hash(Packable):
         """Return n distinct fields, or all if there are fewer; every subset is equally likely."""
         return sample_names(self.fields, rng, n)
 
-    # The whole.
+    # Whole-value operations.
 
     def copy(self) -> Hash:
         other = Hash(self.limits)

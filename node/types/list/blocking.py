@@ -1,8 +1,7 @@
-"""The blocking commands of lists (Redis's ``t_list.c``).
+"""Blocking list commands (Redis's ``t_list.c``).
 
-A blocked command is executed again from its beginning when one of its keys appears, and then either
-finds an element or continues to wait. The command log receives the equivalent command that does not
-block.
+When one of its keys becomes ready, a blocked command is re-executed from the start, and either
+finds an element or blocks again. It is propagated as its non-blocking equivalent.
 """
 
 from __future__ import annotations
@@ -169,9 +168,10 @@ def brpoplpush(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _wait_for_source(ctx: Session, argv: list[bytes], timeout: int) -> Reply:
-    """Wait for the source list.
+    """Block on the source list.
 
-    The reply after the timeout is a null array, but in a transaction it is a null.
+    A timeout replies with a null array. Where blocking is not allowed, as inside MULTI, the reply
+    is a plain null.
     """
     if ctx.deny_blocking:
         return None

@@ -1,6 +1,6 @@
-"""Lists in RDB files, in rewritten append-only files, and in digests.
+"""RDB encoding, AOF rewrite and DEBUG DIGEST for lists.
 
-They are saved as Redis 7.0 saves them, and loaded with the encodings of Redis 7.2.
+Lists are saved in Redis 7.0's format and get Redis 7.2's encodings when loaded.
 """
 
 from __future__ import annotations
@@ -40,21 +40,21 @@ from sentrio.node.structures.listpack import (
 from sentrio.node.types.list.value import List
 
 OBJECT_TYPE: Final = 1
-"""Redis's number for the type, which is part of a digest."""
+"""Redis's object type number, which is mixed into the digest."""
 
 INCOMPATIBLE_SIZES: Final = (16378, 2097146, 268435450)
-"""Sizes of texts whose listpacks newer servers do not read (see structures/listpack.py)."""
+"""Element sizes that newer servers cannot read from a listpack (see structures/listpack.py)."""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> List | ValueReader:
-    """Read a value that is stored as one string, or return a reader for its elements."""
+    """Load a value stored as a single blob, or return an incremental reader for its elements."""
     if rdb_type == LIST_ZIPLIST:
         return _choose_encoding(List.from_elements(limits, decode_ziplist(source.read_string())), 1)
     return _NodeReader(limits, rdb_type, source.read_length())
 
 
 class _NodeReader(ValueReader):
-    """Reads the nodes of a quicklist, or the single elements of the oldest encoding."""
+    """Reads the nodes of a quicklist, or the individual elements of the original list format."""
 
     __slots__ = ("_list", "_rdb_type", "_remaining", "_nodes")
 

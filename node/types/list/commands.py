@@ -1,7 +1,6 @@
-"""The commands of lists that do not block (Redis's ``t_list.c``).
+"""Non-blocking list commands (Redis's ``t_list.c``).
 
-:mod:`.blocking` contains those that do. It shares the functions at the end of the sections
-*Removing* and *Moving*.
+The blocking variants in :mod:`.blocking` reuse the pop and move helpers defined here.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from sentrio.node.types.list.value import List
 
 GROUP: Final = Group("list")
 
-# Whether an end is the left one.
+# Maps each keyword to whether it means the left end.
 ENDS: Final = {b"left": True, b"right": False}
 
 
@@ -72,8 +71,8 @@ def rpush(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _push(ctx: Session, argv: list[bytes], left: bool) -> Reply:
-    # Like all commands that add to an existing list, it tells the clients that wait until the list
-    # has a number of elements (BLMOVEM).
+    # Every command that grows an existing list signals the key as ready, because BLMOVEM may be
+    # waiting for the list to reach a certain length.
     db = ctx.db
     name = argv[1]
     event = b"lpush" if left else b"rpush"
@@ -257,13 +256,13 @@ def lrange(ctx: Session, argv: list[bytes]) -> Reply:
     start, stop = _normalize_range(start, stop, value.count)
     if start >= stop:
         return []
-    if ctx.wake is None:  # No client gets the reply: a script needs the elements themselves.
+    if ctx.wake is None:  # The caller is a script, which needs objects, not RESP.
         return value.range(start, stop)
     return Encoded(value.encode(start, stop))
 
 
 def _normalize_range(start: int, stop: int, count: int) -> tuple[int, int]:
-    """Return the index of a range's first element and the index after its last one."""
+    """Convert an inclusive range with possibly negative indexes to a half-open one."""
     if start < 0:
         start = max(start + count, 0)
     return start, stop + count + 1 if stop < 0 else min(stop + 1, count)
@@ -393,7 +392,7 @@ def parse_end(argument: bytes) -> bool:
 
 
 def pop_elements(db: Database, name: bytes, value: List, left: bool, count: int) -> list[bytes]:
-    """Remove up to ``count`` (at least one) elements from an end, and return them in that order."""
+    """Pop up to ``count`` (at least one) elements from one end, and return them in pop order."""
     if left:
         elements = value.take_left(count)
         db.changed(name, value, EVENT_LIST, b"lpop", len(elements))
@@ -544,7 +543,7 @@ def move(
         target.extend_right((element,))
     if target is not None and db.blocking_keys:
         db.signal_ready(destination)
-    # Redis sends the event for the push before that for the pop, and counts both as one change.
+    # Redis emits the push event before the pop event, and counts both as one change.
     db.changed(destination, target, EVENT_LIST, b"lpush" if to_left else b"rpush", 0)
     db.changed(source, value, EVENT_LIST, b"lpop" if from_left else b"rpop")
     db.delete_if_empty(source, value)
@@ -564,7 +563,7 @@ class MoveOptions:
         self.to_left = parse_end(argv[4])
         self.count = 1
         self.exact = False  # move all or nothing
-        self.one_by_one = True  # push each element as soon as it is popped; or keep their order
+        self.one_by_one = True  # OBO: push each element as it is popped; BULK: keep their order
         args = ArgumentCursor(argv, options_index)
         if args.remaining() == 3:
             self.exact = args.take_choice({b"count": False, b"exactly": True})
@@ -574,9 +573,9 @@ class MoveOptions:
 
 
 def move_many(db: Database, options: MoveOptions) -> list[bytes] | None:
-    """Move elements and return them in the order that they have in the destination.
+    """Move elements and return them in their order in the destination.
 
-    Returns None if the source does not have enough of them.
+    Returns None if the source is missing or, with EXACTLY, too short.
     """
     source = options.source
     destination = options.destination
@@ -594,7 +593,7 @@ def move_many(db: Database, options: MoveOptions) -> list[bytes] | None:
     if target is None:
         target = List(db.keyspace.limits)
     elif target is value:
-        # Redis reconsiders the encoding only when it adds the elements again.
+        # Redis re-evaluates the encoding only when it pushes the elements back.
         value.compact = compact
     if options.to_left:
         target.extend_left(elements[::-1])
@@ -607,7 +606,7 @@ def move_many(db: Database, options: MoveOptions) -> list[bytes] | None:
     pop = b"lpop" if options.from_left else b"rpop"
     push = b"lpush" if options.to_left else b"rpush"
     if target is value:
-        # Unlike between two lists, the event for the pop is the first.
+        # Within a single list, the pop event comes first.
         db.changed(source, value, EVENT_LIST, pop, len(elements))
         db.changed(source, value, EVENT_LIST, push, 0)
         return elements

@@ -1,10 +1,11 @@
-"""The elements of a list, in order, and the encoding that follows from them.
+"""The element container of a list, which also tracks the encoding that Redis would report.
 
-With a compiler they are packed into nodes of a few kilobytes (``quicklist.h``): an element takes
-two bytes more than its characters. Without one, this module has them in a list or a deque.
+The C implementation (``quicklist.h``) packs elements into nodes of a few kilobytes, with two bytes
+of overhead per element. This module selects it if available, documents the interface, and provides
+the pure-Python fallback.
 
-``fill`` is always the directive list-max-listpack-size, which may change at any time. Indexes and
-ranges must exist, except for :meth:`PlainElements.get` and :meth:`PlainElements.set`.
+``fill`` is always the current value of list-max-listpack-size, which may change at any time.
+Indexes and ranges must be valid, except in :meth:`PlainElements.get` and :meth:`PlainElements.set`.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ if TYPE_CHECKING:
 
 
 class PlainElements:
-    """Elements in Python's own objects, which no compiler is needed for.
+    """The pure-Python element container, backed by a list or a deque.
 
-    ``compact`` is true while the encoding is a listpack, and ``listpack_size`` is the size of a
-    listpack with all elements.
+    ``compact`` is true while the encoding is "listpack", and ``listpack_size`` is the size of a
+    listpack holding all elements.
     """
 
     __slots__ = ("compact", "listpack_size", "allocated", "_elements")
@@ -40,18 +41,18 @@ class PlainElements:
     def __init__(self) -> None:
         self.compact = True
         self.listpack_size = EMPTY_LISTPACK_BYTES
-        self.allocated = 0  # bytes beyond an empty object of this kind
+        self.allocated = 0  # bytes in addition to an empty container
         self._elements: list[bytes] | deque[bytes] = []
 
     def __len__(self) -> int:
         return len(self._elements)
 
-    # The encoding.
+    # Encoding conversion.
 
     def _convert_before_insert(self, size: int, count: int, fill: int) -> None:
-        """Choose the encoding for a command that adds elements.
+        """Convert to a quicklist if adding ``count`` elements of ``size`` bytes exceeds the limit.
 
-        Redis does this by the length of the new elements alone, not by their size in a listpack.
+        Like Redis, use the raw length of the new elements, not their encoded size.
         """
         if self.listpack_size + size > _max_listpack_bytes(fill) or (
             fill >= 0 and len(self) + count > max(fill, 1)
@@ -59,10 +60,10 @@ class PlainElements:
             self.compact = False
 
     def _convert_after_shrink(self, fill: int) -> None:
-        """Return to a listpack if the list has shrunk below half the limit.
+        """Convert back to a listpack if the list has shrunk to half the limit.
 
-        Redis also waits until all remaining elements are in one node of its quicklist. There is no
-        counterpart of that here, which usually makes a difference of a few elements.
+        Redis additionally waits until the remaining elements share one quicklist node. That is not
+        modeled here, so the conversion point may differ by a few elements.
         """
         if self.compact or not self._elements:
             return
@@ -75,16 +76,16 @@ class PlainElements:
         self.listpack_size += sign * measure_entry(value)
         self.allocated += sign * (((len(value) + OBJECT_BYTES) & ALIGNMENT_MASK) + 8)
 
-    # The ends.
+    # Pushing and popping.
 
     def push_left(self, value: bytes, fill: int, /) -> int | None:
-        """Add the first element. Return ``allocated``, or None if it is the same as before."""
+        """Prepend an element. Return the new ``allocated``, or None if it is unchanged."""
         self._convert_before_insert(len(value), 1, fill)
         self._elements.insert(0, value)
         return self._added(value)
 
     def push_right(self, value: bytes, fill: int, /) -> int | None:
-        """Add the last element, in the same way."""
+        """Append an element. The result is as for :meth:`push_left`."""
         self._convert_before_insert(len(value), 1, fill)
         self._elements.append(value)
         return self._added(value)
@@ -96,14 +97,14 @@ class PlainElements:
         return self.allocated
 
     def pop_left(self, fill: int, /) -> bytes | tuple[bytes, int]:
-        """Remove and return the first element. If ``allocated`` has changed, return both.
+        """Remove and return the first element, paired with the new ``allocated`` if that changed.
 
-        Raises IndexError if there are no elements.
+        Raises IndexError if the container is empty.
         """
         return self._pop(0, fill)
 
     def pop_right(self, fill: int, /) -> bytes | tuple[bytes, int]:
-        """Remove and return the last element, in the same way."""
+        """Remove and return the last element. The result is as for :meth:`pop_left`."""
         return self._pop(-1, fill)
 
     def _pop(self, index: int, fill: int) -> tuple[bytes, int]:
@@ -153,20 +154,20 @@ class PlainElements:
 
     @property
     def size(self) -> int:
-        """The number of parts in which all elements can be read."""
+        """The number of nodes, each of which `node_values` reads."""
         return 1
 
     def node_values(self, number: int, /) -> list[bytes]:
-        """Return the elements of a part."""
+        """Return the elements of one node."""
         return list(self._elements)
 
     def encode(self, start: int, stop: int, /) -> bytes:
-        """Return the elements that ``range`` returns as an array of RESP."""
+        """Return the elements from ``start`` to ``stop`` (exclusive) as a RESP array."""
         words = [b"$%d\r\n%b\r\n" % (len(value), value) for value in self.range(start, stop)]
         return b"*%d\r\n%b" % (len(words), b"".join(words))
 
     def trim(self, start: int, stop: int, fill: int, /) -> None:
-        """Remove all elements but those that ``range`` returns."""
+        """Keep only the elements from ``start`` to ``stop`` (exclusive)."""
         if len(self) >= 2 * (stop - start):
             self._replace(self.range(start, stop))
         else:
@@ -179,7 +180,7 @@ class PlainElements:
         self._convert_after_shrink(fill)
 
     def _replace(self, elements: list[bytes]) -> None:
-        """Have these elements instead of others."""
+        """Replace all elements."""
         self.listpack_size = EMPTY_LISTPACK_BYTES
         self.allocated = 0
         for value in elements:
@@ -191,7 +192,7 @@ class PlainElements:
     def insert(self, pivot: bytes, value: bytes, before: bool, fill: int, /) -> bool:
         """Insert a value before or after the first element equal to ``pivot``.
 
-        Returns False if there is none; then at most the encoding has changed.
+        Returns False if the pivot is not found. The encoding may have changed even then.
         """
         # Redis may convert the list before it looks for the pivot.
         self._convert_before_insert(len(value), 1, fill)
@@ -241,7 +242,7 @@ class PlainElements:
         )
         return list(islice(islice(matches, abs(rank) - 1, None), count or None))
 
-    # The whole.
+    # Whole-value operations.
 
     def copy(self) -> PlainElements:
         """Return an independent object with the same elements and encoding."""
@@ -253,22 +254,21 @@ class PlainElements:
         return other
 
     def drain(self, budget: int, /) -> None:
-        """Remove ``budget`` elements, or all if there are fewer.
+        """Free up to ``budget`` elements.
 
-        Elements that remain are only good for this: the encoding and ``listpack_size`` do not count
-        then.
+        Afterwards the container may only be drained further: its encoding is no longer meaningful.
         """
         for _ in range(min(budget, len(self))):
             self._account(self._elements.pop(), -1)
         self.compact = not self._elements
 
     def unpack(self, packed: bytes, /) -> None:
-        """Add the elements that the key table has packed to none."""
-        raise NotImplementedError  # Without a compiler, it packs nothing.
+        """Fill an empty container from the key table's packed representation."""
+        raise NotImplementedError  # Only the C key table packs values.
 
 
 def _max_listpack_bytes(fill: int) -> int:
-    """Return the most bytes of a list's only listpack."""
+    """Return the maximum size of a list in the listpack encoding."""
     return SIZE_SAFETY_LIMIT_BYTES if fill >= 0 else SIZE_LIMITS[min(-fill, len(SIZE_LIMITS)) - 1]
 
 
@@ -280,9 +280,9 @@ if USE_C:
     make_elements = containers.Elements
 
 PLAIN_BYTES: Final = 56
-"""The memory of the list of a `PlainElements` without elements."""
+"""The memory of the empty Python list inside a `PlainElements`."""
 
 EMPTY_BYTES: Final = ((sys.getsizeof(make_elements()) + 15) & ALIGNMENT_MASK) + (
     PLAIN_BYTES if isinstance(make_elements(), PlainElements) else 0
 )
-"""The memory of an object without elements."""
+"""The memory of an empty container."""

@@ -1,4 +1,4 @@
-"""The registration of lists."""
+"""Registers the list type."""
 
 from __future__ import annotations
 

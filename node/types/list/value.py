@@ -15,16 +15,21 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Elements
 
 BASE_BYTES: Final = 64 + EMPTY_BYTES
-"""The memory of an empty list: this object and that of its elements."""
+"""The memory of an empty list: this object and its element container."""
 
 
 @mypyc_attr(acyclic=True)
 class List(Packable):
-    """A sequence of bytes with fast access to both ends.
+    """A sequence of byte strings with fast access to both ends.
 
-    `elements` may be read directly (see :mod:`.elements`). Indexes count from 0 at the left;
-    negative ones count from -1 at the right. Where a method takes a range, `stop` is exclusive and
-    both ends must be within the list.
+    `elements` may be read directly (see :mod:`.elements`), but must be changed only through this
+    class, which keeps `memory` up to date. Indexes count from 0 at the left; negative indexes count
+    from -1 at the right. Ranges are half-open, non-negative, and must lie within the list.
+
+    >>> value = List(Limits())
+    >>> value.extend_right([b"a", b"b", b"c"])
+    >>> value.pop_left(), value.range(0, 2), value.encoding()
+    (b'a', [b'b', b'c'], 'listpack')
     """
 
     __slots__ = ("elements",)
@@ -70,7 +75,7 @@ class List(Packable):
     def measure(self) -> None:
         self.memory = BASE_BYTES + self.elements.allocated
 
-    # The ends.
+    # Pushing and popping.
 
     def push_left(self, value: bytes) -> None:
         allocated = self.elements.push_left(value, self.limits.list_max_listpack_size)
@@ -110,7 +115,7 @@ class List(Packable):
     # Elements and ranges.
 
     def __iter__(self) -> Iterator[bytes]:
-        """Iterate over the elements, with not too many objects at a time."""
+        """Iterate over the elements, materializing one chunk at a time."""
         elements = self.elements
         return chain.from_iterable(map(elements.node_values, range(elements.size)))
 
@@ -130,7 +135,7 @@ class List(Packable):
         return self.elements.range(start, stop)
 
     def encode(self, start: int, stop: int) -> bytes:
-        """Return the same elements as an array of RESP."""
+        """Return the elements from `start` to `stop` (exclusive) as a RESP array."""
         return self.elements.encode(start, stop)
 
     def trim(self, start: int, stop: int) -> None:
@@ -162,7 +167,7 @@ class List(Packable):
     def insert(self, pivot: bytes, value: bytes, before: bool) -> bool:
         """Insert a value before or after the first element equal to `pivot`.
 
-        Returns False if there is none; then at most the encoding has changed.
+        Returns False if the pivot is not found. The encoding may have changed even then.
         """
         fill = self.limits.list_max_listpack_size
         found = self.elements.insert(pivot, value, before, fill)
@@ -190,7 +195,7 @@ class List(Packable):
         """
         return self.elements.find(value, rank, count, maxlen)
 
-    # The whole.
+    # Whole-value operations.
 
     def copy(self) -> List:
         other = List(self.limits)

@@ -1,6 +1,6 @@
-"""Sets in RDB files, in rewritten append-only files, and in digests.
+"""RDB encoding, AOF rewrite and DEBUG DIGEST for sets.
 
-They are saved as Redis 7.0 saves them, and loaded with the encodings of Redis 7.2.
+Sets are saved in Redis 7.0's format and get Redis 7.2's encodings when loaded.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ from sentrio.node.types.set.members import HASHTABLE, INTSET, LISTPACK
 from sentrio.node.types.set.value import Set
 
 OBJECT_TYPE: Final = 2
-"""Redis's number for the type, which is part of a digest."""
+"""Redis's object type number, which is mixed into the digest."""
 
 LOAD_BATCH_SIZE: Final = 1024
 """The number of loaded members that are added to a set at once."""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> Set | ValueReader:
-    """Read a value that is stored as one string, or return a reader for its elements."""
+    """Load a value stored as a single blob, or return an incremental reader for its elements."""
     if rdb_type == SET:
         return _MemberReader(limits, source.read_length())
     if rdb_type == SET_INTSET:

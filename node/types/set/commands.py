@@ -1,7 +1,7 @@
-"""The commands of sets (Redis's ``t_set.c``).
+"""Set commands (Redis's ``t_set.c``).
 
-Unions, intersections and differences are those of :mod:`sentrio.node.types.set.members`. SPOP is
-logged as the removal of the members that were drawn.
+Union, intersection and difference are implemented in :mod:`sentrio.node.types.set.members`. SPOP is
+random, so it is propagated as the removal of the members that it popped.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 GROUP: Final = Group("set")
 
 SREM_BATCH_SIZE: Final = 1024
-"""SPOP with a count is logged as SREM commands with up to this many members."""
+"""SPOP with a count is propagated as SREM commands with up to this many members each."""
 
 SPOP_REBUILD_RATIO: Final = 5
-"""SPOP moves the remaining members to a new set if at least this many times as many are removed."""
+"""SPOP rebuilds the set from the survivors if it pops at least this many members per survivor."""
 
 MIN_ESTIMATE_INTERVAL: Final = 1024
-"""SUNIONCARD compares its estimate with the limit after at least this many members."""
+"""The minimum number of members between two checks of SUNIONCARD's estimate against LIMIT."""
 
 
 # Members.
@@ -341,7 +341,7 @@ def srandmember(ctx: Session, argv: list[bytes]) -> Reply:
     return value.sample_members(rng, count)
 
 
-# Several sets.
+# Set algebra.
 
 
 def _find_all(ctx: Session, names: Sequence[bytes]) -> list[Set | None]:
@@ -368,7 +368,7 @@ def _store(ctx: Session, name: bytes, members: Members | None, form: int, event:
 
 
 def _intersection_operands(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
-    """Return the smallest set, or None if the intersection is empty, and the others."""
+    """Return (smallest set, other sets), or (None, []) if a key is missing."""
     found = [value for value in sets if value is not None]
     if len(found) < len(sets):
         return None, []
@@ -410,9 +410,9 @@ def sintercard(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _parse_cardinality(argv: list[bytes], allow_approx: bool) -> tuple[list[bytes], int, bool]:
-    """Return the keys, the limit, and whether to estimate the number of members.
+    """Return the keys, the limit, and whether APPROX was given.
 
-    Only with ``allow_approx`` does the command have the option APPROX.
+    APPROX is a syntax error unless ``allow_approx`` is set.
     """
     args = ArgumentCursor(argv, 1)
     names = args.take_many(key_count(args.take()), TOO_MANY_KEYS)
@@ -487,7 +487,7 @@ def sunioncard(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _estimate_union(sets: Sequence[Set], limit: int) -> int:
-    """Return what PFCOUNT would, at most ``limit``."""
+    """Return a HyperLogLog estimate of the union's cardinality, capped at ``limit``."""
     registers = bytearray(REGISTERS)
     pending = max(limit, MIN_ESTIMATE_INTERVAL)  # members until the next comparison with the limit
     for value in sets:
@@ -522,12 +522,12 @@ def sunionstore(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _difference_operands(sets: list[Set | None]) -> tuple[Set | None, list[Members]]:
-    """Return the first set, or None if the difference is empty, and the others."""
+    """Return (first set, other sets), or (None, []) if the difference is trivially empty."""
     first = sets[0]
     others = [value for value in sets[1:] if value is not None]
     if first is None or any(value is first for value in others):
         return None, []
-    # Look into the largest set first, since it is the most likely to contain a member.
+    # Check the largest set first, since it is the most likely to contain a member.
     others.sort(key=len, reverse=True)
     return first, [value.elements for value in others]
 
@@ -581,7 +581,7 @@ def sdiffstore(ctx: Session, argv: list[bytes]) -> Reply:
     form = INTSET
     size = len(first.elements)
     if size * (len(others) + 1) // 2 > size + sum(map(len, others)):
-        # Redis removes the members of the others from a copy of the first set then, and the result
-        # keeps the encoding of this copy.
+        # Here Redis copies the first set and removes the other sets' members from the copy, so the
+        # result has the encoding of that copy.
         form = choose_encoding(first.limits, first.elements, INTSET)
     return _store(ctx, argv[1], first.elements.merge(DIFFERENCE, others), form, b"sdiffstore")

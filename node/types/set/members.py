@@ -1,8 +1,8 @@
-"""The members of a set, and unions, intersections and differences of several.
+"""The member container of a set, with union, intersection and difference.
 
-With a compiler they are packed (``set.h``): a member takes a byte more than its characters, and
-a few more in a large set. Without one, they are in a dict, or a Table, like the fields of a hash
-(:mod:`sentrio.node.structures.fields`), which describes the buckets.
+The C implementation (``set.h``) packs members with one byte of overhead each, or a few bytes in a
+large set. This module selects it if available, documents the interface, and provides the
+pure-Python fallback. Buckets work as in :mod:`sentrio.node.structures.fields`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from sentrio.node.system.compilation import USE_C
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Members
 
-# The encodings of a set, `form`.
+# The encodings of a set.
 INTSET: Final = 0
 LISTPACK: Final = 1
 HASHTABLE: Final = 2
@@ -30,9 +30,9 @@ DIFFERENCE: Final = 2
 
 
 class PlainMembers(PlainFields):
-    """Members in Python's own objects: fields without values.
+    """The pure-Python member container: hash fields with empty values.
 
-    ``form`` is the encoding. The owner sets it.
+    The owning set maintains ``encoding``.
     """
 
     __slots__ = ("encoding",)
@@ -42,7 +42,7 @@ class PlainMembers(PlainFields):
         self.encoding = INTSET
 
     def add(self, member: bytes, /) -> int:
-        """Add a member. Return ``form``, or -1 if it was there already."""
+        """Add a member. Return ``encoding``, or -1 if it was there already."""
         return self.encoding if self.put(member, b"", False) < 0 else -1
 
     def add_all(self, members: list[bytes], /) -> None:
@@ -55,23 +55,23 @@ class PlainMembers(PlainFields):
         return self.delete(member) >= 0
 
     def pop(self, fraction: float, /) -> bytes | None:
-        """Remove and return the member, or None, that ``draw`` returns."""
+        """Like ``draw``, but also remove the member that is returned."""
         member = self.draw(fraction)
         if member is not None:
             self.delete(member)
         return member
 
     def names(self, bucket: int, /) -> list[bytes]:
-        """Return the members in a bucket, or in all; those of an intset are in ascending order."""
+        """Return the members of one bucket, or of ALL. A whole intset is in ascending order."""
         names = super().names(bucket)
         return (
             sorted(names, key=int) if self.encoding == INTSET and bucket == ALL_BUCKETS else names
         )
 
     def combine(self, operation: int, others: list[PlainMembers], /) -> list[bytes]:
-        """Return the members of this set or any other, of all, or of this set alone.
+        """Return the UNION, INTERSECTION or DIFFERENCE of this set and ``others``.
 
-        They are in ascending order if this set is an intset. For a union, the others must be, too.
+        The result is in ascending order if this set is an intset; for a union, all sets must be.
         """
         if operation == UNION:
             every = [self, *others]
@@ -87,22 +87,22 @@ class PlainMembers(PlainFields):
         return found
 
     def merge(self, operation: int, others: list[PlainMembers], /) -> PlainMembers:
-        """Return the members that ``combine`` returns as those of a new intset."""
+        """Like ``combine``, but return a new container, whose encoding the caller must set."""
         merged = PlainMembers()
         merged.add_all(self.combine(operation, others))
         return merged
 
     def count(self, operation: int, others: list[PlainMembers], most: int, /) -> int:
-        """Return the number of members that ``combine`` returns, but at most ``most``."""
+        """Return the size of the result of ``combine``, capped at the given limit."""
         return min(most, len(self.combine(operation, others)))
 
     def summarize(self) -> tuple[int, int]:
-        """Return the longest size, and how many members precede the first that is no integer."""
+        """Return the maximum member length, and the number of leading members that are integers."""
         names = super().names(ALL_BUCKETS)
         return max(map(len, names), default=0), len(list(takewhile(is_integer, names)))
 
     def copy(self) -> PlainMembers:
-        """Return independent members."""
+        """Return an independent copy."""
         other = PlainMembers()
         other.encoding = self.encoding
         self._copy_to(other)
@@ -117,4 +117,4 @@ if USE_C:
     make_members = containers.Members
 
 EMPTY_BYTES: Final = measure_empty(make_members())
-"""The memory of an object without members."""
+"""The memory of an empty container."""

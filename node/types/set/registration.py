@@ -1,4 +1,4 @@
-"""The registration of sets."""
+"""Registers the set type."""
 
 from __future__ import annotations
 

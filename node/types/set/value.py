@@ -20,21 +20,28 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Members
 
 BASE_BYTES: Final = 64 + EMPTY_BYTES
-"""The memory of an empty set: this object and that of its members."""
+"""The memory of an empty set: this object and its member container."""
 
 MAX_INTSET_ENTRIES: Final = 1 << 30
-"""No intset has more members, whatever the configured limit."""
+"""The hard limit on the size of an intset, regardless of set-max-intset-entries."""
 MAX_BUCKETS_PER_READ: Final = 512
-"""Up to so many buckets, with a few members each, are read at once."""
+"""Sets with up to this many buckets are iterated in a single read."""
 ENCODINGS: Final = ("intset", "listpack", "hashtable")
 
 
 @mypyc_attr(acyclic=True)
 class Set(Packable):
-    """Distinct members, without order unless the encoding is "intset", which is in ascending order.
+    """A set of byte strings. Order is unspecified, except that an intset is in ascending order.
 
-    `elements` may be read directly (see :mod:`.members`). `form` is the index of the encoding in
-    ENCODINGS.
+    `elements` may be read directly (see :mod:`.members`), but must be changed only through this
+    class, which keeps `memory` up to date. `form` is the encoding that Redis would report, as an
+    index into ENCODINGS. Removing members never changes it.
+
+    >>> value = Set.from_members(Limits(), [b"2", b"1"])
+    >>> value.encoding(), value.members()
+    ('intset', [b'1', b'2'])
+    >>> value.add(b"x"), value.encoding()
+    (True, 'listpack')
     """
 
     __slots__ = ("elements",)
@@ -80,7 +87,7 @@ class Set(Packable):
         return ENCODINGS[self.form]
 
     def prepare_for_insert(self, count: int) -> None:
-        """Choose the encoding for a command that is about to add `count` members, new or not."""
+        """Convert the encoding early if a command is about to add too many members, new or not."""
         limits = self.limits
         form = self.form
         if (form == LISTPACK and count > limits.set_max_listpack_entries) or (
@@ -142,7 +149,7 @@ class Set(Packable):
 
     @staticmethod
     def from_elements(limits: Limits, elements: Members, form: int) -> Set:
-        """Make a set of `elements` in the same way. They belong to it afterwards."""
+        """Like `from_members`, but take ownership of an existing container."""
         result = Set(limits)
         result.elements = elements
         result.form = form
@@ -150,7 +157,7 @@ class Set(Packable):
         return result
 
     def _finish_bulk_add(self) -> None:
-        """Measure the first members, and choose the encoding as if they had been added in turn."""
+        """Update `memory` and the encoding as if the members had been added one by one."""
         elements = self.elements
         self.memory = BASE_BYTES + elements.allocated
         elements.encoding = choose_encoding(self.limits, elements, elements.encoding)
@@ -164,21 +171,18 @@ class Set(Packable):
         return True
 
     def members(self) -> list[bytes]:
-        """Return the members; those of an intset are in ascending order."""
+        """Return all members, in ascending order for an intset."""
         return self.elements.names(ALL_BUCKETS)
 
     def __iter__(self) -> Iterator[bytes]:
-        """Iterate over the members in the same order, with not too many objects at a time."""
+        """Iterate over the members, materializing a large set one bucket at a time."""
         elements = self.elements
         if elements.size <= MAX_BUCKETS_PER_READ or elements.encoding == INTSET:
             return iter(elements.names(ALL_BUCKETS))
         return chain.from_iterable(map(elements.names, range(elements.size)))
 
     def random_member(self, rng: Random) -> bytes:
-        """Return a random member, all being equally likely.
-
-        Raises IndexError if the set is empty.
-        """
+        """Return a uniformly random member. Raises IndexError if the set is empty."""
         return random_name(self.elements, rng)
 
     def random_members(self, rng: Random, n: int) -> list[bytes]:
@@ -206,10 +210,9 @@ class Set(Packable):
         return scan_buckets(elements.names, elements.mask, elements.size, cursor, count)
 
     def try_convert_to_intset(self) -> None:
-        """Change the encoding to intset if all members are integers and there are not too many.
+        """Convert to an intset if all members are integers and there are few enough of them.
 
-        Redis stores the results of set operations like this, whatever the encodings of their
-        sources.
+        Redis does this to the result of SINTERSTORE, regardless of the encodings of the inputs.
         """
         elements = self.elements
         count = len(elements)
@@ -234,9 +237,9 @@ class Set(Packable):
 
 
 def choose_encoding(limits: Limits, elements: Members, form: int) -> int:
-    """Return the encoding of an empty set after these members were added to it in turn.
+    """Return the encoding that an empty set would have after adding `elements` one by one.
 
-    `form` is its encoding before.
+    `form` is the set's initial encoding.
     """
     count = len(elements)
     if form == HASHTABLE or count > max(

@@ -1,4 +1,4 @@
-"""Streams in RDB files and in digests. :mod:`.reader` describes the RDB types."""
+"""RDB encoding and DEBUG DIGEST for streams. :mod:`.reader` describes the RDB types."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from sentrio.node.types.stream.reader import StreamReader
 from sentrio.node.types.stream.value import Stream
 
 OBJECT_TYPE: Final = 6
-"""Redis's number for the type, which is part of a digest."""
+"""Redis's object type number, which is mixed into the digest."""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:
@@ -33,7 +33,7 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:
 
 
 def choose_type(value: Stream, valkey: bool) -> int:
-    """Return the oldest type that contains all of a stream, so that older servers can read it."""
+    """Return the oldest RDB type that can represent the stream, so older servers can load it."""
     if value.producers is not None:
         return STREAM_5
     for group in value.groups.values():
@@ -54,7 +54,7 @@ def save(out: BytesWriter, value: Stream, rdb_type: int, compress: bool) -> Iter
         _write_id(out, identifier)
     out.write(encode_length(value.entries_added))
     write_length(out, len(value.groups))
-    # Like the nodes of Redis's radix trees, groups and consumers are in the order of their names.
+    # Groups and consumers are sorted by name, as in Redis's radix trees.
     for name, group in sorted(value.groups.items()):
         write_string(out, name, compress)
         _write_id(out, group.last_id)
@@ -110,7 +110,7 @@ def _write_id(out: BytesWriter, identifier: int) -> None:
 
 def mix_value(digest: int, value: Stream) -> int:
     digest = mix_number(digest, OBJECT_TYPE)
-    for block in value.blocks:  # The consumer groups do not count.
+    for block in value.blocks:  # Consumer groups are not part of the digest.
         for entry in block.entries():
             digest = mix(digest, b"%d.%d" % (entry.time, entry.sequence))
             for word in entry.words:

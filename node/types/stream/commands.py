@@ -1,7 +1,7 @@
-"""The commands of streams that concern the entries alone (Redis's ``t_stream.c``).
+"""Stream commands that add, read and delete entries (Redis's ``t_stream.c``).
 
-The command log gets the ID that XADD has chosen, and how many entries are left when only whole
-blocks were trimmed. So a replica, whose blocks may end elsewhere, keeps the same entries.
+XADD is propagated with the ID that it generated, and approximate trimming with an exact threshold.
+A replica therefore keeps the same entries even if its block boundaries differ.
 """
 
 from __future__ import annotations
@@ -49,21 +49,21 @@ from sentrio.node.types.stream.value import BEYOND_MAX_ID, UNLIMITED, Stream
 GROUP: Final = Group("stream")
 
 AUTO_ID: Final = -1
-"""In place of a new entry's ID: the current time."""
+"""Stands for ``*``: generate the new entry's ID from the current time."""
 
 INVALID_ID: Final = b"ERR Invalid stream ID specified as stream command argument"
 
 # Without LIMIT, approximate trimming deletes the entries of at most this many blocks.
 TRIM_LIMIT_BLOCKS: Final = 100
 MAX_TRIM_LIMIT: Final = 1_000_000
-FALLBACK_TRIM_LIMIT: Final = 10_000  # if blocks have no limit
+FALLBACK_TRIM_LIMIT: Final = 10_000  # used if stream-node-max-entries is 0
 
 
 # Arguments and replies that the stream commands share.
 
 
 def stream_id(argument: bytes, default_sequence: int = 0) -> int:
-    """Return an ID. ``default_sequence`` is the sequence number if only a time is given."""
+    """Parse an ID or raise INVALID_ID. ``default_sequence`` completes a bare timestamp."""
     identifier = parse_id(argument, default_sequence)
     if identifier is None:
         raise ReplyError(INVALID_ID)
@@ -71,7 +71,7 @@ def stream_id(argument: bytes, default_sequence: int = 0) -> int:
 
 
 def range_start(argument: bytes) -> int:
-    """Return the lowest ID of a range. "-" is the lowest of all, and "(" excludes the ID."""
+    """Parse the start of a range into an inclusive ID. Accepts "-", "+" and a "(" prefix."""
     if argument == b"-":
         return 0
     if argument == b"+":
@@ -85,7 +85,7 @@ def range_start(argument: bytes) -> int:
 
 
 def range_end(argument: bytes) -> int:
-    """Return the highest ID of a range."""
+    """Parse the end of a range into an inclusive ID. Accepts "-", "+" and a "(" prefix."""
     if argument == b"+":
         return MAX_ID
     if argument == b"-":
@@ -98,16 +98,16 @@ def range_end(argument: bytes) -> int:
     return stream_id(argument, MAX_UINT64)
 
 
-# The beginnings of parts of a reply, so that each part takes few writes.
+# Precomputed RESP headers, to minimize the number of writes per entry.
 _ID_HEADERS: Final = [b"*2\r\n$%d\r\n" % size for size in range(42)]
 _ARRAY_HEADERS: Final = [b"\r\n*%d" % size for size in range(128)]
 _BULK_HEADERS: Final = [b"\r\n$%d\r\n" % size for size in range(256)]
 
 
 def encode_entries(entries: list[StreamEntry]) -> Encoded:
-    """Encode an array of entries, which is the same in both protocols.
+    """Encode an array of entries. The bytes are the same in RESP2 and RESP3.
 
-    A reply of plain lists would take several times as long.
+    This is several times faster than replying with nested lists.
     """
     out = BytesWriter()
     out.write(b"*%d\r\n" % len(entries))
@@ -117,7 +117,7 @@ def encode_entries(entries: list[StreamEntry]) -> Encoded:
 
 
 def write_entry(out: BytesWriter, entry: StreamEntry) -> None:
-    """Write an entry: an array of its ID, and of the array of its fields and values."""
+    """Write an entry in RESP, as ``[id, [field, value, ...]]``."""
     text = format_id_parts(entry.time, entry.sequence)
     out.write(_ID_HEADERS[len(text)])
     out.write(text)
@@ -134,18 +134,18 @@ def write_entry(out: BytesWriter, entry: StreamEntry) -> None:
 class _AddTrimOptions:
     """The options of XADD and XTRIM.
 
-    at        the index of the argument after the options
-    create    XADD may create the stream
-    where     the index of the threshold, or 0 without trimming
-    most      how many entries to keep; 0 with MINID
-    before    the ID before which entries are deleted; BEYOND_MAX_ID with MAXLEN
-    exact     not only whole blocks are deleted
-    limit     how many entries may be deleted; 0: any number
-    id        the new entry's ID, or CLOCK
-    partial   only the ID's time is given
-    policy    what happens to consumer groups that reference deleted entries; empty if not given
-    producer  who must not add an entry twice; empty if not given
-    mark      the entry's idempotent ID; empty until it is derived
+    id_index         the index of XADD's ID argument, which follows the options
+    create           whether XADD may create the stream (no NOMKSTREAM)
+    threshold_index  the index of the MAXLEN or MINID threshold; 0 if not trimming
+    max_length       the number of entries to keep; 0 with MINID
+    min_id           entries with lower IDs are deleted; BEYOND_MAX_ID with MAXLEN
+    exact            false with ``~``, which deletes only whole blocks
+    limit            the maximum number of entries to delete; 0 for no limit
+    id               the new entry's ID, or AUTO_ID
+    auto_sequence    whether the ID has the form ``<ms>-*``
+    policy           KEEPREF, DELREF or ACKED, in lower case; empty if not given
+    producer         the producer ID of IDMP or IDMPAUTO; empty if not given
+    iid              the entry's idempotent ID; with IDMPAUTO, empty until it is derived
     """
 
     __slots__ = (
@@ -251,7 +251,7 @@ class _AddTrimOptions:
         if not is_xadd and not self.threshold_index:
             raise ReplyError(b"ERR syntax error, XTRIM must be called with a trimming strategy")
         if ctx.is_replaying:
-            # The threshold is how far the master has come, with whatever limit.
+            # The master has already applied its limit to the threshold that it propagated.
             self.limit = 0
         elif self.limit >= 0:
             if self.exact:
@@ -272,9 +272,9 @@ class _AddTrimOptions:
         return value.trim_with_policy(self.max_length, self.min_id, self.limit, self._references)
 
     def propagate_acks_and_rewrite(self, ctx: Session, name: bytes, value: Stream) -> list[bytes]:
-        """Log what trimming has done to groups. Return options that delete the same entries.
+        """Propagate the acknowledgements caused by trimming, and return equivalent trim options.
 
-        Older servers know them, too, unless entries were spared because groups reference them.
+        Older servers understand these options too, unless referenced entries were skipped.
         """
         references = self._references
         if references is not None:
@@ -284,24 +284,24 @@ class _AddTrimOptions:
         return [b"MAXLEN", b"=", b"%d" % value.length]
 
     def idmp_arguments(self) -> list[bytes]:
-        """Return the option that names the producer and the idempotent ID, if there is one."""
+        """Return the arguments ``IDMP pid iid``, or an empty list if there is no producer."""
         return [b"IDMP", self.producer, self.iid] if self.producer else []
 
     def make_exact(self, argv: list[bytes], value: Stream) -> list[bytes]:
-        """Return a request that deletes the same entries, although it does not say "~"."""
+        """Rewrite an approximate (``~``) trim as an exact one that deletes the same entries."""
         words = argv.copy()
         words[self.threshold_index - 1] = b"="
         if self.min_id == BEYOND_MAX_ID:
             words[self.threshold_index] = b"%d" % value.length
         else:
-            # Deleted entries count, too.
+            # Use the block's first ID, even if that entry is a tombstone.
             first = value.blocks[0].first_id if value.blocks else MAX_ID
             words[self.threshold_index] = format_id(first)
         return words
 
 
 def propagate_acks(ctx: Session, name: bytes, references: ReferencePolicy) -> None:
-    """Log that entries are no longer pending because they were deleted."""
+    """Propagate XACK for the pending entries that a deletion has removed from their groups."""
     for group, identifiers in references.acknowledged.items():
         ctx.propagate(b"XACK", name, group, *[format_id(each) for each in identifiers])
 
@@ -401,15 +401,15 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
             ctx.propagate(*logged)
         if options is not None and options.producer and not had_producers and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, stream)
-            if identifier in stream:  # a reader whose limits were others has just forgotten it
+            if identifier in stream:  # XCFGSET clears the IID on a replica with other limits
                 ctx.propagate(b"XIDMPRECORD", name, options.producer, options.iid, text)
     return text
 
 
 def propagate_producer_limits(ctx: Session, name: bytes, value: Stream) -> None:
-    """Log for how long, and of how many entries, a stream remembers idempotent IDs.
+    """Propagate the stream's IDMP-DURATION and IDMP-MAXSIZE as XCFGSET.
 
-    A reader of the log would otherwise take the limits from its own directives.
+    A replica or an AOF replay would otherwise use its own configured defaults.
     """
     producers = value.get_producers()
     ctx.propagate(
@@ -428,17 +428,18 @@ def _find_duplicate(
     if not ctx.is_replaying:
         known = producers.find(options.producer, options.iid, ctx.now)
         return -1 if known is None else known
-    # The master has decided, and its ID tells how, whatever this server remembers or has forgotten.
+    # The propagated ID shows whether the master saw a duplicate. Follow that decision, regardless
+    # of which IIDs this server still tracks.
     known = producers.find(options.producer, options.iid, 0)
     if options.id == AUTO_ID:
-        return stream.last_id if known is None else known  # how Redis 8.8.0 logs a recognized entry
+        return stream.last_id if known is None else known  # Redis 8.8.0 propagates "*" here
     return options.id if options.id <= stream.last_id or options.id == known else -1
 
 
 def _reply_to_duplicate(
     ctx: Session, argv: list[bytes], stream: Stream, at: int, known: int
 ) -> bytes:
-    """Reply to a producer that adds an entry again. The ID is the argument ``at``."""
+    """Count a duplicate XADD and return the original entry's ID. ``argv[at]`` is the ID given."""
     text = format_id(known)
     stream.ensure_producers().duplicates += 1
     ctx.db.reindex(argv[1], stream)
@@ -450,7 +451,7 @@ def _reply_to_duplicate(
 
 
 def _choose_id(last: int, given: int, auto_sequence: bool, now: int) -> int:
-    """Return the ID of a new entry, of which all or only the time may be given."""
+    """Return the ID for a new entry. ``given`` is AUTO_ID, a complete ID, or just a timestamp."""
     if last == MAX_ID:
         raise ReplyError(
             b"ERR The stream has exhausted the last possible ID, unable to add more items"
@@ -461,7 +462,7 @@ def _choose_id(last: int, given: int, auto_sequence: bool, now: int) -> int:
     identifier = given
     if auto_sequence:
         if last >> 64 == given >> 64:
-            # After the greatest sequence number, there is none left for this time.
+            # If this millisecond's sequence numbers are exhausted, the check below fails.
             identifier = last + 1 if last & MAX_UINT64 != MAX_UINT64 else last
         elif identifier == 0:
             identifier = 1

@@ -1,4 +1,4 @@
-"""Lets streams forget what idempotent producers have added too long ago.
+"""Background removal of expired idempotent IDs (IIDs) from streams.
 
 Redis does this once a second for all streams (``handleExpiredIdmpEntries`` in t_stream.c).
 """
@@ -14,13 +14,13 @@ from sentrio.node.types.stream.producer_index import ProducerIndex
 from sentrio.node.types.stream.value import Stream
 
 MAX_STREAMS_PER_TICK: Final = 64
-"""The number of streams of each database that are examined at a time."""
+"""The maximum number of streams examined per database in one tick."""
 
 TIME_BUDGET_NS: Final = 500_000
 
 
 class ProducerCleanup(Component):
-    """Frees the memory. Replicas do so by themselves, since the master says nothing about it."""
+    """Frees expired IIDs. This also runs on replicas, because the removal is not propagated."""
 
     def tick(self, now_ns: int) -> None:
         engine = self.engine

@@ -1,8 +1,8 @@
-"""The consumer groups of a stream, and the entries that their consumers have yet to acknowledge.
+"""Consumer groups and their pending entries lists (PELs).
 
-A pending entry is in two ledgers: that of the group, and that of the consumer that owns it. It
-names its owner instead of referring to it, so that there are no reference cycles. An entry that was
-given back (XNACK) has no owner, and is only in the group's ledger.
+Each pending entry is in two lists: the group's and that of the consumer that owns it. The entry
+stores its owner's name rather than a reference, to avoid reference cycles. An entry released by
+XNACK has no owner and is only in the group's list.
 """
 
 from __future__ import annotations
@@ -19,35 +19,35 @@ from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.types.stream.entry_id import MAX_ID
 
 MAX_CHUNK_ENTRIES: Final = 256
-"""The most entries in a part of a ledger."""
+"""The maximum number of entries in one chunk of a `PendingList`."""
 
 UNKNOWN: Final = -1
-"""The number of entries that a group has read, if it is not known; and a time that never was."""
+"""Marks an unknown `entries_read` counter, or the `active_time` of a consumer never active."""
 
 PENDING_BYTES: Final = 64 + 48 + 2 * 18
-"""The memory of a pending entry: the object, its ID, and its places in two ledgers."""
+"""The memory of a pending entry: the object, its ID, and its slots in two pending lists."""
 
 PENDING_LIST_BYTES: Final = 72 + 3 * 56 + 2 * 64
-"""The memory of a ledger with few entries: the object, and three lists, two with one part each."""
+"""The memory of a small `PendingList`: the object, three lists, and two chunks."""
 
 CONSUMER_BYTES: Final = 64 + 100 + PENDING_LIST_BYTES
-"""The memory of a consumer without its name: the object, its place in a dict, its ledger."""
+"""The memory of a consumer, excluding its name: the object, its dict slot and its pending list."""
 
 GROUP_BYTES: Final = 64 + 100 + 64 + 48 + PENDING_LIST_BYTES
-"""The memory of a group without its name: the same, and a dict of consumers."""
+"""The memory of a group, excluding its name: as for a consumer, plus the dict of consumers."""
 
 
 QUEUE_ITEM_BYTES: Final = 64 + 9
-"""The memory of a place in a claim queue."""
+"""The memory of one item in a claim queue."""
 
 NEVER: Final = 1 << 64
-"""A time after all others."""
+"""A time later than any real one."""
 
 ID_BITS: Final = 128
 ORDER_BITS: Final = 48
 
 MAX_STALE_ITEMS: Final = 64
-"""A claim queue may have this many places of entries that are no longer pending."""
+"""A claim queue is rebuilt when its heap exceeds twice the pending entries plus this margin."""
 
 
 def measure_name(name: bytes) -> int:
@@ -57,11 +57,13 @@ def measure_name(name: bytes) -> int:
 
 @mypyc_attr(acyclic=True)
 class PendingEntry:
-    """An entry that was delivered to a consumer and not acknowledged.
+    """An entry that was delivered but not yet acknowledged (Redis's ``streamNACK``).
 
-    `time` is that of the last delivery in Unix milliseconds, `count` the number of deliveries, and
-    `owner` the name of the consumer. An entry that was given back has no owner, and the time 0.
-    `delivery_order` orders entries that were delivered in the same millisecond.
+    id              the ID of the stream entry, which may have been deleted since
+    owner           the consumer's name; None after XNACK
+    delivery_time   the time of the last delivery in Unix milliseconds; 0 after XNACK
+    delivery_count  the number of deliveries
+    delivery_order  breaks ties between entries delivered in the same millisecond
     """
 
     __slots__ = ("delivery_count", "id", "owner", "delivery_time", "delivery_order")
@@ -76,30 +78,30 @@ class PendingEntry:
         self.delivery_order = delivery_order
 
     def count_delivery(self) -> None:
-        """Count one more delivery. XNACK FATAL sets the greatest number, which stays as it is."""
+        """Increment the delivery count, saturating at the maximum that XNACK FATAL sets."""
         if self.delivery_count < MAX_INTEGER:
             self.delivery_count += 1
 
     @property
     def priority(self) -> int:
-        """The place in a claim queue. It changes whenever the entry is delivered."""
+        """The sort key in a claim queue, lowest first. It changes with every delivery."""
         level = 0 if self.owner is None else max(self.delivery_time, 0) + 1
         return (level << ORDER_BITS | self.delivery_order) << ID_BITS | self.id
 
 
 class PendingList:
-    """Pending entries in the order of their IDs.
+    """A pending entries list (PEL), ordered by ID.
 
-    They are divided into parts, so that an insertion in the middle moves few others.
+    The entries are stored in chunks, so that an insertion in the middle shifts only a few.
     """
 
     __slots__ = ("_ids", "_entries", "_starts", "count")
 
     def __init__(self) -> None:
         self.count = 0
-        # For each part but the first, an ID between those of the part before it and its own.
+        # The lower bound of the IDs in each chunk but the first.
         self._starts: list[int] = []
-        # The parts, none of which is empty: IDs, and the pending entries with these IDs.
+        # Parallel lists of non-empty chunks: the IDs, and their pending entries.
         self._ids: list[list[int]] = []
         self._entries: list[list[PendingEntry]] = []
 
@@ -111,7 +113,7 @@ class PendingList:
             yield from chunk
 
     def _find_chunk(self, identifier: int) -> int:
-        """Return the index of the part that an ID belongs to."""
+        """Return the index of the chunk that an ID belongs to."""
         starts = self._starts
         if not starts or identifier >= starts[-1]:
             return len(starts)
@@ -120,7 +122,7 @@ class PendingList:
     def get(self, identifier: int) -> PendingEntry | None:
         """Return the pending entry with an ID, or None."""
         if not self._ids or identifier > self._ids[-1][-1]:
-            return None  # as for every new entry
+            return None  # the common case: a newly delivered entry
         at = self._find_chunk(identifier)
         ids = self._ids[at]
         index = bisect_left(ids, identifier)
@@ -129,7 +131,7 @@ class PendingList:
         return None
 
     def seek(self, identifier: int) -> PendingEntry | None:
-        """Return the first pending entry whose ID is not lower, or None."""
+        """Return the first pending entry at or after an ID, or None."""
         if not self._ids:
             return None
         at = self._find_chunk(identifier)
@@ -143,11 +145,11 @@ class PendingList:
 
     @property
     def last(self) -> PendingEntry:
-        """The pending entry with the greatest ID. There must be one."""
+        """The pending entry with the highest ID. The list must not be empty."""
         return self._entries[-1][-1]
 
     def add(self, pel_entry: PendingEntry) -> None:
-        """Add a pending entry. There must be none with its ID."""
+        """Add a pending entry, whose ID must not be in the list yet."""
         self.count += 1
         identifier = pel_entry.id
         if not self._ids:
@@ -158,7 +160,7 @@ class PendingList:
         ids = self._ids[at]
         entries = self._entries[at]
         if ids[-1] < identifier:
-            # This is usual: entries are delivered in order. Parts are filled completely then.
+            # The common case: entries are delivered in order, so fill each chunk completely.
             if len(ids) >= MAX_CHUNK_ENTRIES and at == len(self._ids) - 1:
                 self._starts.append(identifier)
                 self._ids.append([identifier])
@@ -212,15 +214,15 @@ class PendingList:
 
 
 class ClaimQueue:
-    """Pending entries in the order in which XREADGROUP claims them.
+    """A group's pending entries in the order in which XREADGROUP CLAIM takes them.
 
-    The entries without an owner come first, in the order in which they were given back, then the
-    others by the time of their last delivery. This is a heap of their ranks. An entry that changes
-    gets another rank; the former one is skipped once it is the lowest.
+    Unowned entries come first, in the order of their XNACKs, followed by the rest in order of last
+    delivery. The queue is a min-heap of `PendingEntry.priority` with lazy deletion: a redelivered
+    entry is pushed again, and stale items are dropped when they reach the top.
 
-    `awaited_time` is the time of the first entry when a blocked reader last looked, which comes
-    back
-    once that entry is old enough. `needs_wakeup` is set when an earlier entry is added.
+    `awaited_time` is the delivery time of the entry that a blocked reader is waiting to claim.
+    Adding an entry with an earlier time sets `needs_wakeup`, because that reader's timer is then
+    too late.
     """
 
     __slots__ = ("_pending", "_heap", "accounted", "needs_wakeup", "awaited_time")
@@ -229,7 +231,7 @@ class ClaimQueue:
         self._pending = pending
         self._heap = [pel_entry.priority for pel_entry in pending]
         heapify(self._heap)
-        self.accounted = 0  # the memory that the stream counts for the queue
+        self.accounted = 0  # bytes currently included in the stream's memory
         self.awaited_time = 0
         self.needs_wakeup = False
 
@@ -237,7 +239,7 @@ class ClaimQueue:
         return len(self._heap)
 
     def add(self, pel_entry: PendingEntry) -> None:
-        """Add a pending entry, or move it to its new place."""
+        """Add a pending entry, or requeue it after its priority has changed."""
         heap = self._heap
         if len(heap) > 2 * len(self._pending) + MAX_STALE_ITEMS:
             heap = [other.priority for other in self._pending]
@@ -260,11 +262,11 @@ class ClaimQueue:
         return None
 
     def pop(self) -> None:
-        """Remove the first entry, which stays pending. There must be one."""
+        """Remove the entry that `peek` just returned from the queue. It stays pending."""
         heappop(self._heap)
 
     def drain(self, budget: int) -> int:
-        """Remove up to `budget` places at the end, and return how many were removed."""
+        """Free up to `budget` heap items, and return how many were freed."""
         count = min(budget, len(self._heap))
         if count:
             del self._heap[-count:]
@@ -272,10 +274,10 @@ class ClaimQueue:
 
 
 class Consumer:
-    """A consumer of a group.
+    """A consumer in a group, with the pending entries that it owns.
 
-    `seen` is when it last tried to read or claim entries, and `active` when it last got some, both
-    in Unix milliseconds; `active` is UNKNOWN if it never did.
+    `seen_time` is its last attempt to read or claim entries, and `active_time` its last successful
+    one, or UNKNOWN if there was none. Both are in Unix milliseconds.
     """
 
     __slots__ = ("active_time", "name", "pending", "seen_time")
@@ -288,12 +290,23 @@ class Consumer:
 
 
 class ConsumerGroup:
-    """A group: its consumers share the entries of a stream.
+    """A consumer group, which distributes a stream's entries among its consumers.
 
-    `last_id` is the ID of the last entry that was delivered. `entries_read` is the number of
-    entries that the
-    stream had received up to this one, or UNKNOWN. `free` is the number of pending entries without
-    an owner. `queue` is None until XREADGROUP first claims entries.
+    last_id       the ID of the last entry delivered to the group
+    entries_read  the number of entries ever added up to `last_id`, or UNKNOWN
+    pending       all pending entries, owned or not
+    consumers     the consumers by name
+    nacked_count  the number of pending entries without an owner
+    claim_queue   None until the first XREADGROUP with CLAIM
+
+    Callers that add or remove pending entries must also call `Stream.account_pending`.
+
+    >>> group = ConsumerGroup(last_id=0, entries_read=0)
+    >>> alice = group.consumers[b"alice"] = Consumer(b"alice", 0)
+    >>> group.deliver(7, alice, time=1000, count=1).owner
+    b'alice'
+    >>> group.acknowledge(7), len(alice.pending)
+    (True, 0)
     """
 
     __slots__ = (
@@ -313,10 +326,10 @@ class ConsumerGroup:
         self.consumers: dict[bytes, Consumer] = {}
         self.nacked_count = 0
         self.claim_queue: ClaimQueue | None = None
-        self._delivery_order = 0  # that of the last delivery
+        self._delivery_order = 0  # incremented with every delivery
 
     def deliver(self, identifier: int, consumer: Consumer, time: int, count: int) -> PendingEntry:
-        """Make an entry, which must not be pending, pending for a consumer."""
+        """Create a pending entry owned by a consumer. The ID must not be pending yet."""
         self._delivery_order += 1
         pel_entry = PendingEntry(identifier, consumer.name, time, count, self._delivery_order)
         self.pending.add(pel_entry)
@@ -326,7 +339,7 @@ class ConsumerGroup:
         return pel_entry
 
     def acknowledge(self, identifier: int) -> bool:
-        """Remove an entry from the pending ones. Return whether it was pending."""
+        """Remove an entry from the pending lists. Return whether it was pending."""
         pel_entry = self.pending.remove(identifier)
         if pel_entry is None:
             return False
@@ -356,9 +369,9 @@ class ConsumerGroup:
             self.claim_queue.add(pel_entry)
 
     def nack(self, identifier: int, count: int) -> PendingEntry:
-        """Take an entry from its owner, so that the next who claims entries gets it.
+        """Release an entry from its owner, so that it can be claimed immediately (XNACK).
 
-        If it is not pending, it becomes so, with this number of deliveries.
+        If the entry is not pending, it is added with `count` as its delivery count.
         """
         pel_entry = self.pending.get(identifier)
         if pel_entry is None:
@@ -381,7 +394,7 @@ class ConsumerGroup:
         return found
 
     def ensure_claim_queue(self) -> ClaimQueue:
-        """Return the order in which pending entries are claimed."""
+        """Return the claim queue, building it on first use."""
         if self.claim_queue is None:
             self.claim_queue = ClaimQueue(self.pending)
         return self.claim_queue

@@ -1,7 +1,7 @@
-"""XDELEX and XACKDEL of Redis 8.2, which delete entries with regard to consumer groups.
+"""XDELEX and XACKDEL (Redis 8.2): deletion that takes consumer groups into account.
 
-An entry is *referenced* by a group that has yet to deliver it, or for which it is pending. The
-command log gets XDEL and XACK instead, which older servers also know.
+:mod:`.references` defines the policies. Both commands are propagated as XDEL and XACK, which older
+servers also understand.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from sentrio.node.types.stream.value import Stream
 
 GROUP: Final = Group("stream")
 
-# Replies for one ID.
+# Per-ID reply codes.
 MISSING: Final = -1
 DELETED: Final = 1
 REFERENCED: Final = 2
@@ -59,7 +59,7 @@ def _parse(argv: list[bytes], start: int) -> tuple[bytes, list[bytes]]:
 
 
 class _Deletion:
-    """Deletes entries of one stream, and logs what was done."""
+    """Deletes entries from one stream under a reference policy, and propagates the effects."""
 
     __slots__ = ("_ctx", "_deleted", "_name", "_references", "_value")
 
@@ -71,7 +71,7 @@ class _Deletion:
         self._deleted: list[bytes] = []
 
     def acknowledge(self, group: bytes, identifier: int) -> bool:
-        """Remove an entry from a group's pending ones. Return whether it was pending."""
+        """Acknowledge an entry for a group. Return whether it was pending."""
         return self._references.acknowledge(group, identifier)
 
     def delete(self, identifier: int) -> int:
@@ -84,7 +84,7 @@ class _Deletion:
         return DELETED
 
     def finish(self) -> None:
-        """Record and log the changes."""
+        """Account for the changes and propagate them."""
         db = self._ctx.db
         name = self._name
         references = self._references

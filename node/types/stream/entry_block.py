@@ -1,13 +1,14 @@
-"""A run of a stream's entries, packed as in one node of Redis's streams (`t_stream.c`).
+"""A block of stream entries, in the listpack layout of a Redis stream node (`t_stream.c`).
 
-The entries of a listpack describe a block: the numbers of live and of deleted entries, the number
-of fields of the first entry, these fields, a zero, and then the entries of the stream:
+The listpack starts with a header: the live count, the deleted count, the number of fields of the
+first entry, those fields, and a zero. Each stream entry then follows as::
 
-    flags  time  sequence  [number of fields]  field value ...  number of items before this one
+    flags  time  sequence  [number of fields]  field value ...  number of preceding items
 
-Times and sequence numbers are relative to those of the first entry. An entry with the same fields
-as the first one has the flag SAME, and lists only its values. A deleted entry keeps its place and
-has the flag DELETED. So blocks end where they end in Redis, which decides what XTRIM leaves.
+Times and sequence numbers are deltas from the first entry's ID. An entry with the same fields as
+the first has the flag SAME_FIELDS and stores only its values. A deleted entry stays in place as a
+tombstone, with the flag DELETED. Block boundaries therefore match Redis's, which matters because
+they determine what an approximate XTRIM keeps.
 """
 
 from __future__ import annotations
@@ -32,17 +33,19 @@ DELETED: Final = 1
 SAME_FIELDS: Final = 2
 
 FRAME_BYTES: Final = 7
-"""The bytes of a listpack's head and end mark."""
+"""The size of a listpack's header and terminator."""
 
 BLOCK_BYTES: Final = 112 + 8
 """The memory of a block without its data: the object, and the stream's reference."""
 
 LAZY_APPEND_BYTES: Final = 16384
-"""New entries are appended to blocks of more bytes only when they are needed. Otherwise each would
-copy the whole block. By default, blocks are smaller."""
+"""Above this size, appended entries are buffered and joined on the next read.
+
+Otherwise every append would copy the whole block. Blocks of the default size stay below it.
+"""
 
 UNKNOWN_COUNT: Final = 65535
-"""The number of items that a listpack states if it has at least this many."""
+"""The item count in the header of a listpack that has this many items or more."""
 
 _MAX_SMALL_INT: Final = (1 << 62) - 1
 
@@ -65,7 +68,7 @@ class StreamEntry:
 
 
 def _to_signed(difference: int) -> i64:
-    """Return the difference of two unsigned 64-bit numbers as it is stored, with overflow."""
+    """Wrap the difference of two unsigned 64-bit numbers to the signed value that is stored."""
     if -_MAX_SMALL_INT <= difference <= _MAX_SMALL_INT:
         return difference
     difference &= MAX_UINT64
@@ -73,7 +76,7 @@ def _to_signed(difference: int) -> i64:
 
 
 def _add(base: int, difference: i64) -> int:
-    """Return the unsigned 64-bit number that differs from `base` by a stored difference."""
+    """Add a stored signed difference to `base`, wrapping to an unsigned 64-bit number."""
     # The sum of an `int` and an `i64` would be an `i64`, which may be too small.
     unbounded: int = difference
     number = base + unbounded
@@ -81,7 +84,7 @@ def _add(base: int, difference: i64) -> int:
 
 
 def measure_number(number: i64) -> i64:
-    """Return the bytes of a listpack's entry for a count."""
+    """Return the size in bytes of the listpack item that encodes a count."""
     if number < 128:
         return 2
     if number < 4096:
@@ -92,16 +95,16 @@ def measure_number(number: i64) -> i64:
 
 
 _NO_ENTRIES: list[bytes] = []
-"""Shared by all blocks without new entries. It stays empty."""
+"""The empty append buffer that all blocks share. It must never be modified."""
 
 
 @mypyc_attr(acyclic=True)
 class EntryBlock:
-    """Up to a few thousand bytes of consecutive entries.
+    """A run of consecutive entries, typically a few kilobytes in size.
 
-    `data` are the listpack's entries, except for the two counts, which are `live` and `dead`.
-    `items` is the number of entries of the listpack in `data`. The first and the last entry may be
-    deleted. Their IDs are stored in halves, because arithmetic with numbers of 128 bits is slow.
+    `data` holds the listpack's items except for the two leading counts, which are kept in `live`
+    and `dead`. `items` is the number of listpack items in `data`. The first and last entries may be
+    tombstones. Their IDs are stored as 64-bit halves, because 128-bit arithmetic is slow.
     """
 
     __slots__ = (
@@ -120,8 +123,8 @@ class EntryBlock:
         self.dead = dead
         self.items = items
         self._data = data
-        self._buffered = _NO_ENTRIES  # entries that follow `_data`
-        self._length = len(data)  # with them
+        self._buffered = _NO_ENTRIES  # entries not yet joined to `_data`
+        self._length = len(data)  # including the buffered entries
 
     @property
     def first_id(self) -> int:
@@ -135,7 +138,7 @@ class EntryBlock:
 
     @property
     def data(self) -> bytes:
-        """The entries of the listpack, except for the two counts."""
+        """The listpack's items, except for the two leading counts."""
         if self._buffered:
             self._data = b"".join([self._data, *self._buffered])
             self._buffered = _NO_ENTRIES
@@ -178,9 +181,7 @@ class EntryBlock:
     # Adding.
 
     def append(self, time: int, sequence: int, words: list[bytes], same_fields: bool) -> None:
-        """Add an entry with a greater ID. `same_fields` tells that its fields are those of the
-        first.
-        """
+        """Append an entry with a higher ID. `same_fields`: it has the first entry's fields."""
         out = BytesWriter()
         count: i64 = len(words)
         write_integer(out, SAME_FIELDS if same_fields else 0)
@@ -212,7 +213,7 @@ class EntryBlock:
         self._last_sequence = sequence
         self.live += 1
 
-    # Finding. A position is the offset of an entry in `data`.
+    # Navigation. A position is the byte offset of an entry in `data`.
 
     def fields(self) -> list[bytes]:
         """Return the fields of the first entry."""
@@ -237,7 +238,7 @@ class EntryBlock:
         return at
 
     def _next_offset(self, at: i64, fields: i64) -> i64:
-        """Return the position of the next entry. The first one has this number of fields."""
+        """Return the position of the next entry. `fields` is the first entry's field count."""
         data = self.data
         count: i64 = fields + 1
         flags: i64 = data[at]
@@ -260,13 +261,13 @@ class EntryBlock:
         return at
 
     def _id_at(self, at: i64) -> int:
-        """Return the ID of an entry."""
+        """Return the ID of the entry at a position."""
         data = self.data
         time = _add(self._time, read_integer(data, at + 2))
         return time << 64 | _add(self._sequence, read_integer(data, find_end(data, at + 2)))
 
     def _is_before(self, at: i64, time: int, sequence: int) -> bool:
-        """Return whether the ID of an entry is lower than another."""
+        """Return whether the entry at a position has a lower ID than the given one."""
         data = self.data
         own = _add(self._time, read_integer(data, at + 2))
         if own != time:
@@ -274,7 +275,7 @@ class EntryBlock:
         return _add(self._sequence, read_integer(data, find_end(data, at + 2))) < sequence
 
     def begins_after(self, time: int, sequence: int) -> bool:
-        """Return whether the ID of the first entry is greater than another."""
+        """Return whether the first entry has a higher ID than the given one."""
         return time < self._time or (time == self._time and sequence < self._sequence)
 
     def _ends_before(self, time: int, sequence: int) -> bool:
@@ -283,9 +284,9 @@ class EntryBlock:
         )
 
     def _seek(self, time: int, sequence: int, fields: i64) -> i64:
-        """Return the position of the first entry whose ID is not lower, or the end.
+        """Return the position of the first entry at or after an ID, or the end of the data.
 
-        The search begins at the end that is probably nearer. Most readers want recent entries.
+        The scan starts from whichever end is probably nearer. Most readers want recent entries.
         """
         if self.begins_after(time, sequence):
             return self._first_offset()
@@ -343,7 +344,7 @@ class EntryBlock:
             if data[at] & DELETED:
                 at = self._next_offset(at, count)
                 continue
-            # Like `_get`, but the next position is known afterwards.
+            # An inlined `_get` that also advances to the next entry.
             same_fields = data[at] & SAME_FIELDS != 0
             at += 2
             own_time = _add(time, read_integer(data, at))
@@ -368,7 +369,7 @@ class EntryBlock:
             left -= 1
 
     def read_reverse(self, low: int, high: int, limit: int, found: list[StreamEntry]) -> None:
-        """Do the same in descending order."""
+        """Like `read`, but in descending order."""
         fields = self.fields()
         count: i64 = len(fields)
         at: i64 = len(self.data)
@@ -434,7 +435,7 @@ class EntryBlock:
         return deleted
 
     def truncate_after(self, last: int) -> None:
-        """Remove the entries after an ID. They must be deleted ones, and another must remain."""
+        """Drop the entries after an ID. They must all be tombstones, and one entry must remain."""
         data = self.data
         end: i64 = len(data)
         while self.last_id > last:
@@ -458,7 +459,7 @@ class EntryBlock:
         return found
 
     def delete_all(self, identifiers: list[int]) -> None:
-        """Delete live entries, whose IDs are in ascending order."""
+        """Mark live entries as deleted. `identifiers` must be in ascending order."""
         data = self.data
         fields: i64 = read_integer(data, 0)
         out = BytesWriter()
@@ -482,7 +483,7 @@ class EntryBlock:
 
 
 def create_block(time: int, sequence: int, words: list[bytes], fields: list[bytes]) -> EntryBlock:
-    """Return a block with its first entry."""
+    """Return a new block that contains one entry."""
     out = BytesWriter()
     write_integer(out, len(fields))
     for field in fields:
@@ -495,13 +496,14 @@ def create_block(time: int, sequence: int, words: list[bytes], fields: list[byte
 
 
 def read_block(first: int, packed: bytes, items: int) -> EntryBlock:
-    """Return the block in a listpack whose entries have been checked. `items` is their number.
+    """Build a block from a well-formed listpack with `items` items.
 
-    Raises ValueError unless they describe a block (``streamValidateListpackIntegrity``).
+    Raises ValueError if the items are not a valid stream node
+    (``streamValidateListpackIntegrity``).
     """
     end: i64 = len(packed) - 1
     at: i64 = 6
-    start = at  # of the last count, which may have a longer form than it needs
+    start = at  # offset of the last count read, which may not be minimally encoded
     counts: list[int] = []
     while len(counts) < 3:
         if at >= end:
@@ -518,10 +520,10 @@ def read_block(first: int, packed: bytes, items: int) -> EntryBlock:
 
 
 def _check(block: EntryBlock, fields: i64) -> None:
-    """Check the entries of a block, and find the last one. Raises ValueError."""
+    """Validate a block's entries and set its last ID. Raises ValueError if they are invalid."""
     data = block.data
     end: i64 = len(data)
-    # The items that are left. Each step needs some, so no position exceeds the data.
+    # The remaining items. Each step checks this first, so no read runs past the data.
     left: i64 = block.items - fields - 2
     at: i64 = find_end(data, 0)
     for _ in range(fields):
@@ -544,7 +546,7 @@ def _check(block: EntryBlock, fields: i64) -> None:
         count: i64 = fields
         if not flags & SAME_FIELDS:
             count = read_integer(data, at)
-            # The double of a huge number could overflow.
+            # Doubling a huge count could overflow.
             count = count * 2 + 1 if 0 < count < left else left
         if count + 4 > left:
             raise ValueError("Stream entry with a wrong number of fields")

@@ -1,7 +1,12 @@
-"""The IDs of a stream's entries: a time in milliseconds and a sequence number, of 64 bits each.
+"""Stream entry IDs: a timestamp in milliseconds and a sequence number, 64 bits each.
 
-An ID is one integer of 128 bits, with the time in the upper half. So IDs are compared, and their
-neighbours found, by plain arithmetic.
+An ID is represented as one 128-bit integer with the timestamp in the upper half, so plain
+arithmetic compares IDs and finds their successors.
+
+>>> format_id(parse_id(b"1700-5", 0) + 1)
+b'1700-6'
+>>> format_id(join_id(1700, MAX_UINT64) + 1)
+b'1701-0'
 """
 
 from __future__ import annotations
@@ -15,18 +20,18 @@ from mypy_extensions import i64
 from sentrio.node.protocol.number import DIGITS, PADDED_DIGITS, parse_integer
 
 MAX_UINT64: Final = (1 << 64) - 1
-"""The greatest time, and the greatest sequence number."""
+"""The maximum timestamp and the maximum sequence number."""
 MAX_ID: Final = (1 << 128) - 1
-"""The greatest ID."""
+"""The highest possible ID."""
 
 MAX_ID_BYTES: Final = 127
-"""Longer texts are no IDs."""
+"""Longer arguments are rejected as invalid IDs."""
 
 _FAST_PATH_LIMIT: Final = 1 << 62
 """Smaller numbers are formatted by the fast path."""
 
 _LENIENT: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?)([0-9]+)")
-"""What strtoull reads. Redis falls back to it for numbers that are not in their shortest form."""
+"""The syntax of strtoull, which Redis falls back to for numbers that are not in canonical form."""
 
 _SEQUENCE_SUFFIXES: Final = [b"-%d" % number for number in range(1000)]
 
@@ -37,17 +42,17 @@ def join_id(time: int, sequence: int) -> int:
 
 
 def format_id(identifier: int) -> bytes:
-    """Return the text of an ID: its two halves, joined by a hyphen."""
+    """Format an ID as ``<ms>-<seq>``."""
     return format_id_parts(identifier >> 64, identifier & MAX_UINT64)
 
 
 def format_id_parts(time: int, sequence: int) -> bytes:
-    """Return the text of the ID with this time and sequence number."""
+    """Format a timestamp and a sequence number as ``<ms>-<seq>``."""
     if time < _FAST_PATH_LIMIT and sequence < 1000:
         upper: i64 = time
         head: i64 = upper // 1_000_000
         if 1_000_000 <= head < 1_000_000_000:
-            # The usual length, for times of these decades.
+            # Fast path for timestamps of 13 to 15 digits, which includes present-day ones.
             out = BytesWriter()
             out.write(DIGITS[head // 1_000_000])
             out.write(PADDED_DIGITS[head // 1000 % 1000])
@@ -60,7 +65,7 @@ def format_id_parts(time: int, sequence: int) -> bytes:
 
 
 def parse_id_part(text: bytes) -> int | None:
-    """Return the number in one half of an ID, or None (``string2ull`` in util.c)."""
+    """Parse one half of an ID, or return None if it is invalid (``string2ull`` in util.c)."""
     number = parse_integer(text)
     if number is not None:
         return number if number >= 0 else None
@@ -74,10 +79,9 @@ def parse_id_part(text: bytes) -> int | None:
 
 
 def parse_id(text: bytes, default_sequence: int) -> int | None:
-    """Return the ID in a text, or None. `default_sequence` is the sequence number if there is only
-    a time.
+    """Parse an ID, or return None if it is invalid (``streamGenericParseIDOrReply``).
 
-    The forms "-", "+" and "5-*" are the caller's concern (``streamGenericParseIDOrReply``).
+    `default_sequence` completes a bare timestamp. The caller handles "-", "+" and "5-*".
     """
     if len(text) > MAX_ID_BYTES:
         return None

@@ -42,9 +42,9 @@ KEY_REQUIRED: Final = (
     b"use the MKSTREAM option to create an empty stream automatically."
 )
 
-# XAUTOCLAIM looks at this many times as many pending entries as it may return.
+# XAUTOCLAIM examines at most COUNT times this many pending entries.
 AUTOCLAIM_ATTEMPTS_FACTOR: Final = 10
-DEFAULT_AUTOCLAIM_COUNT: Final = 100  # XAUTOCLAIM's default
+DEFAULT_AUTOCLAIM_COUNT: Final = 100  # without COUNT
 # Greater counts would overflow in Redis.
 MAX_AUTOCLAIM_COUNT: Final = MAX_INTEGER // 16
 
@@ -57,7 +57,7 @@ def find_group(ctx: Session, name: bytes, group: bytes) -> tuple[Stream, Consume
 
 
 def check_group(value: Value | None, name: bytes, group: bytes) -> tuple[Stream, ConsumerGroup]:
-    """Do the same for the value at ``name``, or None if there is none."""
+    """Like :func:`find_group`, for a value that has already been looked up (None if missing)."""
     if isinstance(value, Stream):
         found = value.groups.get(group)
         if found is not None:
@@ -150,12 +150,12 @@ def xgroup_create(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _clamp_entries_read(ctx: Session, argv: list[bytes], value: Stream) -> None:
-    """Lower a group's ENTRIESREAD to the number of entries ever added, lest its lag be negative."""
+    """Cap a group's ENTRIESREAD at the number of entries ever added, to avoid a negative lag."""
     group = value.groups[argv[3]]
     if group.entries_read > value.entries_added and not ctx.is_replaying:
         group.entries_read = value.entries_added
         ctx.propagate(*argv)
-        propagate_group_position(ctx, argv[2], argv[3], group)  # older servers do not lower it
+        propagate_group_position(ctx, argv[2], argv[3], group)  # older servers do not cap it
 
 
 def _parse_setid(argument: bytes, value: Stream) -> int:
@@ -313,10 +313,10 @@ def xack(ctx: Session, argv: list[bytes]) -> Reply:
 class _NackOptions:
     """The options of XNACK.
 
-    ids     the entries to give back
-    mode    what happens to the number of deliveries: SILENT, FAIL or FATAL
-    count   the new number of deliveries; -1: it depends on the mode
-    force   also entries that are not pending
+    ids    the entries to release
+    mode   how the delivery count changes: SILENT, FAIL or FATAL, in lower case
+    count  the new delivery count (RETRYCOUNT), or -1 to derive it from the mode
+    force  whether to add entries that are not pending
     """
 
     __slots__ = ("count", "force", "ids", "mode")
@@ -349,7 +349,7 @@ class _NackOptions:
         self.ids = [stream_id(word) for word in words]
 
     def count_deliveries(self, before: int) -> int:
-        """Return the new number of deliveries of an entry that had this many."""
+        """Return an entry's new delivery count, given its current one."""
         if self.count >= 0:
             return self.count
         if self.mode == b"fatal":
@@ -450,7 +450,7 @@ def xpending(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _summarize_pending(group: ConsumerGroup) -> Reply:
-    """Return the number of pending entries, the first and the last, and the owners' numbers."""
+    """Return XPENDING's summary: the total, the lowest and highest ID, and per-consumer counts."""
     pending = group.pending
     first = pending.seek(0)
     if first is None:
@@ -466,12 +466,12 @@ def _summarize_pending(group: ConsumerGroup) -> Reply:
 class _ClaimOptions:
     """The options of XCLAIM.
 
-    ids     the entries to claim
-    time    the new time of delivery in Unix milliseconds
-    count   the new number of deliveries; -1: one more than before, unless only IDs are returned
-    force   also claim entries that are not pending
-    brief   return only IDs
-    last    the ID up to which the group has received entries
+    ids      the entries to claim
+    time     the new delivery time in Unix milliseconds
+    count    the new delivery count (RETRYCOUNT), or -1 to increment it unless JUSTID is given
+    force    whether to claim entries that are not pending
+    just_id  whether to return only IDs
+    last_id  the ID to advance the group's last delivered ID to (LASTID)
     """
 
     __slots__ = ("just_id", "count", "force", "ids", "last_id", "time")
@@ -510,7 +510,7 @@ class _ClaimOptions:
                     b"ERR Unrecognized XCLAIM option '%b'" % cut_at_nul(args.previous())
                 )
         if self.time < 0 or (self.time > now and not ctx.is_replaying):
-            # A client's clock may differ a little from ours, which is no error.
+            # Tolerate clock skew between the client and this server.
             self.time = now
 
     @staticmethod
@@ -552,7 +552,7 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
         pel_entry = group.pending.get(identifier)
         if pel_entry is None and not claim.force:
             continue
-        # A replica gets many requests with JUSTID, which need not read the entry.
+        # JUSTID, which replicas receive in bulk, does not need to decode the entry.
         entry = None if claim.just_id else value.get(identifier)
         if entry is None and not (claim.just_id and identifier in value):
             if pel_entry is not None:
@@ -578,7 +578,7 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
             entries.append(entry)
         propagate_claim(ctx, name, argv[2], group, pel_entry, argv[at])
         changes += 1
-    if not ids and not entries:  # otherwise XCLAIM creates the consumer, and sets the last ID
+    if not ids and not entries:  # otherwise the propagated XCLAIM covers both
         if is_new:
             ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
         if advanced:
@@ -653,7 +653,7 @@ def xautoclaim(ctx: Session, argv: list[bytes]) -> Reply:
             propagate_claim(ctx, name, argv[2], group, pel_entry, text)
             count -= 1
         pel_entry = group.pending.seek(identifier + 1) if identifier < MAX_ID else None
-    if is_new and not ids and not entries:  # otherwise XCLAIM creates the consumer
+    if is_new and not ids and not entries:  # otherwise the propagated XCLAIM covers it
         ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
     changes = len(ids) + len(entries) + len(deleted)
     if changes:

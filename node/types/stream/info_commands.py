@@ -92,7 +92,7 @@ def xinfo_stream(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _describe_producers(value: Stream, now: int) -> list[Reply]:
-    """Return the limits of idempotent IDs, how many are remembered, and how many there were."""
+    """Return the XINFO STREAM fields about idempotent producers."""
     producers = value.get_producers()
     tracked, entries = producers.count(now)
     return [
@@ -110,7 +110,7 @@ def _describe_entry(found: list[StreamEntry]) -> Reply:
 
 
 def _describe_progress(group: ConsumerGroup, value: Stream) -> list[Reply]:
-    """Return how many entries the group has read, and how many are left; None is unknown."""
+    """Return a group's ``entries-read`` and ``lag`` fields. Unknown values are None."""
     read = group.entries_read
     if not value.entries_added or not value.length:
         lag: Reply = 0

@@ -1,6 +1,6 @@
-"""XCFGSET and XIDMPRECORD of Redis 8.6: what a stream remembers of its idempotent producers.
+"""XCFGSET and XIDMPRECORD (Redis 8.6), which manage a stream's idempotent IDs (IIDs).
 
-XADD's options IDMP and IDMPAUTO are the reason for it (:mod:`.commands`).
+They support XADD's IDMP and IDMPAUTO options; see :mod:`.producers`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def _find_stream(ctx: Session, name: bytes) -> Stream:
     syntax=("key [IDMP-DURATION idmp-duration:integer] [IDMP-MAXSIZE idmp-maxsize:integer]"),
 )
 def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
-    """Set the limits. The stream forgets all idempotent IDs if they change."""
+    """Set the IDMP limits. Changing them clears all of the stream's IIDs."""
     value = _find_stream(ctx, argv[1])
     duration = max_size = 0
     args = ArgumentCursor(argv, 2)
@@ -94,7 +94,7 @@ def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
     if identifier not in value:
         raise ReplyError(b"ERR No such message in stream")
     known = value.get_producers().find(producer, iid, 0)
-    if known is None or (known != identifier and ctx.is_replaying):  # the master had forgotten it
+    if known is None or (known != identifier and ctx.is_replaying):  # expired on the master
         if value.producers is None and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, value)
             ctx.propagate(*argv)

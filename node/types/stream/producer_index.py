@@ -10,9 +10,9 @@ from sentrio.node.types.stream.value import Stream
 
 
 class ProducerIndex(ValueIndex):
-    """The streams that remember what producers have added, or have limits of their own for that.
+    """The per-database index of streams that track IIDs or have their own IDMP limits.
 
-    `keys` has their keys, beginning with the one whose cleanup is longest ago.
+    `keys` is an ordered set, with the least recently cleaned stream first.
     """
 
     __slots__ = ("keys",)
@@ -31,7 +31,7 @@ class ProducerIndex(ValueIndex):
         self.keys.pop(key, None)
 
     def clean_up(self, db: Database, key: bytes) -> None:
-        """Let one of the streams forget what was added too long ago. Clients see no change."""
+        """Free a stream's expired IIDs and move it to the back. Clients see no change."""
         value = db.stored(key)
         assert isinstance(value, Stream)
         value.expire_iids(db.keyspace.now)

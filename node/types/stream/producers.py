@@ -1,7 +1,7 @@
-"""What a stream remembers of its producers, so that none adds an entry twice (XADD with IDMP).
+"""Deduplication state for idempotent producers (XADD with IDMP or IDMPAUTO).
 
-Each producer gives its entries idempotent IDs. When it sends one again, because it did not get the
-reply, it gets the ID of the entry that it has already added.
+A producer tags each entry with an idempotent ID (IID). If it retries after a lost reply, XADD
+recognizes the IID and returns the original entry's ID instead of adding a duplicate.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.types.stream.entry_id import MAX_UINT64
 
 EXPIRE_BATCH_SIZE: Final = 512
-"""About how many entries are forgotten at once."""
+"""The approximate number of IIDs that one call of `Producers.expire` removes."""
 
 BASE_BYTES: Final = 96 + 64 + 100
-"""The memory of an object that remembers nothing: itself, a dict, and the database's note of it."""
+"""The memory of an empty `Producers`: the object, its dict, and its slot in the index."""
 
 PRODUCER_BYTES: Final = 100 + 64
-"""The memory of a producer without its name: a place in a dict, and a dict."""
+"""The memory of a producer, excluding its name: a dict slot and its own dict."""
 
 IID_BYTES: Final = 100 + 48
-"""The memory of an entry without its idempotent ID: a place in a dict, and the entry's ID."""
+"""The memory of a tracked entry, excluding the IID itself: a dict slot and the entry ID."""
 
 
 def _measure(name: bytes) -> int:
@@ -30,18 +30,17 @@ def _measure(name: bytes) -> int:
 
 
 class Producers:
-    """The entries that producers have added to one stream lately.
+    """The IIDs that producers have recently used in one stream.
 
-    duration    how many seconds an entry is remembered, counted from the time in its ID
-    most        how many entries of each producer are remembered
-    added       the number of entries that were ever remembered
-    duplicates  the number of requests that added nothing, because the entry was remembered
-    marks       by producer and idempotent ID, the IDs of the entries. The producer that has added
-                the last entry is the last one, and each one's entries are in the order of addition.
-                Some may be too old. May be read directly
-    memory      the memory of all this in bytes
+    duration    the lifetime of an IID in seconds, counted from its entry's timestamp
+    max_size    the maximum number of IIDs per producer
+    added       the total number of IIDs ever recorded
+    duplicates  the total number of XADDs recognized as duplicates
+    iids        entry IDs by producer and IID, with the most recently active producer last and
+                each producer's IIDs oldest first. May contain expired IIDs; read-only for callers
+    memory      the total memory in bytes
 
-    Times are in Unix milliseconds. At the time 0, no entry is too old.
+    `now` is in Unix milliseconds. Pass 0 to treat no IID as expired.
     """
 
     __slots__ = ("added", "duplicates", "duration", "iids", "memory", "max_size")
@@ -58,7 +57,7 @@ class Producers:
         return (identifier >> 64) + self.duration * 1000 <= now
 
     def count(self, now: int = 0) -> tuple[int, int]:
-        """Return the number of producers and that of their entries, without those too old."""
+        """Return the number of producers and the number of IIDs, ignoring expired IIDs."""
         producers = entries = 0
         for iids in self.iids.values():
             left = len(iids)
@@ -77,7 +76,7 @@ class Producers:
         return None if identifier is None or self._is_expired(identifier, now) else identifier
 
     def record_iid(self, producer: bytes, iid: bytes, identifier: int, now: int) -> None:
-        """Remember an entry, in place of an earlier one with the same idempotent ID."""
+        """Record an IID, and evict the producer's expired or excess IIDs."""
         iids = self.iids.pop(producer, None)
         if iids is None:
             iids = {}
@@ -99,7 +98,7 @@ class Producers:
         self.memory -= IID_BYTES + _measure(iid)
 
     def expire(self, now: int) -> None:
-        """Forget some of the producers whose entries are all too old."""
+        """Remove one batch of the producers whose IIDs have all expired."""
         budget = EXPIRE_BATCH_SIZE
         for producer, iids in list(islice(self.iids.items(), EXPIRE_BATCH_SIZE)):
             if budget <= 0 or not self._is_expired(next(reversed(iids.values())), now):
@@ -115,7 +114,7 @@ class Producers:
             self.memory -= IID_BYTES + _measure(iid)
 
     def drain(self, budget: int) -> int:
-        """Forget producers with about `budget` entries, and return how many entries they had."""
+        """Remove producers until about `budget` IIDs are freed, and return how many were."""
         removed = 0
         while self.iids and removed < budget:
             producer, iids = self.iids.popitem()
@@ -124,7 +123,7 @@ class Producers:
         return removed
 
     def copy(self) -> Producers:
-        """Return an independent object that remembers the same."""
+        """Return an independent copy."""
         other = Producers(self.duration, self.max_size)
         other.added = self.added
         other.duplicates = self.duplicates
@@ -138,12 +137,12 @@ def _rotate(number: int) -> int:
 
 
 def derive_iid(words: list[bytes]) -> bytes:
-    """Return the idempotent ID that IDMPAUTO gives an entry with these fields and values.
+    """Return the IID that IDMPAUTO derives from an entry's fields and values, in any order.
 
-    It is the same in Redis, so that a replica of the other kind knows the entry after a failover.
-    The order of the fields does not matter.
+    The hash matches Redis's, so duplicates are still recognized after a failover between Sentrio
+    and Redis.
     """
-    import xxhash  # few servers need the library
+    import xxhash  # imported lazily, since few servers need it
 
     low_sum = high_sum = low_xor = high_xor = 0
     for at in range(0, len(words), 2):

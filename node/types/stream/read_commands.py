@@ -1,9 +1,9 @@
 """XREAD and XREADGROUP (Redis's ``t_stream.c``).
 
-Both may block until there are new entries. Then they are executed again from their beginning. With
-CLAIM, XREADGROUP also returns entries that have been pending for some time. If it blocks, it is
-executed again when the first of them is due. The command log gets what XREADGROUP has changed: the
-owners of the entries, and the group's position.
+Both may block until new entries arrive, and are then re-executed from the start. With CLAIM,
+XREADGROUP also returns pending entries that have been idle long enough, and a blocked call is also
+re-executed when the first entry reaches that idle time. XREADGROUP is propagated as its effects:
+the new owners of the entries and the group's position.
 """
 
 from __future__ import annotations
@@ -41,20 +41,22 @@ from sentrio.node.types.stream.value import UNLIMITED, Stream
 GROUP: Final = Group("stream")
 
 NEW_ENTRIES: Final = -1
-"""In place of an ID: entries that were not yet delivered to the group."""
+"""Stands for ``>``: entries that have not yet been delivered to the group."""
 
 
 class _ReadOptions:
     """The arguments of XREAD or XREADGROUP.
 
-    count     how many entries of each stream may be returned
-    most      how many entries of all streams may be returned; 0: any number
-    size      no more entries are added once the reply has this many bytes; 0: unlimited
-    timeout   in milliseconds, 0 for none; -1 if the command does not block
-    ack       new entries become pending
-    idle      for how many milliseconds entries must have been pending to be claimed; -1: forever
-    keys, at  the streams, and the index of the first one's ID
-    group, consumer   their names, empty for XREAD
+    count      the maximum number of entries per stream
+    max_count  the maximum number of entries in total; 0 for no limit
+    max_size   the reply size in bytes at which no more entries are added; 0 for no limit
+    timeout    in milliseconds; 0 to block forever, -1 not to block
+    ack        whether new entries become pending (no NOACK)
+    min_idle   CLAIM's minimum idle time in milliseconds; -1 without CLAIM
+    keys       the stream keys
+    ids_index  the index of the first ID argument
+    group      the group name; empty for XREAD
+    consumer   the consumer name; empty for XREAD
     """
 
     __slots__ = (
@@ -159,15 +161,14 @@ def _parse_timeout(argument: bytes, now: int) -> int:
 
 
 class _ReadReply:
-    """The entries found so far, encoded: a map from keys to entries, or an array of such pairs."""
+    """Builds the encoded reply: a map from keys to entries in RESP3, an array of pairs in RESP2."""
 
     __slots__ = ("_count", "_found", "_max_size", "_options", "_out", "_protocol")
 
     def __init__(self, ctx: Session, options: _ReadOptions) -> None:
         self._protocol = ctx.protocol
-        self._max_size = ctx.engine.output_limits.find_reply_limit(
-            ctx
-        )  # a request may repeat a key many times
+        # Bound the reply while building it, since a request may repeat a key many times.
+        self._max_size = ctx.engine.output_limits.find_reply_limit(ctx)
         self._options = options
         self._count = 0  # streams
         self._found = 0  # entries
@@ -181,9 +182,10 @@ class _ReadReply:
         return min(count, max_count - self._found) if max_count else count
 
     def can_add(self, found: int, size: int) -> bool:
-        """Return whether another entry may follow ``found`` entries of the next stream.
+        """Return whether MAXSIZE allows another entry.
 
-        These have ``size`` bytes. Like in Redis, the last entry may exceed MAXSIZE.
+        ``found`` entries of ``size`` bytes have been collected for the current stream but not yet
+        added. As in Redis, the last entry may exceed MAXSIZE.
         """
         limit = self._options.max_size
         return not limit or not self._found + found or len(self._out) + size < limit
@@ -191,7 +193,7 @@ class _ReadReply:
     def read(
         self, value: Stream, start: int, count: int, found: int, size: int
     ) -> list[StreamEntry]:
-        """Return the entries from the ID ``start`` on that MAXSIZE permits after such entries."""
+        """Read up to ``count`` entries from ``start`` on, for as long as `can_add` allows."""
         out = BytesWriter()
         entries: list[StreamEntry] = []
         while len(entries) < count and self.can_add(found + len(entries), size + len(out)):
@@ -254,7 +256,7 @@ def xread(ctx: Session, argv: list[bytes]) -> Reply:
         )
         start = 0
         if argument == b"$":
-            # After the wait, this must still be the last ID of now.
+            # Resolve "$" now, so that re-execution after blocking uses the same ID.
             if waiting is argv:
                 waiting = argv.copy()
             start = 0 if value is None else value.last_id
@@ -357,7 +359,7 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
                 db.changed_quietly(name, value)
                 owned = len(entries) if options.ack else 0
         if not owned and len(group.consumers) > known:
-            # Otherwise XCLAIM creates the consumer.
+            # Otherwise the propagated XCLAIM creates the consumer.
             ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, options.group, options.consumer)
     reply = response.finish()
     if reply is not None:
@@ -373,7 +375,7 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _parse_start(argument: bytes) -> int:
-    """Return the ID after which a consumer's pending entries are returned, or NEW."""
+    """Return the ID after which to read the consumer's pending entries, or NEW_ENTRIES for ">"."""
     if argument == b">":
         return NEW_ENTRIES
     if argument == b"$" or argument == b"+":
@@ -383,17 +385,14 @@ def _parse_start(argument: bytes) -> int:
             b"messages. The %b ID would just return an empty result set." % (argument, argument)
         )
     identifier = stream_id(argument)
-    # Nothing can follow the greatest ID, which Redis does not distinguish from ">".
+    # Redis represents ">" as the maximum ID, so the two are equivalent.
     return NEW_ENTRIES if identifier == MAX_ID else identifier
 
 
 def touch_consumer(
     ctx: Session, name: bytes, value: Stream, group: ConsumerGroup, consumer_name: bytes
 ) -> Consumer:
-    """Return a consumer of the stream ``value`` at the key ``name``, which is seen now.
-
-    It is created if it does not exist.
-    """
+    """Return a group's consumer, creating it if necessary, and update its seen time."""
     consumer = group.consumers.get(consumer_name)
     if consumer is None:
         consumer = value.create_consumer(group, consumer_name, ctx.now)
@@ -414,9 +413,9 @@ def _read_history(
     count: int,
     response: _ReadReply,
 ) -> None:
-    """Add entries to the answer that are pending for a consumer, which counts as another delivery.
+    """Add a consumer's pending entries to the reply, counting each as another delivery.
 
-    Entries that were deleted meanwhile have no fields.
+    Entries that have since been deleted are returned without fields.
     """
     out = BytesWriter()
     found = 0
@@ -466,7 +465,7 @@ def _deliver(
             group.entries_read = value.estimate_entries_read(identifier)
         group.last_id = identifier
         if options.ack:
-            # It is already pending if XGROUP SETID has set the group back.
+            # The entry is already pending if XGROUP SETID has rewound the group.
             pel_entry = group.pending.get(identifier)
             if pel_entry is None:
                 pel_entry = group.deliver(identifier, consumer, now, 1)
@@ -496,10 +495,10 @@ def _claim_and_read(
     count: int,
     response: _ReadReply,
 ) -> int:
-    """Add pending entries that are old enough to the answer, then new ones.
+    """Add claimable pending entries to the reply, followed by new entries.
 
-    Each is followed by the milliseconds since its last delivery, and the number of deliveries.
-    Return how many entries have become the consumer's.
+    Each entry also carries its idle time in milliseconds and its delivery count. Returns the number
+    of entries that the consumer now owns as a result.
     """
     out = BytesWriter()
     claimed = _claim(ctx, name, options, value, group, consumer, count, response, out)
@@ -532,9 +531,9 @@ def _claim(
     response: _ReadReply,
     out: BytesWriter,
 ) -> int:
-    """Deliver pending entries that are old enough to a consumer, and return their number.
+    """Claim the pending entries that have been idle long enough, and return their number.
 
-    Entries that were deleted meanwhile stay pending.
+    Entries that have been deleted from the stream are skipped and stay pending.
     """
     now = ctx.now
     queue = group.ensure_claim_queue()
@@ -550,7 +549,7 @@ def _claim(
                 out, entry, max(now - pel_entry.delivery_time, 0), pel_entry.delivery_count
             )
             pel_entries.append(pel_entry)
-    # With an idle time of 0, they would be found again if they were delivered at once.
+    # Reassign only now: with a minimum idle time of 0, the loop would find them again.
     for pel_entry in pel_entries:
         group.reassign(pel_entry, consumer, now)
         pel_entry.count_delivery()
@@ -564,14 +563,14 @@ def _claim(
 def _write_delivery(out: BytesWriter, entry: StreamEntry, idle: int, count: int) -> None:
     own = BytesWriter()
     write_entry(own, entry)
-    # An array of four elements in place of two.
+    # Replace the entry's "*2" header, since two more elements follow.
     out.write(b"*4")
     out.write(own.getvalue()[2:])
     out.write(b":%d\r\n:%d\r\n" % (idle, count))
 
 
 def _schedule_claim_retry(ctx: Session, options: _ReadOptions, streams: list[Stream]) -> None:
-    """Let the blocked command run again as soon as a pending entry is old enough."""
+    """Schedule the blocked command to run again when the first pending entry becomes claimable."""
     earliest = NEVER
     for value in streams:
         queue = value.groups[options.group].ensure_claim_queue()
@@ -588,7 +587,7 @@ def _schedule_claim_retry(ctx: Session, options: _ReadOptions, streams: list[Str
 
 
 def notify_claimers(ctx: Session, name: bytes, group: ConsumerGroup) -> None:
-    """Let blocked readers look again if an entry will be old enough earlier than they expect."""
+    """Wake blocked readers if an entry will become claimable before their timers fire."""
     queue = group.claim_queue
     if queue is not None and queue.needs_wakeup:
         queue.needs_wakeup = False
@@ -603,9 +602,9 @@ def propagate_claim(
     pel_entry: PendingEntry,
     text: bytes,
 ) -> None:
-    """Log the state of a pending entry. ``text`` is its ID.
+    """Propagate the state of a pending entry as XCLAIM. ``text`` is its formatted ID.
 
-    If it has no owner, it was deleted, and is no longer pending now.
+    An unowned entry gets here only if it was deleted from the stream, and is propagated as XACK.
     """
     if pel_entry.owner is None:
         ctx.propagate(b"XACK", name, group_name, text)
@@ -635,7 +634,7 @@ def propagate_claim(
 def propagate_group_position(
     ctx: Session, name: bytes, group_name: bytes, group: ConsumerGroup
 ) -> None:
-    """Log how far a group has read."""
+    """Propagate a group's last delivered ID and read counter as XGROUP SETID."""
     ctx.propagate(
         *(b"XGROUP", b"SETID", name, group_name, format_id(group.last_id)),
         *(b"ENTRIESREAD", b"%d" % group.entries_read),

@@ -1,8 +1,8 @@
-"""Reads a stream from an RDB file: its nodes, its counters, and its consumer groups.
+"""Loads a stream from an RDB file: its nodes, counters, consumer groups and producers.
 
-A group lists its pending entries, and each of its consumers the IDs of those that it owns. Newer
-types add fields: since 2, the counters behind XINFO's `lag`; since 3, when a consumer last got
-entries; since 4, what idempotent producers have added; since 5, the entries that XNACK has freed.
+Each group lists its pending entries, and each consumer the IDs of the entries that it owns. Newer
+RDB types add fields: type 2 the counters behind XINFO's `lag`, type 3 the consumers' active times,
+type 4 the idempotent IDs, and type 5 the entries released by XNACK.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from sentrio.node.types.stream.entry_block import read_block
 from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64
 from sentrio.node.types.stream.value import Stream
 
-# What is read next, unless none of it is left.
+# The phases of the reader, named after the items that it reads next.
 NODES: Final = 0
 GROUPS: Final = 1
 PENDING: Final = 2
@@ -31,7 +31,7 @@ PRODUCERS: Final = 6
 
 
 class StreamReader(ValueReader):
-    """Reads one stream in steps."""
+    """A resumable state machine that reads one stream, one item per step."""
 
     __slots__ = (
         "_consumer",
@@ -48,9 +48,9 @@ class StreamReader(ValueReader):
         self._rdb_type = rdb_type
         self._stream = Stream(limits)
         self._phase = NODES
-        self._remaining = nodes  # nodes or pending entries that are left
-        self._remaining_groups = 0  # that are left
-        self._remaining_consumers = 0  # that are left in the group
+        self._remaining = nodes  # items left in the current phase
+        self._remaining_groups = 0  # including the current group
+        self._remaining_consumers = 0  # in the current group
         self._group = ConsumerGroup(0, 0)
         self._consumer = Consumer(b"", 0)
 
@@ -112,7 +112,7 @@ class StreamReader(ValueReader):
         return upper << 64 | source.read_length()
 
     def _read_count(self, source: RdbInput) -> int:
-        """Read a counter. It is limited, so that it can be written again after it has grown."""
+        """Read a counter, clamped so that it can still be saved after further increments."""
         return min(source.read_length(), MAX_INTEGER)
 
     def _read_counters(self, source: RdbInput) -> None:
@@ -122,13 +122,13 @@ class StreamReader(ValueReader):
         deleted = 0
         added = length
         if self._rdb_type != STREAM:
-            self._read_id(source)  # of the first entry, which is known from the nodes
+            self._read_id(source)  # the first ID, which the nodes already provide
             deleted = self._read_id(source)
             added = self._read_count(source)
         groups = source.read_length()
         if length != stream.length:
             raise ValueError("Stream length inconsistent with its nodes")
-        # Deleted entries may follow it, if XSETID has lowered it.
+        # Tombstones may follow the last ID if XSETID has lowered it, but live entries may not.
         if stream.blocks and stream.blocks[-1].last_id > last and stream.read(last + 1, MAX_ID, 1):
             raise ValueError("Stream entry after the last ID")
         stream.set_last_id(last)
@@ -169,7 +169,7 @@ class StreamReader(ValueReader):
     def _read_consumer(self, source: RdbInput) -> None:
         name = source.read_string()
         seen = source.read_time()
-        # Older versions know only one time.
+        # Older RDB types store only the seen time.
         active = seen
         if self._rdb_type not in (STREAM, STREAM_2):
             active = source.read_time()
@@ -195,7 +195,7 @@ class StreamReader(ValueReader):
         self._remaining -= 1
 
     def _begin_nacked(self, source: RdbInput) -> None:
-        """Begin the entries that XNACK has taken from their consumers, which are in their order."""
+        """Start reading the entries released by XNACK, which are stored in claim order."""
         self._remaining = source.read_length()
         if self._remaining != self._group.nacked_count:
             raise ValueError("Pending entry without a consumer")
@@ -212,7 +212,7 @@ class StreamReader(ValueReader):
         duration = source.read_length()
         max_size = source.read_length()
         self._remaining = source.read_length()
-        # Every stream of Redis has limits of its own, but most are those of the directives.
+        # Redis saves limits for every stream, but they usually equal the configured defaults.
         self._stream.set_producer_limits(duration, max_size)
         self._phase = PRODUCERS
 

@@ -1,6 +1,6 @@
-"""Decides what happens to consumer groups when entries of a stream are deleted (Redis 8.2).
+"""Policies for deleting stream entries that consumer groups still reference (Redis 8.2).
 
-A group *references* an entry that it has yet to deliver, or that is pending.
+A group *references* an entry that it has not yet delivered, or that is pending in it.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from typing import Final
 from sentrio.node.types.stream.consumer_group import ConsumerGroup
 
 KEEP_REFERENCES: Final = b"keepref"
-"""Entries are deleted, and stay pending."""
+"""Delete the entries, but leave them in the pending lists."""
 DELETE_REFERENCES: Final = b"delref"
-"""Entries are deleted, and are no longer pending."""
+"""Delete the entries and remove them from all pending lists."""
 ACKNOWLEDGED: Final = b"acked"
 """Entries are deleted only if no group references them."""
 
@@ -20,11 +20,11 @@ POLICIES: Final = (KEEP_REFERENCES, DELETE_REFERENCES, ACKNOWLEDGED)
 
 
 class ReferencePolicy:
-    """Applies one of these policies to entries, and notes what that changed.
+    """Applies one policy to a series of entries, and records the effects for propagation.
 
-    acknowledged  the IDs that are no longer pending, by group
-    last          the ID of the last entry that was released
-    spared        an entry was not released, although a later one was
+    acknowledged  the IDs removed from pending lists, by group name
+    last_id       the ID of the last entry released for deletion
+    has_skipped   whether a referenced entry was kept although a later one was released
     """
 
     __slots__ = ("_groups", "_seen_referenced", "acknowledged", "last_id", "policy", "has_skipped")
@@ -38,9 +38,9 @@ class ReferencePolicy:
         self._seen_referenced = False
 
     def acknowledge(self, group: bytes, identifier: int) -> bool:
-        """Remove an entry from a group's pending ones. Return whether it was pending.
+        """Acknowledge an entry for a group. Return whether it was pending.
 
-        The caller accounts for the memory of all entries in `acknowledged` in the end.
+        The caller must eventually account for the memory of all entries in `acknowledged`.
         """
         if not self._groups[group].acknowledge(identifier):
             return False
@@ -48,7 +48,7 @@ class ReferencePolicy:
         return True
 
     def release(self, identifier: int) -> bool:
-        """Return whether an entry may be deleted. Its references are gone then, if they must."""
+        """Return whether an entry may be deleted. With DELREF, also remove its references."""
         if self.policy == DELETE_REFERENCES:
             for name in self._groups:
                 self.acknowledge(name, identifier)

@@ -1,4 +1,4 @@
-"""The registration of streams."""
+"""Registers the stream type."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The requests that recreate a stream (``rewriteStreamObject`` in Redis's aof.c)."""
+"""AOF rewrite for streams (``rewriteStreamObject`` in Redis's aof.c)."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from sentrio.node.types.stream.producers import Producers
 from sentrio.node.types.stream.value import Stream
 
 PLACEHOLDER: Final = [b"x", b"y"]
-"""The field and value of a stream's entry that is deleted again."""
+"""The field and value of a temporary entry, which a later command deletes."""
 
 
 def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
-    """Yield requests for the entries, the counters, the producers and the consumer groups.
+    """Yield the commands that recreate the entries, counters, producers and consumer groups.
 
-    XCLAIM and XIDMPRECORD accept only entries that exist. So a deleted entry that is still pending,
-    or whose idempotent ID is remembered, has a placeholder until the end.
+    XCLAIM and XIDMPRECORD accept only existing entries. A deleted entry that is still pending, or
+    whose IID is still tracked, is therefore added as a placeholder and deleted at the end.
     """
     deleted = _list_deleted(value)
     entries = ((entry.id, entry.words) for block in value.blocks for entry in block.entries())
@@ -36,7 +36,7 @@ def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
         yield from _rewrite_producers(key, value, value.producers)
     yield from _rewrite_groups(key, value)
     if deleted:
-        # Unlike XDEL, trimming does not raise the greatest deleted ID.
+        # Unlike XDEL, trimming does not raise the maximum deleted ID.
         trimmed = bisect_left(deleted, value.first_id) if value.length else len(deleted)
         kept = value.length + len(deleted) - trimmed
         yield ([b"XTRIM", key, b"MAXLEN", b"%d" % kept])
@@ -85,7 +85,7 @@ def _rewrite_groups(key: bytes, value: Stream) -> Iterator[list[bytes]]:
                     *(b"JUSTID", b"FORCE"),
                 ]
             )
-        # They are claimed in the order in which they were given back.
+        # Preserve the order of the XNACKs, which is the claim order.
         for count, pel_entries in groupby(group.list_nacked(), _get_count):
             free = iter(pel_entries)
             while batch := [
@@ -104,7 +104,7 @@ def _get_count(pel_entry: PendingEntry) -> int:
 
 
 def _rewrite_producers(key: bytes, value: Stream, producers: Producers) -> Iterator[list[bytes]]:
-    """Yield requests for what is remembered of the producers, and for the limits of that."""
+    """Yield the commands that restore the IDMP limits and the tracked IIDs."""
     yield (
         [
             *(b"XCFGSET", key, b"IDMP-DURATION", b"%d" % producers.duration),
@@ -113,5 +113,5 @@ def _rewrite_producers(key: bytes, value: Stream, producers: Producers) -> Itera
     )
     for producer, iids in producers.iids.items():
         for iid, identifier in iids.items():
-            if identifier <= value.last_id:  # XSETID may have gone back
+            if identifier <= value.last_id:  # XSETID may have lowered the last ID
                 yield [b"XIDMPRECORD", key, producer, iid, format_id(identifier)]

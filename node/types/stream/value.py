@@ -1,7 +1,7 @@
 """The stream: a log of entries with ascending IDs, and its consumer groups (`t_stream.c`).
 
-The entries are in blocks that correspond to the nodes of Redis's streams. So both servers trim the
-same entries when they may leave some more, and a block is written to an RDB file as it is.
+Entries are stored in blocks that mirror Redis's stream nodes. Approximate trimming therefore
+deletes the same entries as in Redis, and blocks are written to RDB files unchanged.
 """
 
 from __future__ import annotations
@@ -29,27 +29,37 @@ BASE_BYTES: Final = 112 + 2 * 56 + 64 + 3 * 48
 """The memory of an empty stream: the object, two lists, a dict and three IDs."""
 
 MAX_BLOCK_BYTES: Final = 1 << 30
-"""The limit of a block's size if none is configured (STREAM_LISTPACK_MAX_SIZE), and of an entry."""
+"""The hard limit on the size of a block and of an entry (STREAM_LISTPACK_MAX_SIZE)."""
 
 UNLIMITED: Final = 1 << 62
 
 BEYOND_MAX_ID: Final = MAX_ID + 1
-"""All IDs are lower than this."""
+"""An exclusive upper bound on all IDs."""
 
 
 @mypyc_attr(acyclic=True)
 class Stream(Collection):
-    """Entries in ascending order of their IDs, and consumer groups.
+    """Entries in ascending ID order, plus consumer groups. IDs are integers (:mod:`.entry_id`).
 
-    length     the number of entries
-    first      the ID of the first entry, 0 if there is none
-    last       the greatest ID that was ever used
-    deleted    the greatest ID that was deleted by itself, not by trimming; 0 if there is none
-    added      the number of entries that were ever added
-    groups     the consumer groups by name
-    blocks     the entries; may be read directly
-    producers  what idempotent producers have added, and the limits for that; None until they are
-               needed. Until then, the directives are the limits
+    length          the number of live entries
+    first_id        the ID of the first live entry; 0 if there is none
+    last_id         the highest ID ever used, or as set by XSETID
+    max_deleted_id  the highest ID deleted other than by trimming; 0 if there is none
+    entries_added   the number of entries ever added
+    groups          the consumer groups by name
+    blocks          the entries; read-only for callers
+    producers       the IIDs and IDMP limits; None until first needed, and until then the
+                    configured limits apply
+
+    Unlike other collections, a stream keeps its key when it becomes empty.
+
+    >>> stream = Stream(Limits())
+    >>> stream.add(1, [b"temperature", b"21"]), stream.add(2, [b"temperature", b"22"])
+    (True, True)
+    >>> stream.delete(1)
+    True
+    >>> [(entry.id, entry.words) for entry in stream.read(0, MAX_ID)]
+    [(2, [b'temperature', b'22'])]
     """
 
     __slots__ = (
@@ -78,11 +88,11 @@ class Stream(Collection):
         self.groups: dict[bytes, ConsumerGroup] = {}
         self.blocks: list[EntryBlock] = []
         self.producers: Producers | None = None
-        # The fields of the last block. Empty: not known.
+        # A cache of the fields of the last block's first entry; empty if not cached.
         self._fields: list[bytes] = []
 
     def __len__(self) -> int:
-        """Return the number of parts that must be freed. An empty stream is a value, too."""
+        """Return the number of items to free. It is at least 1, so an empty stream is kept."""
         size = 1 + self.length
         for group in self.groups.values():
             size += len(group.pending)
@@ -96,9 +106,9 @@ class Stream(Collection):
     # Entries.
 
     def add(self, identifier: int, words: list[bytes]) -> bool:
-        """Add an entry with these fields and values, in turn. Its ID must exceed `last_id`.
+        """Append an entry of alternating fields and values. Its ID must exceed `last_id`.
 
-        Returns False if it is too large.
+        Returns False, without adding it, if the entry exceeds MAX_BLOCK_BYTES.
         """
         time = identifier >> 64
         sequence = identifier & MAX_UINT64
@@ -139,9 +149,9 @@ class Stream(Collection):
         return True
 
     def append_block(self, block: EntryBlock) -> None:
-        """Add a block that was read from a file. Raises ValueError if it is out of order.
+        """Append a block loaded from an RDB file. Raises ValueError if it is out of order.
 
-        The caller sets `last_id`, `deleted` and `added` afterwards.
+        The caller sets `last_id`, `max_deleted_id` and `entries_added` afterwards.
         """
         if self.blocks and block.first_id <= self.blocks[-1].last_id:
             raise ValueError("Stream nodes are not in ascending order")
@@ -246,11 +256,9 @@ class Stream(Collection):
     def trim(self, max_length: int, min_id: int, exact: bool, limit: int) -> int:
         """Delete the oldest entries, and return their number (``streamTrim``).
 
-        Either keep `max_length` entries, or delete all with IDs lower than `min_id`; the other
-        argument
-        is 0 or BEYOND_MAX_ID. Unless `exact`, only whole blocks are deleted. Blocks are skipped
-        once
-        they would bring the number of deleted entries above `limit`, if that is not 0.
+        For MAXLEN, pass `max_length` and BEYOND_MAX_ID; for MINID, pass 0 and `min_id`. Unless
+        `exact` is set, only whole blocks are deleted. A nonzero `limit` stops the trim before the
+        first block that would take the number of deleted entries above it.
         """
         blocks = self.blocks
         deleted = 0
@@ -278,10 +286,10 @@ class Stream(Collection):
     def trim_with_policy(
         self, max_length: int, min_id: int, limit: int, references: ReferencePolicy
     ) -> int:
-        """Delete the oldest entries that may be deleted, as `trim` does, and return their number.
+        """Like `trim`, but delete only the entries that `references` releases.
 
-        Whole blocks are not preferred. They only decide where `limit` takes effect, and that a
-        search for entries ends with the first block that must not be deleted as a whole.
+        Entries are deleted individually. Block boundaries only determine where `limit` takes effect
+        and where the scan ends: at the first block that is not entirely past the threshold.
         """
         blocks = self.blocks
         deleted = 0
@@ -315,9 +323,10 @@ class Stream(Collection):
         return deleted
 
     def set_last_id(self, identifier: int) -> None:
-        """Set the greatest ID that was ever used. It must not be lower than that of any entry."""
+        """Set `last_id`, which must not be lower than the ID of any live entry."""
         blocks = self.blocks
-        # The IDs of deleted entries may be used again, so the entries would not be in order.
+        # Drop tombstones above the new last ID: their IDs may be reused, which would break the
+        # order.
         while blocks and blocks[-1].last_id > identifier:
             block = blocks[-1]
             if block.live:
@@ -331,27 +340,27 @@ class Stream(Collection):
     # Idempotent producers.
 
     def get_producers(self) -> Producers:
-        """Return what is remembered of the producers, or an object that is not kept."""
+        """Return the producer state for reading, or a temporary empty one with default limits."""
         if self.producers is not None:
             return self.producers
         return Producers(self.limits.stream_idmp_duration, self.limits.stream_idmp_maxsize)
 
     def ensure_producers(self) -> Producers:
-        """Return what is remembered of the producers, for a change."""
+        """Return the producer state for writing, creating it if necessary."""
         if self.producers is None:
             self.producers = self.get_producers()
             self.memory += self.producers.memory
         return self.producers
 
     def record_iid(self, producer: bytes, iid: bytes, identifier: int, now: int) -> None:
-        """Remember an entry that a producer has added with an idempotent ID."""
+        """Record the IID under which a producer has added an entry."""
         producers = self.ensure_producers()
         old_memory = producers.memory
         producers.record_iid(producer, iid, identifier, now)
         self.memory += producers.memory - old_memory
 
     def expire_iids(self, now: int) -> None:
-        """Forget some of what producers have added too long ago."""
+        """Free one batch of expired IIDs."""
         producers = self.producers
         if producers is not None and producers.iids:
             old_memory = producers.memory
@@ -359,7 +368,7 @@ class Stream(Collection):
             self.memory += producers.memory - old_memory
 
     def set_producer_limits(self, duration: int, max_size: int) -> bool:
-        """Set the limits. If they differ, forget all entries, and return True."""
+        """Set the IDMP limits and return whether they changed. A change clears all IIDs."""
         producers = self.get_producers()
         if duration == producers.duration and max_size == producers.max_size:
             return False
@@ -415,7 +424,7 @@ class Stream(Collection):
         return count
 
     def account_pending(self, change: int) -> None:
-        """Account for this many more pending entries."""
+        """Adjust `memory` for `change` added pending entries (negative for removed ones)."""
         self.memory += change * PENDING_BYTES
 
     def account_claim_queue(self, group: ConsumerGroup) -> None:
@@ -436,8 +445,8 @@ class Stream(Collection):
     def estimate_entries_read(self, identifier: int) -> int:
         """Return how many entries were ever added up to this ID, or UNKNOWN.
 
-        See ``streamEstimateDistanceFromFirstEverEntry``. Only the numbers at both ends are known,
-        and deleted entries may hide the first one.
+        See ``streamEstimateDistanceFromFirstEverEntry``. The count is known only at the two ends of
+        the stream, and at the start only if there are no tombstones.
         """
         if not self.entries_added:
             return 0
@@ -454,7 +463,7 @@ class Stream(Collection):
                 return self.entries_added - self.length + 1
         return UNKNOWN
 
-    # The whole.
+    # Whole-value operations.
 
     def copy(self) -> Stream:
         other = Stream(self.limits)
@@ -492,7 +501,7 @@ class Stream(Collection):
         return not self.blocks and not self.groups and not has_iids
 
     def _drain_group(self, group: ConsumerGroup, budget: int) -> int:
-        """Delete consumers and pending entries, and return about how many, at least 1."""
+        """Free consumers and pending entries, and return the work done, which is at least 1."""
         removed = 1
         if group.claim_queue is not None:
             removed += group.claim_queue.drain(budget)
@@ -506,7 +515,7 @@ class Stream(Collection):
             else:
                 self.memory -= CONSUMER_BYTES + measure_name(name)
         if removed < budget:
-            # Only now, the objects are freed.
+            # This drops the last references to the pending entries, and so frees them.
             count = group.pending.drain(budget)
             self.account_pending(-count)
             removed += count

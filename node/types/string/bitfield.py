@@ -110,7 +110,7 @@ class BitFieldOperation:
         self.overflow = overflow
 
     def read(self, source: bytes | bytearray) -> int:
-        """Return the field's integer. What is beyond the string's end counts as zeros."""
+        """Return the field's value. Bits past the end of the string read as zeros."""
         first = self.offset >> 3
         last = self.offset + self.bits - 1 >> 3
         chunk = source[first : last + 1]
@@ -134,11 +134,11 @@ class BitFieldOperation:
         """Return the result of SET or INCRBY, which may not fit."""
         if self.is_increment:
             return old + value
-        # Redis takes a negative number for an unsigned field as a very large one.
+        # Redis treats a negative value for an unsigned field as a very large one.
         return value if self.signed else value & 0xFFFFFFFFFFFFFFFF
 
     def apply_overflow(self, number: int) -> int | None:
-        """Return the number as the field can hold it, or None if it overflows and must not."""
+        """Wrap or saturate a number to fit the field, or return None if it overflows with FAIL."""
         minimum = -(1 << self.bits - 1) if self.signed else 0
         maximum = (1 << self.bits - 1) - 1 if self.signed else (1 << self.bits) - 1
         if minimum <= number <= maximum:
@@ -160,7 +160,7 @@ def _parse_type(word: bytes) -> tuple[bool, int]:
 
 
 def _parse_offset(ctx: Session, word: bytes, bits: int) -> int:
-    """Return the offset in bits. ``#N`` counts in fields."""
+    """Parse an offset into bits. ``#N`` means N times the field width."""
     in_fields = word.startswith(b"#")
     offset = parse_integer(word[1:] if in_fields else word)
     if offset is None:
@@ -244,7 +244,7 @@ _OPERATION: Final = (
 
 
 def _key_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
-    """Return the key's flags: BITFIELD only reads if it has nothing but complete GETs.
+    """Return the key's flags. BITFIELD is read-only if it has only GET and OVERFLOW clauses.
 
     See ``bitfieldGetKeys``.
     """

@@ -22,14 +22,13 @@ GROUP: Final = Group("bitmap")
 BAD_OFFSET: Final = b"ERR bit offset is not an integer or out of range"
 BAD_BIT: Final = b"ERR bit is not an integer or out of range"
 
-# The number of bytes that are converted to one integer: about the fastest size, without a large
-# copy.
+# The number of bytes compared at once when skipping uniform regions.
 _CHUNK_BYTES: Final = 8192
 
 _UNIFORM_CHUNKS: Final = (bytes(_CHUNK_BYTES), b"\xff" * _CHUNK_BYTES)
-"""Portions in which no bit is set, and in which all bits are set."""
+"""A chunk of all zero bits and a chunk of all one bits."""
 _MISMATCH_PATTERNS: Final = (re.compile(rb"[^\x00]", re.DOTALL), re.compile(rb"[^\xff]", re.DOTALL))
-"""Find a byte that differs from those of the blank portion."""
+"""Patterns that find the first byte that differs from the corresponding uniform chunk."""
 
 
 def _bit_offset(ctx: Session, argument: bytes) -> int:

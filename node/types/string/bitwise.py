@@ -1,6 +1,7 @@
-"""Operations on the bits of strings and on arrays of numbers, in C (bits.c).
+"""The inner loops of bitmaps and HyperLogLogs.
 
-Without a compiler they are in Python.
+This module selects the C implementations (bits.c) if available, documents them at the end, and
+provides the pure-Python fallbacks.
 """
 
 from __future__ import annotations
@@ -21,8 +22,7 @@ DIFF1: Final = 5  # set in any other source, and not in the first
 ANDOR: Final = 6  # set in the first source, and in any other
 ONE: Final = 7  # set in exactly one source
 
-# The number of bytes that are converted to one integer: about the fastest size, without a large
-# copy.
+# The number of bytes converted to one integer at a time: fast, without making a large copy.
 _CHUNK_BYTES: Final = 8192
 _ZERO_CHUNK: Final = bytes(_CHUNK_BYTES)
 
@@ -85,7 +85,7 @@ def _hash_element(text: bytes) -> int:
 
 def _locate_element(element: bytes) -> int:
     hashed = _hash_element(element)
-    # The position of the lowest set bit; a bit beyond the hash limits it.
+    # The count is the position of the lowest set bit. The sentinel bit caps it at 51.
     rest = hashed >> 14 | 1 << 50
     return (hashed & 16383) << 6 | (rest & -rest).bit_length()
 
@@ -96,7 +96,7 @@ def _add_dense(value: bytearray, element: bytes) -> bool:
     bit = (found >> 6) * 6
     at = 16 + bit // 8
     shift = bit & 7
-    # Only registers that begin at the last bits of a byte reach into the next one.
+    # A register spills into the next byte only if it starts after bit 2.
     word = value[at] | (value[at + 1] << 8 if shift > 2 else 0)
     if word >> shift & 63 >= count:
         return False
@@ -142,7 +142,7 @@ def _read_estimate(value: bytes | bytearray) -> int:
     return -1 if value[15] & 0x80 else int.from_bytes(value[8:16], "little")
 
 
-# The versions in Python, for tests.
+# Exposed so that tests can compare them with the C implementations.
 PYTHON_FALLBACKS: Final[tuple[Callable[..., object], ...]] = (
     _count,
     _combine,
@@ -158,18 +158,16 @@ count_bits: Callable[[bytes | bytearray, int, int], int] = _count
 # combine_bits(operation, sources, length): return `length` bytes. Shorter sources count as followed
 # by zeros.
 combine_bits: Callable[[int, list[bytes | bytearray], int], bytes] = _combine
-# locate_element(element): return the register of an element of a HyperLogLog, shifted by six bits,
-# and the value that the register has at least.
+# locate_element(element): hash a HyperLogLog element and return `register << 6 | count`.
 locate_element: Callable[[bytes], int] = _locate_element
-# add_dense(value, element): let that register of a dense HyperLogLog be at least as high. Return
-# whether it changes.
+# add_dense(value, element): add an element to a dense HyperLogLog. Return whether its register
+# changed.
 add_dense: Callable[[bytearray, bytes], bool] = _add_dense
-# find_run(value, index): find the run of a sparse HyperLogLog that contains a register. Return its
-# place, that of the run before it, shifted by 20 bits, and its first register, shifted by 40; or -1
-# if there is none.
+# find_run(value, index): find the run of a sparse HyperLogLog that contains a register. Return
+# `offset | previous_offset << 20 | first_register << 40`, or -1 if there is no such run.
 find_run: Callable[[bytearray, int], int] = _find_run
-# read_estimate(value): return the estimate in the head of a HyperLogLog, -1 if its registers have
-# changed since, or -2 if the string is no HyperLogLog by its head and its size.
+# read_estimate(value): return a HyperLogLog's cached cardinality, -1 if the cache is stale, or -2
+# if the header or the size is invalid.
 read_estimate: Callable[[bytes | bytearray], int] = _read_estimate
 
 if USE_C:

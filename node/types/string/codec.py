@@ -1,4 +1,4 @@
-"""Strings in RDB files, in rewritten append-only files, and in digests."""
+"""RDB encoding, AOF rewrite and DEBUG DIGEST for strings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.digest import mix, mix_number
 
 OBJECT_TYPE: Final = 0
-"""Redis's number for the type, which is part of a digest."""
+"""Redis's object type number, which is mixed into the digest."""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> bytes:

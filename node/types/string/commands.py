@@ -1,7 +1,7 @@
-"""The commands of strings: values, counters, ranges, several keys at once, values with an expiry.
+"""String commands (Redis's ``t_string.c``).
 
-A string is ``bytes``, or a ``bytearray`` once it was changed in place (APPEND, SETRANGE); Redis
-keeps the latter in its raw encoding. Semantics follow Redis's ``t_string.c``.
+A string is ``bytes``, or a ``bytearray`` once it has been modified in place (APPEND, SETRANGE). The
+latter corresponds to Redis's raw encoding.
 """
 
 from __future__ import annotations
@@ -39,17 +39,17 @@ OVERFLOW: Final = b"ERR increment or decrement would overflow"
 
 # The lowest possible value of proto-max-bulk-len; shorter strings need no check.
 MIN_BULK_LIMIT_BYTES: Final = 1024 * 1024
-# Strings are extended with zeros in portions, which avoids a second large string.
+# Strings are zero-padded in chunks, to avoid allocating a second large string.
 _CHUNK_BYTES: Final = 1024 * 1024
 
-# Options of SET, MSETEX and GETEX, as bits beside those of EXPIRY and COMPARISON.
+# Option flags of SET, MSETEX and GETEX. They share a word with the EXPIRY and COMPARISON bits.
 NX: Final = 1 << 4
 XX: Final = 1 << 5
 GET: Final = 1 << 6
 KEEPTTL: Final = 1 << 7
 PERSIST: Final = 1 << 8
 
-# Each option's bit, and the bits of earlier options that exclude it.
+# Maps each option to its flag and the flags that it conflicts with.
 _SET_OPTIONS: Final[dict[bytes, tuple[int, int]]] = {
     b"nx": (NX, XX | COMPARISON),
     b"xx": (XX, NX | COMPARISON),
@@ -145,10 +145,7 @@ def _set_key_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
 def _parse_options(
     argv: list[bytes], start: int, options: dict[bytes, tuple[int, int]]
 ) -> tuple[int, bytes | None, bytes | None]:
-    """Return the options from ``argv[start]`` on as bits, and the arguments of two of them.
-
-    These are the time of the expiry option, and what the value is compared with.
-    """
+    """Parse the options from ``argv[start]`` on into (flags, expiry time, comparison operand)."""
     if start == len(argv):
         return 0, None, None
     flags = 0
@@ -186,7 +183,7 @@ def _set(
         if type(done) is bytearray:
             done = bytes(done)
         refused = done
-    # Overwriting marks the key as used, so a look-up for XX need not.
+    # XX only peeks, since overwriting the key updates its access time anyway.
     if (flags & NX and db.find_for_write(name) is not None) or (
         flags & XX and db.peek(name) is None
     ):
@@ -379,7 +376,7 @@ def getex(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def mget(ctx: Session, argv: list[bytes]) -> Reply:
     replies: list[Reply] = []
-    copies: dict[int, Reply] | None = None  # one for each value, however often its key is named
+    copies: dict[int, Reply] | None = None  # one copy per value, even for repeated keys
     for value in ctx.db.find_many(argv):
         if type(value) is bytes:
             replies.append(value)
@@ -469,7 +466,7 @@ def msetex(ctx: Session, argv: list[bytes]) -> Reply:
         if deadline is not None:
             db.set_deadline(name, deadline)
             db.notify(EVENT_GENERIC, b"expire", name)
-        # Older servers, which may read the log, do not know MSETEX.
+        # Propagate SET, because older servers do not know MSETEX.
         ctx.propagate(b"SET", name, argv[at + 1], *option)
     return 1
 
@@ -586,12 +583,12 @@ def incrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
     else:
         db.replace(name, text)
     db.changed(name, None, EVENT_STRING, b"incrbyfloat")
-    # Log the result, since another machine may round differently.
+    # Propagate the result, not the increment: another machine may round differently.
     ctx.propagate(b"SET", name, text, b"KEEPTTL")
     return text
 
 
-# Parts.
+# Substrings.
 
 
 @GROUP.command(
@@ -681,7 +678,7 @@ def setrange(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def make_mutable(ctx: Session, name: bytes, value: bytes | bytearray, length: int) -> bytearray:
-    """Return the existing string at ``name`` for editing, with at least ``length`` bytes."""
+    """Return the string at ``name`` as a stored bytearray, zero-padded to at least ``length``."""
     if type(value) is bytearray:
         if len(value) < length:
             before = object_memory(value)

@@ -1,7 +1,6 @@
-"""Comparisons of strings: DIGEST and DELEX of Redis 8.4, and DELIFEQ of Valkey 9.
+"""Compare-and-set support: DIGEST and DELEX (Redis 8.4), and DELIFEQ (Valkey 9).
 
-SET has the same comparisons as options. The command log gets only what has happened: DEL, or a SET
-without a condition.
+SET accepts the same comparisons. Only the outcome is propagated, as DEL or an unconditional SET.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("string")
 
-# Bits beside the other options of SET.
+# These flags share a word with SET's other option flags.
 IFEQ: Final = 1 << 9
 IFNE: Final = 1 << 10
 IFDEQ: Final = 1 << 11
@@ -37,7 +36,7 @@ DIGEST_LENGTH: Final = 16
 
 def digest(value: bytes | bytearray) -> bytes:
     """Return the 64-bit XXH3 hash of ``value`` in hexadecimal digits."""
-    import xxhash  # few servers need the library
+    import xxhash  # imported lazily, since few servers need it
 
     digits: str = xxhash.xxh3_64_hexdigest(value)
     return digits.encode()
@@ -46,7 +45,8 @@ def digest(value: bytes | bytearray) -> bytes:
 def satisfies(value: bytes | bytearray | None, flags: int, operand: bytes) -> bool:
     """Return whether ``value`` satisfies the comparison in ``flags`` with ``operand``.
 
-    A key without a value differs from every string.
+    A missing key (None) is unequal to every string. Raises ReplyError if a digest operand has the
+    wrong length.
     """
     if value is None:
         return flags & (IFNE | IFDNE) != 0

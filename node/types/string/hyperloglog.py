@@ -1,19 +1,25 @@
-"""HyperLogLogs: strings from which the number of different elements can be estimated.
+"""HyperLogLog: a string that estimates the number of distinct elements added to it.
 
-The bytes are those of Redis's ``hyperloglog.c``, so that values can move between servers. A string
-has a head of 16 bytes and 16,384 registers: either *dense*, with six bits each, or *sparse*, as
-runs of equal registers:
+The format is that of Redis's ``hyperloglog.c``, so values can move between servers. A 16-byte
+header is followed by 16,384 registers, either *dense* (six bits each) or *sparse* (run-length
+encoded with these opcodes):
 
-======================= ====================================================
-``00nnnnnn``            n + 1 registers that are 0
-``01nnnnnn nnnnnnnn``   n + 1 registers that are 0
-``1vvvvvnn``            n + 1 registers that are v + 1
-======================= ====================================================
+===== ===================== ==============================
+ZERO  ``00nnnnnn``          n + 1 registers that are 0
+XZERO ``01nnnnnn nnnnnnnn`` n + 1 registers that are 0
+VAL   ``1vvvvvnn``          n + 1 registers that are v + 1
+===== ===================== ==============================
 
-The head holds the last estimate, whose highest bit is set if the registers have changed since.
+The header caches the last estimate. Its highest bit is set when the cache is stale.
 
-The estimate is that of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches"
-(2017), algorithm 6.
+The estimator is algorithm 6 of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
+sketches" (2017).
+
+>>> editor = HllEditor(EMPTY, sparse_limit=3000)
+>>> [editor.update_register(*locate(element)) for element in (b"a", b"b", b"a")]
+[True, True, False]
+>>> estimate(read_registers(editor.value))
+2
 """
 
 from __future__ import annotations
@@ -28,17 +34,17 @@ DENSE: Final = 0
 SPARSE: Final = 1
 HEADER_BYTES: Final = 16
 REGISTERS: Final = 16384
-REGISTER_BITS: Final = 50  # the other bits of a hash, which determine a register's value
+REGISTER_BITS: Final = 50  # the hash bits that remain after the register index
 DENSE_BYTES: Final = HEADER_BYTES + REGISTERS * 6 // 8
 
 ALPHA: Final = 0.721347520444481703680  # 1 / (2 ln 2)
 
-MAX_VAL_RUN: Final = 4  # registers in a run of values
-MAX_ZERO_RUN: Final = 64  # zeros in a run of one byte
-OFFSET_MASK: Final = (1 << 20) - 1  # a place in the result of find_run
-MAX_SPARSE_VALUE: Final = 32  # in the sparse form
+MAX_VAL_RUN: Final = 4  # registers in one VAL opcode
+MAX_ZERO_RUN: Final = 64  # registers in one ZERO opcode
+OFFSET_MASK: Final = (1 << 20) - 1  # extracts an offset from the result of find_run
+MAX_SPARSE_VALUE: Final = 32  # larger values force the dense encoding
 
-# An empty one.
+# An empty HyperLogLog: the header and a single XZERO run.
 EMPTY: Final = MAGIC + bytes((SPARSE,)) + bytes(HEADER_BYTES - 5) + b"\x7f\xff"
 
 
@@ -89,7 +95,7 @@ def read_registers(value: bytes | bytearray) -> bytearray:
 
 
 def estimate(registers: bytearray) -> int:
-    """Return the estimated number of different elements."""
+    """Return the estimated cardinality."""
     total = float(REGISTERS)
     sum_ = total * _tau((total - registers.count(REGISTER_BITS + 1)) / total)
     for value in range(REGISTER_BITS, 0, -1):
@@ -127,13 +133,13 @@ def _tau(x: float) -> float:
 
 
 def locate(element: bytes) -> tuple[int, int]:
-    """Return an element's register, and the value that the register has at least."""
+    """Hash an element into its register index and the count to raise that register to."""
     found = locate_element(element)
     return found >> 6, found & 63
 
 
 class HllEditor:
-    """A HyperLogLog that is being changed. ``value`` has the new bytes."""
+    """Modifies a HyperLogLog, converting it to dense when necessary. ``value`` is the result."""
 
     __slots__ = ("value", "_limit")
 
@@ -153,7 +159,7 @@ class HllEditor:
         return self._raise_sparse(index, count)
 
     def invalidate_cache(self) -> None:
-        """Mark the estimate in the head as outdated."""
+        """Mark the cached cardinality in the header as stale."""
         self.value[15] |= 0x80
 
     def make_dense(self) -> None:
@@ -185,7 +191,7 @@ class HllEditor:
         value = self.value
         at = HEADER_BYTES + index * 6 // 8
         shift = index * 6 & 7
-        # The last register ends with the string.
+        # Read the next byte only if needed: the last register ends with the string.
         word = value[at] | (value[at + 1] << 8 if shift > 2 else 0)
         if word >> shift & 63 >= count:
             return False
@@ -228,7 +234,7 @@ class HllEditor:
         return True
 
     def _merge(self, at: int) -> None:
-        """Merge neighbouring runs of equal values, in the first few runs from ``at`` on."""
+        """Merge adjacent VAL runs of equal value, looking at up to five runs from ``at`` on."""
         value = self.value
         for _ in range(5):
             if at >= len(value):
@@ -240,7 +246,7 @@ class HllEditor:
             if at + 1 < len(value):
                 next_code = value[at + 1]
                 length = (code & 3) + (next_code & 3) + 2
-                # The same value, in a run of values.
+                # Both are VAL opcodes with the same value.
                 if next_code & 0xFC == code & 0xFC and length <= MAX_VAL_RUN:
                     value[at + 1] = _run(_value_of(code), length)
                     del value[at]
@@ -249,12 +255,12 @@ class HllEditor:
 
 
 def _value_of(code: int) -> int:
-    """Return the value of the registers in a run of values."""
+    """Return the register value of a VAL opcode."""
     return (code >> 2 & 31) + 1
 
 
 def _measure_run(value: bytearray, at: int) -> tuple[int, int]:
-    """Return the bytes of a run and the number of its registers."""
+    """Return the size in bytes of the opcode at ``at``, and the number of registers it covers."""
     code = value[at]
     if code & 0x80:
         return 1, (code & 3) + 1
@@ -264,7 +270,7 @@ def _measure_run(value: bytearray, at: int) -> tuple[int, int]:
 
 
 def _run(value: int, length: int) -> int:
-    """Return the code of a run of values."""
+    """Return a VAL opcode."""
     return 0x80 | value - 1 << 2 | length - 1
 
 

@@ -101,7 +101,7 @@ def _add_to_dense(db: Database, argv: list[bytes], value: bytes | bytearray) -> 
             changes += 1
     if not changes:
         return 0
-    target[15] |= 0x80  # the estimate is outdated
+    target[15] |= 0x80  # invalidate the cached cardinality
     db.changed(argv[1], None, EVENT_STRING, b"pfadd", changes)
     return 1
 
@@ -145,11 +145,11 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
     if found < 0:
         found = estimate(_registers(value))
         if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.is_replaying:
-            return found  # the bytes must stay those of the master
+            return found  # a replica's bytes must match its master's
         target = bytearray(value)
         target[8:HEADER_BYTES] = found.to_bytes(8, "little")
         db.replace(name, target)
-        # Replicas store the estimate, too.
+        # Propagate the command, so that replicas cache the estimate too.
         db.changed(name, None, 0, b"")
     return found
 
@@ -227,8 +227,7 @@ def pfdebug(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(CORRUPT) from None
     if not was_dense:
         db.replace(argv[2], editor.value)
-        # Replicas change the form, too. The content is the same, so clients that watch the key do
-        # not care.
+        # Propagate the conversion, but do not trigger WATCH: the content is unchanged.
         db.keyspace.dirty += 1
         db.keyspace.pending = True
     return int(not was_dense) if name == b"todense" else list(read_registers(editor.value))

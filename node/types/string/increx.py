@@ -1,6 +1,6 @@
-"""INCREX of Redis 8.8: a counter with bounds and an expiry, for example for a rate limit.
+"""INCREX (Redis 8.8): a counter with bounds and an expiry, as used for rate limiting.
 
-The command log gets a SET of the result, which older servers also know.
+It is propagated as a SET of the result, which older servers also understand.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class _IncrexOptions:
             if option in (b"byint", b"byfloat") and self.increment is None:
                 self.increment = args.take()
                 self.by_float = option == b"byfloat"
-                # Like Redis, complain about an increment before any later option.
+                # Like Redis, report an invalid increment before errors in later options.
                 if self.by_float:
                     _parse_float_increment(self.increment)
                 else:

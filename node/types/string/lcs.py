@@ -1,15 +1,17 @@
 """The longest common subsequence of two strings, as LCS reports it (``t_string.c``, lcsCommand).
 
-Redis fills a table of (n + 1)(m + 1) lengths, one cell at a time. Here a whole row is one integer
-with a bit per column: bit j of row i is set if the length grows from column j to j + 1. Each row
-follows from the previous one by one addition and a few logical operations (Hyyrö's formula). So the
-time is n * m / 30 machine steps in C, and a table of rows takes a thirty-second of Redis's memory.
+Redis fills a table of (n + 1)(m + 1) lengths, one cell at a time. This module uses Hyyrö's
+bit-parallel algorithm instead. Each row is one integer, in which bit j is set if the length grows
+from column j to j + 1, and is derived from the previous row by an addition and a few logical
+operations. That takes about n * m / 30 machine steps, and 1/32 of the memory of Redis's table.
 
-There may be several longest subsequences, and several ways to match one. Redis reports the one that
-its walk from the table's far corner finds, and the same walk is made here. On equal bytes it takes
-the diagonal. Otherwise it goes where the length does not fall; if the length falls in neither
-direction, it goes along ``b``. The rows run along the longer string, and several steps in one
-direction are taken at once, so that the walk costs no more than the table.
+The longest subsequence and its alignment are not unique, so the backtracking follows Redis's
+exactly. It starts at the far corner and takes the diagonal on equal bytes. Otherwise it moves in
+the direction that preserves the length, preferring ``b``. Rows run along the longer string, and
+consecutive steps in one direction are taken at once, so backtracking costs no more than the table.
+
+>>> find(b"ohmytext", b"mynewtext")
+(b'mytext', [(4, 5, 4), (2, 0, 2)])
 """
 
 from __future__ import annotations
@@ -85,7 +87,7 @@ def _walk_long_b(a: bytes, b: bytes) -> list[tuple[int, int]]:
 
 
 def _walk_long_a(a: bytes, b: bytes) -> list[tuple[int, int]]:
-    """Do the same with a row per byte of ``b``: bits say where the length grows along ``a``."""
+    """Like `_walk_long_b`, but using a row per byte of ``b``, with a bit per byte of ``a``."""
     rows = _compute_rows(a, b, keep=True)
     pairs: list[tuple[int, int]] = []
     i = len(a)

@@ -1,4 +1,4 @@
-"""The registration of strings."""
+"""Registers the string type."""
 
 from __future__ import annotations
 

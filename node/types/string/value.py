@@ -23,7 +23,7 @@ def encoding(value: bytes | bytearray) -> str:
 
 
 def copy(value: bytes | bytearray) -> bytes | bytearray:
-    """Return a string that does not change when ``value`` does."""
+    """Return a copy that is unaffected by later in-place changes to ``value``."""
     return value if type(value) is bytes else bytearray(value)
 
 

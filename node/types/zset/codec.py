@@ -1,6 +1,6 @@
-"""Sorted sets in RDB files, in rewritten append-only files, and in digests.
+"""RDB encoding, AOF rewrite and DEBUG DIGEST for sorted sets.
 
-They are saved as Redis 7.0 saves them, and loaded with the encodings of Redis 7.2.
+Sorted sets are saved in Redis 7.0's format and get Redis 7.2's encodings when loaded.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from sentrio.node.structures.digest import hash_digest, mix, mix_number
 from sentrio.node.types.zset.value import SortedSet
 
 OBJECT_TYPE: Final = 3
-"""Redis's number for the type, which is part of a digest."""
+"""Redis's object type number, which is mixed into the digest."""
 
 MAX_EXACT_EIGHTHS: Final = 1e9
 """Up to this value, a multiple of 1/8 has few enough digits for "%.17g" to print it exactly."""
@@ -52,7 +52,7 @@ _FRACTIONS: Final = (b"", b".125", b".25", b".375", b".5", b".625", b".75", b".8
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> SortedSet | ValueReader:
-    """Read a value that is stored as one string, or return a reader for its elements."""
+    """Load a value stored as a single blob, or return an incremental reader for its elements."""
     if rdb_type == ZSET_LISTPACK:
         return _from_pairs(limits, decode_listpack(source.read_string()))
     if rdb_type == ZSET_ZIPLIST:
@@ -100,7 +100,7 @@ class _ScoreReader(ValueReader):
 
 
 def _read_text_score(source: RdbInput) -> float:
-    """Read a score in the format of the first versions."""
+    """Read a score in the textual format of the original ZSET type."""
     length = source.read_byte()
     if length == SCORE_NAN:
         raise ValueError("Zset with NAN score detected")
@@ -120,7 +120,7 @@ def save(out: BytesWriter, value: SortedSet, rdb_type: int, compress: bool) -> I
         write_string(out, encode_listpack(_list_scores(value)), compress)
         return
     write_length(out, len(value))
-    # From the highest to the lowest, as in Redis, where inserting is fastest in this order.
+    # Save in descending order, as Redis does, because its skiplist loads fastest that way.
     for stop in range(len(value), 0, -CHUNK_ELEMENTS):
         for score, member in value.range(stop - CHUNK_ELEMENTS, stop, True):
             write_string(out, member, compress)

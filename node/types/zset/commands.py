@@ -1,7 +1,7 @@
-"""The commands of sorted sets (Redis's ``t_zset.c``), except those that pop or combine.
+"""Sorted set commands (Redis's ``t_zset.c``), except for pops and set algebra.
 
-Every kind of range is first converted to a range of ranks (:class:`RangeSpec`). So the same slicing
-serves ZRANGE and its older variants, ZRANGESTORE, ZREMRANGEBY… and ZCOUNT.
+Every kind of range is first converted to a range of ranks (:class:`RangeSpec`), so the same slicing
+code serves ZRANGE and its older variants, ZRANGESTORE, ZREMRANGEBY* and ZCOUNT.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def reply_entries(entries: Sequence[Entry], protocol: int) -> Reply:
 
 
 def reply_members(value: SortedSet, start: int, stop: int, reverse: bool = False) -> Reply:
-    """Return the reply for the members with the ranks from ``start`` to before ``stop``."""
+    """Return the reply for the members with ranks from ``start`` to ``stop`` (exclusive)."""
     wire = value.encode_members(start, stop, reverse)
     return value.range_members(start, stop, reverse) if wire is None else Encoded(wire)
 
@@ -478,10 +478,9 @@ class RangeSpec:
         self.lex_max: LexBound = None
 
     def parse_bounds(self, first: bytes, last: bytes) -> bool:
-        """Parse both ends in the order in which they were given.
+        """Parse both bounds, in argument order: with ``reverse``, the upper bound comes first.
 
-        With ``reverse``, the upper end is first. Returns False if the range is empty whatever the
-        members (it begins at ``+`` or ends at ``-``).
+        Returns False if no member can match, because the range starts at ``+`` or ends at ``-``.
         """
         if self.by == BY_RANK:
             self.first = integer(first)
@@ -554,7 +553,7 @@ class RangeSpec:
 
 
 def parse_lex_bound(text: bytes) -> tuple[int, LexBound]:
-    """Return one end of a range of members: -1 for ``-``, 1 for ``+``, else 0 with the bound."""
+    """Parse a BYLEX bound into (-1, None) for ``-``, (1, None) for ``+``, or else (0, bound)."""
     prefix = text[:1]
     if prefix == b"[":
         return 0, (text[1:], False)

@@ -1,4 +1,4 @@
-"""Places: sorted sets whose scores are geohashes. Semantics follow Redis's ``geo.c``."""
+"""Geospatial commands on sorted sets whose scores are geohashes (Redis's ``geo.c``)."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ GROUP: Final = Group("geo")
 UNITS: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 NO_MEMBER: Final = b"ERR could not decode requested zset member"
 
-# What a search accepts.
+# Flags for the variants of the search commands.
 FOR_STORE: Final = 1  # GEOSEARCHSTORE
 BY_RADIUS: Final = 2  # GEORADIUS and GEORADIUSBYMEMBER
-READ_ONLY: Final = 4  # their variants that only read
+READ_ONLY: Final = 4  # their _RO variants
 
-GeoMatch = tuple[bytes, float, float]  # member, score, distance in metres
+GeoMatch = tuple[bytes, float, float]  # member, score, distance in meters
 
 
 def _unit(word: bytes) -> float:
-    """Return the metres in a unit."""
+    """Parse a unit and return its length in meters."""
     size = UNITS.get(word.lower())
     if size is None:
         raise ReplyError(b"ERR unsupported unit provided. please use M, KM, FT, MI")
@@ -79,7 +79,7 @@ def _coordinates(ctx: Session, score: float) -> Reply:
     history=[("6.2.0", "Added the `CH`, `NX` and `XX` options.")],
 )
 def geoadd(ctx: Session, argv: list[bytes]) -> Reply:
-    """Add members by ZADD, which is also what is logged."""
+    """Rewrite the command as ZADD, then execute and propagate that."""
     args = ArgumentCursor(argv, 2)
     options: set[bytes] = set()
     while args.peek().lower() in (b"nx", b"xx", b"ch"):
@@ -162,7 +162,7 @@ def geodist(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 class GeoSearch:
-    """The arguments of a search."""
+    """A parsed GEOSEARCH or GEORADIUS query."""
 
     __slots__ = (
         "zset",
@@ -246,7 +246,7 @@ class GeoSearch:
                 polygon = _take_polygon(args)
             else:
                 raise ReplyError(SYNTAX_ERROR)
-        name = argv[0]  # Redis repeats it as the client has written it
+        name = argv[0]  # error messages echo the client's spelling
         shown = self.with_distance or self.with_hash or self.with_coordinates
         if shown and (kind == FOR_STORE or self.target is not None):
             what = b"GEOSEARCHSTORE" if kind == FOR_STORE else b"STORE option in GEORADIUS"
@@ -331,7 +331,7 @@ def _get_distance(found: GeoMatch) -> float:
 
 
 def _find_member(zset: SortedSet | None, member: bytes) -> tuple[float, float] | None:
-    """Return a member's place, or None if there is no sorted set at all."""
+    """Return a member's coordinates, or None if the key is missing. Raises NO_MEMBER."""
     if zset is None:
         return None
     score = zset.score(member)
@@ -341,7 +341,7 @@ def _find_member(zset: SortedSet | None, member: bytes) -> tuple[float, float] |
 
 
 def _take_polygon(args: ArgumentCursor) -> list[tuple[float, float]]:
-    """Take the corners after BYPOLYGON, as Valkey 9 reads them."""
+    """Consume the vertices after BYPOLYGON, as Valkey 9 parses them."""
     count = integer(args.take(), b"ERR invalid number of vertices")
     if count < 3 or args.remaining() < 2 * count:
         raise ReplyError(b"ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
@@ -349,7 +349,7 @@ def _take_polygon(args: ArgumentCursor) -> list[tuple[float, float]]:
 
 
 def _polygon_shape(polygon: list[tuple[float, float]]) -> Shape:
-    """Return the area of a polygon. Its centre is the mean of the corners, as points in space."""
+    """Return the shape of a polygon, centered on the mean of its vertices as 3D unit vectors."""
     x = y = z = 0.0
     for longitude, latitude in polygon:
         east, north = math.radians(longitude), math.radians(latitude)
@@ -433,7 +433,7 @@ _STORE: Final = " store=[STORE key | STOREDIST key]"
 
 
 def _stored_keys(start: int) -> list[KeySpec]:
-    """Specify the searched key, and those after STORE and STOREDIST."""
+    """Return the key specs for the source key and the keys after STORE and STOREDIST."""
     words = (b"STORE", b"STOREDIST")
     return [key("RO access"), *[KeySpec("OW update", keyword=w, start=start) for w in words]]
 

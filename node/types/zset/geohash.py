@@ -1,10 +1,14 @@
-"""Places on the earth as scores of sorted sets: geohashes of 52 bits.
+"""52-bit geohashes, which encode positions on Earth as sorted set scores.
 
-Longitude and latitude are divided 26 times, and their bits alternate. So the places in a *box*,
-which has fewer bits, are neighbours in the order of scores. The computations are those of Redis's
-``geohash.c`` and ``geohash_helper.c``, so that the results are equal to the last digit.
+Longitude and latitude are each bisected 26 times, and their bits are interleaved. The positions in
+a *box*, which is a geohash prefix, thus form a contiguous range of scores. The arithmetic follows
+Redis's ``geohash.c`` and ``geohash_helper.c``, so results agree to the last digit.
 
-Angles are in degrees, distances in metres.
+Angles are in degrees, distances in meters.
+
+>>> score = encode(13.361389, 38.115556)
+>>> score, to_geohash_string(*decode(score))
+(3479099956230698, b'sqc8b49rny0')
 """
 
 from __future__ import annotations
@@ -26,13 +30,13 @@ MAX_STEPS: Final = 26
 
 ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
-INT64_LIMIT: Final = 2.0**63  # the first number that no 64-bit integer can be
+INT64_LIMIT: Final = 2.0**63  # the smallest number that overflows an int64
 
 _RADIAN: Final = math.pi / 180.0
 
 
 class Box:
-    """A part of the earth: a cell of the grid with ``2 ** steps`` columns and rows."""
+    """A cell of the geohash grid with ``2 ** steps`` columns and rows."""
 
     __slots__ = ("column", "row", "steps")
 
@@ -42,7 +46,7 @@ class Box:
         self.steps = steps
 
     def move(self, east: int, north: int) -> Box:
-        """Return another cell. The grid has no edges."""
+        """Return the cell at the given offset. The grid wraps around."""
         mask = (1 << self.steps) - 1
         return Box(self.column + east & mask, self.row + north & mask, self.steps)
 
@@ -55,7 +59,7 @@ class Box:
         return _edges(self.row, self.steps, MAX_LATITUDE)
 
     def scores(self) -> tuple[float, float]:
-        """Return the lowest score in the box, and the lowest one beyond it."""
+        """Return the half-open range of the scores in the box."""
         shift: i64 = 2 * (MAX_STEPS - self.steps)
         bits = interleave(self.row, self.column)
         return float(bits << shift), float(bits + 1 << shift)
@@ -68,7 +72,7 @@ def _edges(cell: int, steps: int, limit: float) -> tuple[float, float]:
 
 
 def interleave(even: i64, odd: i64) -> i64:
-    """Return a number whose even bits are those of one number, and its odd bits of the other."""
+    """Interleave two numbers into the even and odd bits of the result."""
     return _spread(even) | _spread(odd) << 1
 
 
@@ -94,23 +98,23 @@ def _cell(angle: float, limit: float, steps: int) -> int:
 
 
 def is_valid_position(longitude: float, latitude: float) -> bool:
-    """Return whether a place can be encoded."""
+    """Return whether a position is within the range that geohashes cover."""
     return abs(longitude) <= MAX_LONGITUDE and abs(latitude) <= MAX_LATITUDE
 
 
 def find_box(longitude: float, latitude: float, steps: int) -> Box:
-    """Return the box that contains a place."""
+    """Return the box that contains a position."""
     return Box(_cell(longitude, MAX_LONGITUDE, steps), _cell(latitude, MAX_LATITUDE, steps), steps)
 
 
 def encode(longitude: float, latitude: float) -> int:
-    """Return a place as a score."""
+    """Return the geohash of a position, for use as a score."""
     box = find_box(longitude, latitude, MAX_STEPS)
     return interleave(box.row, box.column)
 
 
 def _read_bits(score: float) -> i64:
-    """Convert a score to 64 bits. One that is no place gives the same as in Redis on x86."""
+    """Convert a score to 64 bits. Out-of-range scores give the same result as in Redis on x86."""
     if -INT64_LIMIT <= score < INT64_LIMIT:
         return int(score)
     if score < 0.0:
@@ -119,7 +123,7 @@ def _read_bits(score: float) -> i64:
 
 
 def decode(score: float) -> tuple[float, float]:
-    """Return the longitude and latitude of a score: the middle of its box."""
+    """Return the longitude and latitude of a score: the center of its box."""
     bits = _read_bits(score)
     return (
         _cell_center(float(_gather(bits >> 1)), MAX_LONGITUDE),
@@ -128,9 +132,9 @@ def decode(score: float) -> tuple[float, float]:
 
 
 def _cell_center(cell: float, limit: float) -> float:
-    """Return the middle of the smallest column or row."""
+    """Return the center of a column or row of the finest grid."""
     size = limit * 2.0
-    count = 67108864.0  # 2 ** STEPS
+    count = 67108864.0  # 2 ** MAX_STEPS
     low = -limit + cell / count * size
     high = -limit + (cell + 1.0) / count * size
     middle = (low + high) / 2.0
@@ -140,23 +144,23 @@ def _cell_center(cell: float, limit: float) -> float:
 
 
 def to_geohash_string(longitude: float, latitude: float) -> bytes:
-    """Return the standard geohash of 11 characters, whose latitudes reach the poles."""
+    """Return the standard 11-character geohash, which uses a latitude range of -90 to 90."""
     column = _cell(longitude, 180.0, MAX_STEPS)
     row = _cell(latitude, 90.0, MAX_STEPS)
     bits = interleave(row, column)
-    # 52 bits are ten characters and a part of the last one, which Redis leaves out.
+    # 52 bits fill only ten characters. Redis always emits "0" for the eleventh.
     return bytes([ALPHABET[bits >> 52 - 5 * (at + 1) & 31] for at in range(10)]) + b"0"
 
 
 def latitude_distance(one: float, other: float) -> float:
-    """Return the distance between two places of the same longitude."""
+    """Return the distance between two latitudes on the same meridian."""
     return EARTH_RADIUS_METERS * abs(other * _RADIAN - one * _RADIAN)
 
 
 def haversine_distance(
     longitude: float, latitude: float, to_longitude: float, to_latitude: float
 ) -> float:
-    """Return the distance between two places, by the haversine formula."""
+    """Return the great-circle distance between two positions."""
     half = math.sin((to_longitude * _RADIAN - longitude * _RADIAN) / 2)
     if half == 0.0:
         return latitude_distance(latitude, to_latitude)
@@ -182,8 +186,7 @@ def _find_near(
             found.append(member if members_only else (member, score, distance))
 
 
-# Shape.collect for a circle, whose centre and radius precede `found`. In C where there is a
-# compiler.
+# The inner loop of Shape.collect for a circle, given its center and radius. In C if available.
 find_near: Callable[..., None] = _find_near
 
 if USE_C:
@@ -193,9 +196,9 @@ if USE_C:
 
 
 class Shape:
-    """An area around a place: a circle, or a rectangle if ``radius`` is negative.
+    """A search area around a center: a circle, or a rectangle if ``radius`` is negative.
 
-    ``polygon`` has the corners if it is neither; then width and height are those of its frame.
+    For a polygon, ``polygon`` holds the vertices, and the rectangle is its bounding box.
     """
 
     __slots__ = ("longitude", "latitude", "radius", "width", "height", "polygon")
@@ -217,7 +220,7 @@ class Shape:
         self.polygon = polygon
 
     def distance_if_inside(self, longitude: float, latitude: float) -> float:
-        """Return the distance of a place from the centre, or -1 if it is outside."""
+        """Return the distance of a position from the center, or -1 if it is outside the shape."""
         if self.polygon is not None:
             if not _is_inside(self.polygon, longitude, latitude):
                 return -1.0
@@ -232,12 +235,10 @@ class Shape:
     def collect(
         self, keys: bytes, members: list[bytes], found: list[Any], members_only: bool
     ) -> None:
-        """Append the members that are inside.
+        """Append the members that lie inside the shape to ``found``.
 
-        ``keys`` has the scores of ``members``: the bytes of an array of doubles. With
-        ``members_only``,
-        the members themselves are appended, otherwise tuples (member, score, distance from the
-        centre).
+        ``keys`` holds the scores of ``members`` as packed doubles. Each result is a tuple (member,
+        score, distance from the center), or just the member with ``members_only``.
         """
         if self.radius >= 0.0:
             center = self.longitude, self.latitude
@@ -262,14 +263,14 @@ class Shape:
             or center.move(1, 0).longitudes()[1] < east
             or center.move(-1, 0).longitudes()[0] > west
         ):
-            # Near its edge, the box and its neighbours do not cover the area.
+            # The center is near the edge of its box, so the neighbors do not cover the area.
             steps -= 1
             center = find_box(self.longitude, self.latitude, steps)
         box_south, box_north = center.latitudes()
         box_west, box_east = center.longitudes()
         found: list[Box] = [center]
         for eastward, northward in _NEIGHBORS:
-            # Leave out neighbours that the area does not reach.
+            # Skip neighbors that the area does not reach.
             if steps >= 2 and (
                 (northward < 0 and box_south < south)
                 or (northward > 0 and box_north > north)
@@ -280,7 +281,7 @@ class Shape:
             box = center.move(eastward, northward)
             last = found[-1]
             if len(found) > 1 and (box.column, box.row) == (last.column, last.row):
-                continue  # large boxes are their own neighbours
+                continue  # in a very coarse grid, neighbors coincide
             found.append(box)
         return found
 
@@ -289,7 +290,7 @@ class Shape:
         height = self.radius if self.radius >= 0.0 else self.height / 2
         width = self.radius if self.radius >= 0.0 else self.width / 2
         if math.isinf(height) or math.isinf(width):
-            return math.nan, math.nan, math.nan, math.nan  # no edge is beyond another one
+            return math.nan, math.nan, math.nan, math.nan  # every comparison with NaN is false
         north = height / EARTH_RADIUS_METERS / _RADIAN
         # A circle of latitude is shortest where it is nearest to a pole.
         farthest = self.latitude - north if self.latitude < 0 else self.latitude + north
@@ -300,12 +301,12 @@ class Shape:
         )
 
 
-# North, south, east, west, and between these.
+# North, south, east, west, then the diagonals.
 _NEIGHBORS: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
 
 
 def _estimate_steps(search_radius: float, latitude: float) -> int:
-    """Return how small boxes may be so that nine of them cover a radius."""
+    """Estimate the finest grid in which a box and its eight neighbors cover a radius."""
     if search_radius == 0.0:
         return MAX_STEPS
     steps = 1
@@ -322,7 +323,7 @@ def _estimate_steps(search_radius: float, latitude: float) -> int:
 
 
 def _is_inside(polygon: list[tuple[float, float]], longitude: float, latitude: float) -> bool:
-    """Return whether a line from the place to the east crosses an odd number of edges."""
+    """Test whether a point is inside a polygon, by casting a ray to the east."""
     inside = False
     before_x, before_y = polygon[-1]
     for x, y in polygon:

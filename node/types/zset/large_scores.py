@@ -1,6 +1,6 @@
-"""The members of a large sorted set with their scores: a map and a ranking that share the members.
+"""The container of a large sorted set: a score map and a ranking that share the member objects.
 
-:mod:`.small_scores` has the same methods, and those of a ranking without a map.
+It has the same interface as :mod:`.small_scores`, which documents the methods.
 """
 
 from __future__ import annotations
@@ -16,20 +16,23 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Ranking, ScoreMap
 
 BASE_BYTES: Final = 32 + ranking.EMPTY_BYTES + score_map.EMPTY_BYTES
-"""The memory of an object without members: its own, and that of its ranking and its map."""
+"""The memory of an empty container: this object, its ranking and its map."""
 
-# The methods that ZADD calls. Looking one up by its name would take half as long as its work.
+# ZADD's hot methods, looked up once: a lookup by name would add about 50% to each call.
 _get: Final = type(make_score_map()).get
 _put: Final = type(make_ranking()).put
 
 
 class LargeScores:
-    """Members with scores. ``map`` has the scores by member."""
+    """Members with scores. ``map`` finds scores by member, and ``ranking`` keeps the order."""
 
     __slots__ = ("map", "ranking")
 
     def __init__(self, scores: dict[bytes, float]) -> None:
-        """Take the members of a dict. This is fastest if they are already in order."""
+        """Build the container from a dict.
+
+        This is fastest if the dict is already in score order.
+        """
         self.ranking: Ranking = make_ranking()
         self.ranking.fill(scores)
         self.map: ScoreMap = make_score_map()
@@ -72,7 +75,7 @@ class LargeScores:
     # Changes.
 
     def put(self, score: float, member: bytes) -> int:
-        """Set a member's score. Return SAME, MOVED, or, for a new member, `allocated`."""
+        """Set a member's score. Return UNCHANGED, UPDATED, or, for a new member, `allocated`."""
         allocated = _put(self.ranking, self.map, score, member)
         return allocated if allocated <= UPDATED else BASE_BYTES + allocated
 

@@ -1,12 +1,13 @@
-"""Ranges of members in a sorted set whose scores differ (BYLEX).
+"""BYLEX ranges in a sorted set whose scores are not all equal.
 
-Members are ordered only within equal scores, so the range is not contiguous, and Redis documents no
-result. Clients that rely on one get it here: the members that Redis's walk finds (`t_zset.c`,
-``zzlFirstInLexRange`` and ``zslFirstInLexRange`` with their counterparts). It begins at the first
-member within one bound, and ends before the first one beyond the other bound.
+Members are ordered only within equal scores, so such a range is not contiguous, and Redis leaves
+the result unspecified. For clients that rely on it anyway, this module reproduces Redis's scan
+(`t_zset.c`, ``zzlFirstInLexRange``, ``zslFirstInLexRange`` and their reverse counterparts): it
+starts at the first member that satisfies one bound, and stops at the first that violates the other.
 
-In a listpack, the beginning is searched linearly. In a skiplist it depends on random numbers,
-unless all members beyond the bound are at one end. So there, bisection is as good.
+In a listpack, Redis finds the start by linear search. In a skiplist, the start depends on the
+random node levels unless all out-of-range members are at one end, so binary search is just as
+faithful.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Scores
 
 LexBound = tuple[bytes, bool] | None
-"""One end of a range of members: the member and whether it is exclusive; None for "-" or "+"."""
+"""A BYLEX bound: (member, is exclusive), or None for "-" and "+"."""
 
 CHUNK_SIZE: Final = 256
-"""So many members are read at once."""
+"""The number of members read at a time."""
 
 
 def satisfies_min(member: bytes, low: LexBound) -> bool:
@@ -36,14 +37,14 @@ def satisfies_max(member: bytes, high: LexBound) -> bool:
 
 
 class LexRange:
-    """A range of members in a ranking that is not empty."""
+    """A lexicographic range over a non-empty ranking with mixed scores."""
 
     __slots__ = ("compact", "count", "high", "low", "ranking")
 
     def __init__(
         self, ranking: Scores | LargeScores, compact: bool, low: LexBound, high: LexBound
     ) -> None:
-        """With `compact`, find the same as Redis does in a listpack."""
+        """`compact` selects Redis's behavior for listpacks instead of that for skiplists."""
         self.ranking = ranking
         self.compact = compact
         self.low = low
@@ -54,7 +55,7 @@ class LexRange:
         return self.ranking.members(rank, rank + 1)[0]
 
     def _can_match(self) -> bool:
-        """Return False if Redis does not even begin to search."""
+        """Return False if Redis's initial check finds the range empty without searching."""
         low, high = self.low, self.high
         if low is not None and high is not None:
             if low[0] > high[0] or (low[0] == high[0] and (low[1] or high[1])):
@@ -64,7 +65,7 @@ class LexRange:
         )
 
     def _first(self) -> int:
-        """Return the rank of the first member within the lower bound. There is one."""
+        """Return the rank of the first member within the lower bound. Requires `_can_match`."""
         low = self.low
         if self.compact:
             rank = 0
@@ -84,7 +85,7 @@ class LexRange:
         return rank
 
     def _last(self) -> int:
-        """Return the rank of the last member within the upper bound. There is one."""
+        """Return the rank of the last member within the upper bound. Requires `_can_match`."""
         high = self.high
         if self.compact:
             rank = self.count - 1
@@ -111,9 +112,9 @@ class LexRange:
         return max(0, self._last() + 1 - self._first())
 
     def forward(self, offset: int, limit: int) -> tuple[int, int]:
-        """Return the ranks (start, stop), after `offset` members, of up to `limit`; -1: of all.
+        """Return the ranks (start, stop) of up to `limit` members (-1: all), skipping `offset`.
 
-        The members that `offset` skips may be beyond the upper bound.
+        The skipped members are not checked against the upper bound.
         """
         if offset < 0 or not self._can_match():
             return 0, 0
@@ -131,7 +132,7 @@ class LexRange:
         return start, at
 
     def backward(self, offset: int, limit: int) -> tuple[int, int]:
-        """Do the same from the highest member to the lowest (REV)."""
+        """Like `forward`, but scanning from the highest member to the lowest (REV)."""
         if offset < 0 or not self._can_match():
             return 0, 0
         last = self._last()

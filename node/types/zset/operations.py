@@ -49,7 +49,7 @@ CARDINALITY: Final = 3
 class Operand:
     """An input: a set, a sorted set or None (a missing key), with its weight.
 
-    If it is ``ignores_scores``, all its members count as if their score were 1.
+    With ``ignores_scores``, every member counts as having the score 1.
     """
 
     __slots__ = ("value", "weight", "ignores_scores")
@@ -64,7 +64,7 @@ class Operand:
 
     @property
     def members(self) -> Members | Scores | LargeScores | tuple[()]:
-        """All members, for look-ups."""
+        """A container that supports membership tests."""
         value = self.value
         if value is None:
             return ()

@@ -1,6 +1,6 @@
-"""The commands that pop the lowest or highest members of sorted sets, blocking or not.
+"""Commands that pop the lowest or highest members of a sorted set, blocking or not.
 
-The blocking ones are logged as the equivalent ZPOPMIN or ZPOPMAX.
+The blocking and multi-key variants are propagated as ZPOPMIN or ZPOPMAX.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from sentrio.node.types.zset.value import SortedSet
 
 GROUP: Final = Group("sorted-set")
 
-# Whether an end is that of the highest scores.
+# Maps each keyword to whether it pops the highest scores.
 _ENDS: Final = {b"min": False, b"max": True}
 
 

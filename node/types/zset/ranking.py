@@ -1,9 +1,10 @@
 """The ranking of a large sorted set: its members ordered by score, then by member.
 
-With a compiler it is in C (``sorted_list.h``), and a change takes a fraction of a microsecond.
-Without one, this module wraps a SortedList. Ranks count from 0. A ranking keeps the objects of its
-members, so that a map can share them. Methods that take an existing member with its score raise
-KeyError if there is no such entry.
+In the C implementation (``sorted_list.h``), an update takes a fraction of a microsecond. This
+module selects it if available, documents the interface, and provides the pure-Python fallback.
+
+Ranks count from 0. A ranking stores references to the member objects, so that a score map can share
+them. Methods that take an existing (score, member) raise KeyError if there is no such entry.
 """
 
 from __future__ import annotations
@@ -24,16 +25,18 @@ if TYPE_CHECKING:
 Entry = tuple[float, bytes]
 
 ENTRY_BYTES: Final = 64 + 32 + 9
-"""The overhead of a member in Python's objects: a pair, the score, and an item of a list."""
+"""The overhead per member in the fallback: a tuple, a float and a list slot."""
 
 FULL: Final = -1
 UNCHANGED: Final = 0
 UPDATED: Final = 1
-"""What ``put`` returns if there is no room for another member, if a member has this score already,
-or if its score has changed. For a new member it returns ``allocated``, which is larger."""
+"""FULL, UNCHANGED and UPDATED are the results of ``put`` when it adds no member.
+
+For a new member it returns the container's memory in bytes, which is larger than all three.
+"""
 
 CHUNK_SIZE: Final = 512
-"""So many entries are read at once."""
+"""The number of entries read at a time."""
 
 
 def _measure(entries: list[Entry]) -> int:
@@ -43,24 +46,24 @@ def _measure(entries: list[Entry]) -> int:
 
 
 class PlainRanking:
-    """A ranking of Python's own objects, which no compiler is needed for."""
+    """The pure-Python ranking, backed by a SortedList."""
 
     __slots__ = ("_entries", "allocated")
 
     def __init__(self) -> None:
         self._entries: SortedList[Entry] = SortedList()
-        self.allocated = 0  # bytes, with the members
+        self.allocated = 0  # bytes, including the members
 
     @property
     def overhead(self) -> int:
-        """Bytes without the members, which a map may share."""
+        """The memory in bytes, excluding the member objects, which a map may share."""
         return len(self._entries) * ENTRY_BYTES
 
     def __len__(self) -> int:
         return len(self._entries)
 
     def fill(self, source: dict[bytes, float], /) -> None:
-        """Add the members of a dict to none. This is fastest if they are in order."""
+        """Fill an empty ranking from a dict. This is fastest if the dict is in score order."""
         self._entries.update([(score, member) for member, score in source.items()])
         self.allocated = _measure(list(self._entries))
 
@@ -72,7 +75,7 @@ class PlainRanking:
         return other
 
     def insert(self, score: float, member: bytes, /) -> bool:
-        """Add a member, which must be new. Return True: there is room for it."""
+        """Add a member, which must be new. Always returns True, since a ranking is never full."""
         self._entries.add((score, member))
         self.allocated += _measure([(score, member)])
         return True
@@ -88,9 +91,9 @@ class PlainRanking:
         self._entries.add((score, stored))
 
     def put(self, scores: ScoreMap, score: float, member: bytes, /) -> int:
-        """Set a member's score here and in a map, which shares the members.
+        """Set a member's score in both this ranking and the map that shares its members.
 
-        Return SAME, MOVED, or, for a new member, the bytes of both.
+        Returns UNCHANGED, UPDATED, or, for a new member, the combined memory of both in bytes.
         """
         old = scores.get(member)
         if old == score:
@@ -108,7 +111,7 @@ class PlainRanking:
         return scores.allocated + self.overhead
 
     def cut(self, start: int, stop: int, /) -> list[Entry]:
-        """Remove and return the entries with the ranks from ``start`` to before ``stop``."""
+        """Remove and return the entries with ranks from ``start`` to ``stop`` (exclusive)."""
         entries = self.entries(start, stop)
         del self._entries[start:stop]
         self.allocated -= _measure(entries)
@@ -152,15 +155,15 @@ class PlainRanking:
         return self._entries[-1][0]
 
     def entries(self, start: int, stop: int, /) -> list[Entry]:
-        """Return the entries with the ranks from ``start`` to before ``stop``."""
+        """Return the entries with ranks from ``start`` to ``stop`` (exclusive)."""
         return list(self._entries.islice(start, stop))
 
     def members(self, start: int, stop: int, /) -> list[bytes]:
-        """Return the members of the same entries."""
+        """Return the members in a range of ranks."""
         return [member for _, member in self.entries(start, stop)]
 
     def packed_scores(self, start: int, stop: int, /) -> bytes:
-        """Return the scores of the same entries: the bytes of an array of doubles."""
+        """Return the scores in a range of ranks, as packed doubles."""
         return array("d", [score for score, _ in self.entries(start, stop)]).tobytes()
 
 
@@ -176,6 +179,6 @@ EMPTY_BYTES: Final = (sys.getsizeof(make_ranking()) + 15) & ALIGNMENT_MASK
 
 
 def iterate_entries(ranking: Ranking | Scores) -> Iterator[Entry]:
-    """Iterate over the entries of a ranking, which must not change meanwhile, in order."""
+    """Iterate over a ranking's entries in order. It must not be modified during the iteration."""
     for start in range(0, len(ranking), CHUNK_SIZE):
         yield from ranking.entries(start, start + CHUNK_SIZE)

@@ -1,4 +1,4 @@
-"""The registration of sorted sets."""
+"""Registers the sorted set type."""
 
 from __future__ import annotations
 

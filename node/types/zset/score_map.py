@@ -1,8 +1,8 @@
-"""The scores of a large sorted set by member.
+"""The member-to-score map of a large sorted set, which shares its members with the ranking.
 
-With a compiler they are in C (``score_map.h``), in buckets that
-:mod:`sentrio.node.structures.table` describes. Without one, this module keeps them as the values of
-fields. The map shares the objects of its members with the ranking.
+The C implementation (``score_map.h``) uses the buckets described in
+:mod:`sentrio.node.structures.table`. This module selects it if available, documents the interface,
+and provides the pure-Python fallback.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SCORE: Final = Struct("d")
 
 
 class PlainScoreMap:
-    """Scores in Python's own objects, which no compiler is needed for."""
+    """The pure-Python score map, which stores scores as the values of hash fields."""
 
     __slots__ = ("_fields",)
 
@@ -40,7 +40,7 @@ class PlainScoreMap:
 
     @property
     def allocated(self) -> int:
-        """Bytes beyond an empty object of this kind, with the members."""
+        """The memory in bytes in addition to an empty map, including the members."""
         return self._fields.allocated
 
     def __len__(self) -> int:
@@ -72,13 +72,14 @@ class PlainScoreMap:
             raise KeyError(member)
 
     def names(self, bucket: int, /) -> list[bytes]:
-        """Return the members in a bucket, or in all."""
+        """Return the members of one bucket, or of ALL."""
         return self._fields.names(bucket)
 
     def draw(self, fraction: float, /) -> bytes | None:
-        """Return the member, or None, at a place from 0 to below 1; all have equal shares.
+        """Map a uniform random number in [0, 1) to a uniformly random member.
 
-        Raises IndexError if there are no members.
+        Returns None if the caller must retry with another number. Raises IndexError if the map is
+        empty.
         """
         return self._fields.draw(fraction)
 

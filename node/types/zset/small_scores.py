@@ -1,10 +1,11 @@
-"""The members of a small sorted set with their scores: a map and a ranking in one.
+"""The container of a small sorted set: a score map and a ranking in one.
 
-With a compiler they are in one block of memory (``score_array.h``), and take a fifth of what
-Python's objects take. Without one, this module has them in a dict and a list.
+The C implementation (``score_array.h``) uses a single allocation, about a fifth the size of the
+equivalent Python objects. This module selects it if available, documents the interface, and
+provides the pure-Python fallback.
 
-Ranks count from 0. Methods that take an existing member with its score raise KeyError if there is
-no such entry.
+Ranks count from 0. Methods that take an existing (score, member) raise KeyError if there is no such
+entry.
 """
 
 from __future__ import annotations
@@ -31,27 +32,27 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Scores
 
 MAX_MEMBER_BYTES: Final = 65_535
-"""The most bytes of all members together."""
+"""The maximum total length of all members."""
 
 ENTRY_BYTES: Final = 64 + 32 + 9
-"""The overhead of a member in Python's objects: a pair, the score, and an item of the list."""
+"""The overhead per member in the fallback: a tuple, a float and a list slot."""
 
 get_score: Final = itemgetter(0)
 
 
 class PlainScores:
-    """Members with scores in Python's own objects, which no compiler is needed for."""
+    """The pure-Python container, backed by a dict and a sorted list."""
 
     __slots__ = ("_entries", "_scores", "_member_bytes")
 
     def __init__(self) -> None:
         self._scores: dict[bytes, float] = {}
         self._entries: list[Entry] = []  # in order
-        self._member_bytes = 0  # bytes of all members
+        self._member_bytes = 0  # total length of all members
 
     @property
     def allocated(self) -> int:
-        """Bytes beyond an empty object of this kind."""
+        """The memory in bytes in addition to an empty container."""
         objects = sum([(len(member) + OBJECT_BYTES) & ALIGNMENT_MASK for member in self._scores])
         table = measure_dict(self._scores.__sizeof__()) - DICT_BYTES[0]
         return objects + table + len(self._scores) * ENTRY_BYTES
@@ -82,7 +83,7 @@ class PlainScores:
     # Changes.
 
     def fill(self, source: dict[bytes, float], /) -> bool:
-        """Add the members of a dict to none, or return False if there is no room for them."""
+        """Fill an empty container from a dict, or return False if the members do not fit."""
         member_bytes = sum(map(len, source))
         if len(source) > MAX_SMALL_ELEMENTS or member_bytes > MAX_MEMBER_BYTES:
             return False
@@ -92,7 +93,7 @@ class PlainScores:
         return True
 
     def insert(self, score: float, member: bytes, /) -> bool:
-        """Add a member, which must be new, or return False if there is no room for it."""
+        """Add a member, which must be new, or return False if it does not fit."""
         if (
             len(self._scores) == MAX_SMALL_ELEMENTS
             or self._member_bytes + len(member) > MAX_MEMBER_BYTES
@@ -116,7 +117,7 @@ class PlainScores:
         self._scores[member] = score
 
     def put(self, score: float, member: bytes, /) -> int:
-        """Set a member's score. Return SAME, MOVED, FULL, or, for a new member, `allocated`."""
+        """Set a member's score. Return UNCHANGED, UPDATED, FULL, or, if added, `allocated`."""
         old = self._scores.get(member)
         if old == score:
             return UNCHANGED
@@ -126,7 +127,7 @@ class PlainScores:
         return self.allocated if self.insert(score, member) else FULL
 
     def cut(self, start: int, stop: int, /) -> list[Entry]:
-        """Remove and return the entries with the ranks from ``start`` to before ``stop``."""
+        """Remove and return the entries with ranks from ``start`` to ``stop`` (exclusive)."""
         entries = self._entries[start:stop]
         del self._entries[start:stop]
         for _, member in entries:
@@ -168,19 +169,19 @@ class PlainScores:
         return self._entries[-1][0]
 
     def members(self, start: int, stop: int, /) -> list[bytes]:
-        """Return the members with the ranks from ``start`` to before ``stop``."""
+        """Return the members with ranks from ``start`` to ``stop`` (exclusive)."""
         return [member for _, member in self._entries[start:stop]]
 
     def packed_scores(self, start: int, stop: int, /) -> bytes:
-        """Return the scores of the same members: the bytes of an array of doubles."""
+        """Return the scores in a range of ranks, as packed doubles."""
         return array("d", [score for score, _ in self._entries[start:stop]]).tobytes()
 
     def entries(self, start: int, stop: int, /) -> list[Entry]:
-        """Return the same members as pairs (score, member)."""
+        """Return the (score, member) pairs in a range of ranks."""
         return self._entries[start:stop]
 
     def encode(self, start: int, stop: int, reverse: bool, /) -> bytes:
-        """Return the same members as an array of RESP, the last one first if ``reverse``."""
+        """Return the members in a range of ranks as a RESP array, reversed if ``reverse``."""
         members = self.members(start, stop)
         if reverse:
             members.reverse()
@@ -188,8 +189,8 @@ class PlainScores:
         return b"*%d\r\n%b" % (len(words), b"".join(words))
 
     def unpack(self, packed: bytes, /) -> None:
-        """Add the members that the key table has packed to none."""
-        raise NotImplementedError  # Without a compiler, it packs nothing.
+        """Fill an empty container from the key table's packed representation."""
+        raise NotImplementedError  # Only the C key table packs values.
 
     def copy(self) -> PlainScores:
         """Return an independent object with the same members."""
@@ -208,9 +209,9 @@ if USE_C:
     make_scores = containers.Scores
 
 PLAIN_BYTES: Final = 128
-"""The memory of the dict and the list of a `PlainScores` without members."""
+"""The memory of the empty dict and list inside a `PlainScores`."""
 
 EMPTY_BYTES: Final = ((sys.getsizeof(make_scores()) + 15) & ALIGNMENT_MASK) + (
     PLAIN_BYTES if isinstance(make_scores(), PlainScores) else 0
 )
-"""The memory of an object without members."""
+"""The memory of an empty container."""

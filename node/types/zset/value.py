@@ -1,7 +1,7 @@
 """The sorted set (Redis's `t_zset.c`): members with scores, ordered by score, then by member.
 
-Ranges of scores and of members are first converted to ranges of ranks; everything else is slicing.
-There are two structures, for few members and for many, with the same interface.
+Score ranges and lexicographic ranges are first converted to ranges of ranks; the rest is slicing.
+Two containers with the same interface hold the data: :mod:`.small_scores` and :mod:`.large_scores`.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Scores
 
 BASE_BYTES: Final = 80 + EMPTY_BYTES
-"""The memory of an empty sorted set: this object and that of its scores."""
+"""The memory of an empty sorted set: this object and its container."""
 
 ADDED: Final = 2
 """What `SortedSet.add` returns for a new member."""
 
-# Looking up a method by its name would take as long as its work.
+# Looked up once: a lookup by name would cost as much as the call itself.
 _put: Final = type(make_scores()).put
 
 
 def _build_scores(scores: dict[bytes, float]) -> Scores | LargeScores:
-    """Return the structure for these members, which takes over the dict."""
+    """Return a container of the appropriate size that holds these scores."""
     small = make_scores()
     return small if small.fill(scores) else LargeScores(scores)
 
@@ -43,8 +43,16 @@ def _build_scores(scores: dict[bytes, float]) -> Scores | LargeScores:
 class SortedSet(Packable):
     """Distinct members, each with a score, which is a double other than NaN.
 
-    `scores` may be read directly: both kinds have the methods of :mod:`.small_scores`. Ranks count
-    from 0, in ascending order or, with `reverse`, in descending order.
+    `scores` may be read directly (see :mod:`.small_scores`), but must be changed only through this
+    class, which keeps `memory` up to date. `compact` is true while Redis would use a listpack, and
+    is independent of the container in use. Ranks count from 0, in ascending order or, with
+    `reverse`, in descending order.
+
+    >>> value = SortedSet.from_scores(Limits(), {b"a": 2.0, b"b": 1.0})
+    >>> value.add(b"c", 3.0) == ADDED
+    True
+    >>> value.rank(b"a"), value.range(*value.span_scores(2.0, 3.0))
+    (1, [(2.0, b'a'), (3.0, b'c')])
     """
 
     __slots__ = ("compact", "scores")
@@ -74,13 +82,13 @@ class SortedSet(Packable):
         return "listpack" if self.compact else "skiplist"
 
     def prepare_for_insert(self, count: int) -> None:
-        """Choose the encoding for a command that is about to add `count` members, new or not."""
+        """Convert the encoding early if a command is about to add too many members, new or not."""
         if count > self.limits.zset_max_listpack_entries:
             self.compact = False
 
     @property
     def packable_elements(self) -> Scores | None:
-        """The members in one block if they are all that there is to this value, or None."""
+        """The container if the sorted set can be packed (it is small and compact), or None."""
         scores = self.scores
         return None if not self.compact or isinstance(scores, LargeScores) else scores
 
@@ -93,7 +101,7 @@ class SortedSet(Packable):
     # Changes.
 
     def add(self, member: bytes, score: float) -> int:
-        """Set a member's score. Return ADDED, MOVED, or SAME if it already has this score."""
+        """Set a member's score. Return ADDED, UPDATED, or UNCHANGED if it has this score."""
         assert score == score, "NaN is no score"
         scores = self.scores
         if self.compact:
@@ -140,7 +148,7 @@ class SortedSet(Packable):
         return entries
 
     def pop(self, start: int, stop: int) -> list[Entry]:
-        """Remove and return the entries with the ranks from `start` to before `stop`."""
+        """Remove and return the entries with ranks from `start` to `stop` (exclusive)."""
         scores = self.scores
         stop = min(stop, len(scores))
         if start >= stop:
@@ -154,7 +162,7 @@ class SortedSet(Packable):
         return entries
 
     def delete(self, start: int, stop: int) -> int:
-        """Remove the same entries, and return how many there were."""
+        """Like `pop`, but return only the number of entries removed."""
         scores = self.scores
         total = len(scores)
         stop = min(stop, total)
@@ -169,7 +177,7 @@ class SortedSet(Packable):
         return stop - start
 
     def _is_rebuild_faster(self, count: int) -> bool:
-        """Return whether it is faster to move the other members than to remove `count` of them."""
+        """Return whether rebuilding from the survivors is faster than removing `count` members."""
         return isinstance(self.scores, LargeScores) and count * 3 > len(self.scores) * 2
 
     # Ranks and ranges.
@@ -219,7 +227,7 @@ class SortedSet(Packable):
         return start, max(start, stop)
 
     def mixed_score_lex_range(self, low: LexBound, high: LexBound) -> LexRange | None:
-        """Return a range of members if the scores differ. Otherwise use `span_members`."""
+        """Return a `LexRange` if the scores differ, or None if `span_members` applies."""
         scores = self.scores
         if not len(scores) or scores.first_score() == scores.last_score():
             return None
@@ -253,7 +261,7 @@ class SortedSet(Packable):
         return members
 
     def encode_members(self, start: int, stop: int, reverse: bool = False) -> bytes | None:
-        """Return the same members as an array of RESP, or None if that is no faster."""
+        """Return the result of `range_members` as a RESP array, or None if that is no faster."""
         scores = self.scores
         if isinstance(scores, LargeScores):
             return None
@@ -261,10 +269,7 @@ class SortedSet(Packable):
         return scores.encode(min(max(start, 0), stop), stop, reverse)
 
     def find_between(self, low: float, beyond: float) -> tuple[bytes, list[bytes]]:
-        """Return the scores from `low` to below `beyond`, in ascending order, and their members.
-
-        The scores are the bytes of an array of doubles.
-        """
+        """Return the scores in [`low`, `beyond`) as ascending packed doubles, and their members."""
         scores = self.scores
         start, stop = scores.count_below(low), scores.count_below(beyond)
         return scores.packed_scores(start, stop), scores.members(start, stop)
@@ -281,10 +286,7 @@ class SortedSet(Packable):
     # Random members and scans.
 
     def random_member(self, rng: Random) -> bytes:
-        """Return a random member, all being equally likely.
-
-        Raises IndexError if the sorted set is empty.
-        """
+        """Return a uniformly random member. Raises IndexError if the sorted set is empty."""
         scores = self.scores
         if isinstance(scores, LargeScores):
             return random_name(scores.map, rng)
@@ -317,7 +319,7 @@ class SortedSet(Packable):
             return scan_buckets(found.names, found.mask, found.size, cursor, count)
         return scan_keys(scores.members(0, len(scores)), cursor, count)
 
-    # The whole.
+    # Whole-value operations.
 
     @staticmethod
     def from_items(limits: Limits, items: Iterable[tuple[bytes, float]]) -> SortedSet:
