@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
 from sentrio.cluster.mode.commands.debugging import BusDebugging
-from sentrio.cluster.mode.commands.inquiries import ClusterInquiries
+from sentrio.cluster.mode.commands.queries import ClusterQueries
 from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
@@ -46,7 +46,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
     BusDebugging(node.debugging, None)
     return [
         ClusterCommands(engine, None),
-        ClusterInquiries(engine, None, None),
+        ClusterQueries(engine, None, None),
         SlotCommands(engine, None),
         SlotStatsCommand(engine, None, node),
         SlotMoveCommands(engine, None, None),

@@ -10,7 +10,7 @@ from itertools import groupby
 
 from sentrio.cluster.machine.state import ClusterNode, State
 from sentrio.cluster.mode.commands.topology import TopologyEncoder
-from sentrio.cluster.mode.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP
+from sentrio.cluster.mode.endpoints import ENDPOINT_HOSTNAME, ENDPOINT_IP
 from sentrio.node.protocol.resp import Map, Reply, encode
 
 
@@ -26,9 +26,9 @@ def check_topology(
     slots = list_slots(state, runs, endpoint, offset, client)
     shards = list_shards(state, runs, endpoint, offset, client)
     for protocol in (2, 3):
-        told = topology.tell_slots(endpoint, protocol, audience=audience)
+        told = topology.slots_reply(endpoint, protocol, audience=audience)
         assert told.wire == encode(slots, protocol)
-        told = topology.tell_shards(endpoint, protocol, audience)
+        told = topology.shards_reply(endpoint, protocol, audience)
         assert told.wire == encode(shards, protocol)
 
 

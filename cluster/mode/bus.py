@@ -28,16 +28,16 @@ if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
 
-READ_SIZE: Final = 65536
+READ_BYTES: Final = 65536
 # About how many bytes are written at once. They count as queued until all are written.
-WRITE_SIZE: Final = 65536
+WRITE_BYTES: Final = 65536
 # How many inbound links of unidentified senders may be open at once.
-MOST_UNIDENTIFIED: Final = 1000
+MAX_UNIDENTIFIED_LINKS: Final = 1000
 # The most bytes that are buffered for an unknown peer, in each direction. A ping with gossip about
 # a thousand nodes fits.
 MAX_UNKNOWN_BYTES: Final = 128 * 1024
 # How long a node that has connected may take to agree on encryption.
-HANDSHAKE_SECONDS: Final = 10.0
+HANDSHAKE_TIMEOUT_SECONDS: Final = 10.0
 
 
 class BusLink(ClusterLink):
@@ -67,14 +67,14 @@ class Bus:
         secure: Callable[[trio.SocketStream], Awaitable[trio.abc.Stream]],
         log: Log,
         now: Callable[[], int],
-        settled: Callable[[], None],
+        after_event: Callable[[], None],
     ) -> None:
         self._network = network
         # Returns the stream of a node that has connected, encrypted if necessary. Raises OSError.
         self._secure = secure
         self._log = log
         self._now = now
-        self._settled = settled
+        self._after_event = after_event
         self._machine: Machine | None = None
         self._nursery: trio.Nursery | None = None
         self.listeners: list[trio.abc.Listener[trio.SocketStream]] = []  # set before run()
@@ -148,12 +148,12 @@ class Bus:
         link.queued = 0
         link.scope.cancel()
 
-    def _lose(self, link: BusLink) -> None:
+    def _handle_loss(self, link: BusLink) -> None:
         """Report to the machine that a link is lost, unless the machine has closed it."""
         if link in self.links:
             self.close(link)
             self.machine.link_lost(link, self._now())
-            self._settled()
+            self._after_event()
 
     # Tasks.
 
@@ -177,12 +177,12 @@ class Bus:
                 await trio.sleep(0.1)  # most likely there are no file descriptors left
                 continue
             unidentified = sum(link.inbound and link.node is None for link in self.links)
-            if unidentified >= MOST_UNIDENTIFIED:
+            if unidentified >= MAX_UNIDENTIFIED_LINKS:
                 await trio.aclose_forcefully(stream)
                 continue
             link = BusLink(None, True, self._now())
             self.links[link] = None
-            self._nursery.start_soon(self._admit, link, stream)
+            self._nursery.start_soon(self._serve_inbound, link, stream)
 
     async def _connect(self, link: BusLink, host: str, port: int) -> None:
         try:
@@ -197,20 +197,20 @@ class Bus:
                 else:
                     await self._serve(link, stream)
         finally:
-            self._lose(link)
+            self._handle_loss(link)
 
-    async def _admit(self, link: BusLink, stream: trio.SocketStream) -> None:
+    async def _serve_inbound(self, link: BusLink, stream: trio.SocketStream) -> None:
         try:
             with link.scope:
                 try:
-                    with trio.fail_after(HANDSHAKE_SECONDS):
+                    with trio.fail_after(HANDSHAKE_TIMEOUT_SECONDS):
                         encrypted = await self._secure(stream)
                 except (OSError, trio.TooSlowError) as error:
                     self._log.verbose(f"Error accepting cluster node connection: {error}")
                 else:
                     await self._serve(link, encrypted)
         finally:
-            self._lose(link)
+            self._handle_loss(link)
 
     async def _serve(self, link: BusLink, stream: trio.abc.Stream) -> None:
         """Read and write until the link is disconnected."""
@@ -225,7 +225,7 @@ class Bus:
                 link.local = _host_of(sock.getsockname())
         try:
             self.machine.link_opened(link, self._now())
-            self._settled()
+            self._after_event()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, link, stream)
                 await self._read(link, stream)
@@ -255,7 +255,7 @@ class Bus:
                     continue
                 try:
                     machine.receive(link, packet, self._now())
-                    self._settled()
+                    self._after_event()
                 except Exception:
                     # An error in Sentrio closes this link, which is opened again, and not the node.
                     self._log.warning(
@@ -275,10 +275,10 @@ class Bus:
             link.wake = trio.Event()
             while link.queue:
                 data = link.queue.popleft()
-                if link.queue and len(data) < WRITE_SIZE:
+                if link.queue and len(data) < WRITE_BYTES:
                     packets = [data]
                     size = len(data)
-                    while link.queue and size < WRITE_SIZE:
+                    while link.queue and size < WRITE_BYTES:
                         packets.append(link.queue.popleft())
                         size += len(packets[-1])
                     data = b"".join(packets)
@@ -293,7 +293,7 @@ class Bus:
 async def _receive(stream: trio.abc.Stream) -> bytes:
     """Receive data. Empty: the connection has ended."""
     try:
-        return await receive_when_ready(stream, READ_SIZE)
+        return await receive_when_ready(stream, READ_BYTES)
     except (trio.BrokenResourceError, trio.ClosedResourceError):
         return b""
 

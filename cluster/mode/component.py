@@ -24,11 +24,17 @@ from sentrio.cluster.machine.state import (
     slot_bits,
 )
 from sentrio.cluster.mode.bus import Bus
-from sentrio.cluster.mode.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
+from sentrio.cluster.mode.config_file import (
+    ClusterConfigFile,
+    Corrupt,
+    Locked,
+    format_state,
+    parse_state,
+)
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.cluster.mode.saving import Saver
 from sentrio.cluster.mode.slot_contents import SlotContents
-from sentrio.cluster.mode.slot_keys import ConcealedSlots, SlotIndex
+from sentrio.cluster.mode.slot_keys import HiddenSlots, SlotIndex
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
@@ -90,7 +96,7 @@ class Cluster(Component, Driver):
         self._pause = node.pause
         self._pubsub = node.pubsub
         self._invalidations = node.tracking.invalidations
-        self.concealed = ConcealedSlots()
+        self.concealed = HiddenSlots()
         for db in self.engine.keyspace.databases:
             db.index_keys(SlotIndex(self.concealed, self._select_foreign))
         self.contents = SlotContents(self.engine)
@@ -98,12 +104,12 @@ class Cluster(Component, Driver):
         # changes.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
         self._next_tick_ns = 0
-        self._doomed = 0  # lost slots, as bits, whose keys have still to be deleted
-        self._doomed_there = trio.Event()
+        self._slots_to_delete = 0  # lost slots, as bits, whose keys have still to be deleted
+        self._deletion_requested = trio.Event()
         # Called with slots, as bits, whose owner has changed.
         self.on_slots_moved: list[Callable[[int], None]] = []
         settings = Settings()
-        self.file = ConfigFile(
+        self.file = ClusterConfigFile(
             self._config.path("cluster-config-file"), server.files, self._log.warning
         )
         self._config.pin_path("cluster-config-file")
@@ -120,9 +126,9 @@ class Cluster(Component, Driver):
         server.listen_hooks.append(self._listen)
         server.hub.barriers.add(BARRIER_STATE_FILE, self.saver.save_before_replies)
         server.shutdown_hooks.insert(0, self._refuse_unsafe_shutdown)
-        server.shutdown_hooks.append(lambda _: self.saver.save_at_end())
+        server.shutdown_hooks.append(lambda _: self.saver.save_on_shutdown())
         server.loaded_hooks.append(self._check_data)
-        self._replication.restart.on_change.append(self._reconsider)
+        self._replication.restart.on_change.append(self._recheck_state)
         if state.myself.master is not None and state.myself.master.has_address:
             self.follow(state.myself.master)
 
@@ -260,7 +266,7 @@ class Cluster(Component, Driver):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.bus.run)
                 nursery.start_soon(self.saver.run)
-                nursery.start_soon(self._delete_stranded)
+                nursery.start_soon(self._delete_lost_keys)
         finally:
             # The same process may start the node again.
             self.file.close()
@@ -285,16 +291,16 @@ class Cluster(Component, Driver):
             return 0.0
         return self.machine.idle_time(self.now()) / 1000
 
-    async def _delete_stranded(self) -> None:
+    async def _delete_lost_keys(self) -> None:
         """Delete the keys in lost slots, a portion at a time."""
         while True:
-            await self._doomed_there.wait()
-            self._doomed_there = trio.Event()
+            await self._deletion_requested.wait()
+            self._deletion_requested = trio.Event()
             # Clients that have waited for the slots' new owner are told of it first.
             await trio.lowlevel.checkpoint()
-            while self._doomed:
-                doomed, self._doomed = self._doomed, 0
-                await self.contents.delete(doomed, self._is_lost)
+            while self._slots_to_delete:
+                slots, self._slots_to_delete = self._slots_to_delete, 0
+                await self.contents.delete(slots, self._is_lost)
             if self.engine.blocking.postponed:
                 self.engine.blocking.resume_postponed()  # perhaps an import of these slots
 
@@ -321,7 +327,7 @@ class Cluster(Component, Driver):
             self._log.warning(f"This master has slots, so the cluster may go down. {outcome}.")
             raise ShutdownRefused
 
-    def _reconsider(self) -> None:
+    def _recheck_state(self) -> None:
         """Have the next tick decide again whether the cluster is up."""
         self.machine.recheck_state()
         self._server.end_idling()
@@ -391,7 +397,7 @@ class Cluster(Component, Driver):
 
     def accept_resync(self) -> None:
         """Let the master's data replace this replica's, even if they are older."""
-        self._replication.link.safeguard.consent()
+        self._replication.link.safeguard.allow_resync()
 
     def pause_writes(self, until: int) -> None:
         self.engine.refresh()  # an idle node's time may be outdated
@@ -409,8 +415,8 @@ class Cluster(Component, Driver):
         return self.contents.count([slot])
 
     def delete_keys(self, slots: int) -> None:
-        self._doomed |= slots
-        self._doomed_there.set()
+        self._slots_to_delete |= slots
+        self._deletion_requested.set()
 
     def deliver(self, channel: bytes, message: bytes, sharded: bool) -> None:
         if sharded:

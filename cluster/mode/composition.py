@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
 from sentrio.cluster.mode.commands.debugging import BusDebugging
-from sentrio.cluster.mode.commands.inquiries import ENDPOINTS, ClusterInquiries
+from sentrio.cluster.mode.commands.queries import ENDPOINTS, ClusterQueries
 from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
@@ -55,22 +55,22 @@ def install_mode(
         configure,
     )
     configure()
-    further: list[Component] = []
+    extra: list[Component] = []
     if install_router is not None:
-        further.append(install_router(server, redirector.guard))
+        extra.append(install_router(server, redirector.guard))
     else:
         engine.guards.add(STAGE_ROUTE, redirector.guard)
-    inquiries = ClusterInquiries(engine, cluster, redirector)
-    node.telemetry.fields.append(inquiries.collect_info)
+    queries = ClusterQueries(engine, cluster, redirector)
+    node.telemetry.fields.append(queries.collect_info)
     migration = SlotMigration(server, cluster, node.child, node.migration)
     return [
         cluster,
         migration,
         ClusterCommands(engine, cluster),
-        inquiries,
+        queries,
         SlotCommands(engine, cluster, OtherDatabases(server, cluster, node.migration)),
         SlotStatsCommand(engine, cluster, node),
         SlotMoveCommands(engine, cluster, migration),
         SlotImportCommands(engine, cluster, migration),
-        *further,
+        *extra,
     ]

@@ -57,10 +57,10 @@ FLAGS: Final = {
 }
 
 # Packets carry epochs up to MAX_EPOCH_OR_OFFSET, but this node may have taken some after that.
-LARGEST_EPOCH: Final = MAX_EPOCH_OR_OFFSET + (1 << 32)
+MAX_STORED_EPOCH: Final = MAX_EPOCH_OR_OFFSET + (1 << 32)
 
-LEFT: Final = "left"  # the variable with State.left
-REACH: Final = "reach:"  # begins the variables with what nodes announce to clients
+STALE_SLOTS_VAR: Final = "left"  # the variable with State.left
+CLIENT_ADDRESSES_VAR: Final = "reach:"  # begins the variables with what nodes announce to clients
 
 # Valkey's fields of a node, by the names that their content has in ClientAddresses.text.
 VALKEY_FIELDS: Final = {
@@ -70,8 +70,8 @@ VALKEY_FIELDS: Final = {
     "client-tls-port": "tls-port",
 }
 
-NOTE_SIZE: Final = 1 << 20  # bytes reserved for each of the two notes
-LARGEST_NOTE: Final = NOTE_SIZE - 100  # leaves room for the first line
+JOURNAL_RECORD_BYTES: Final = 1 << 20  # bytes reserved for each of the two notes
+MAX_JOURNAL_CONTENT_BYTES: Final = JOURNAL_RECORD_BYTES - 100  # leaves room for the first line
 
 
 class Corrupt(ValueError):
@@ -88,10 +88,10 @@ def format_state(state: State) -> bytes:
     text += f"vars currentEpoch {state.current_epoch} lastVoteEpoch {state.last_vote_epoch}"
     if state.stale_slots:
         ranges = ",".join([f"{first}-{last}" for first, last in find_ranges(state.stale_slots)])
-        text += f" {LEFT} {ranges}"
+        text += f" {STALE_SLOTS_VAR} {ranges}"
     for node in state.nodes.values():
         if node.client_addresses.text and not node.in_handshake:
-            text += f" {REACH}{node.name} {node.client_addresses.text}"
+            text += f" {CLIENT_ADDRESSES_VAR}{node.name} {node.client_addresses.text}"
     return f"{text}\n".encode()
 
 
@@ -108,7 +108,7 @@ def parse_state(content: bytes, now: int) -> State:
     for number, words in rows:
         if not words or words[0] == "vars":
             continue
-        with _about(number):
+        with _at_line(number):
             node, line = _parse_node(words, now)
             if node.name in nodes:
                 raise ValueError("this node has a line already")
@@ -123,11 +123,11 @@ def parse_state(content: bytes, now: int) -> State:
     state = State(myself)
     state.nodes = nodes
     for number, line in lines:
-        with _about(number):
-            _relate(state, nodes[line.id], line)
+        with _at_line(number):
+            _apply_line(state, nodes[line.id], line)
     for number, words in rows:
         if words and words[0] == "vars":
-            with _about(number):
+            with _at_line(number):
                 _parse_vars(state, words)
     for node in nodes.values():
         if node.is_replica and node.master is not None:
@@ -137,7 +137,7 @@ def parse_state(content: bytes, now: int) -> State:
 
 
 @contextlib.contextmanager
-def _about(number: int) -> Iterator[None]:
+def _at_line(number: int) -> Iterator[None]:
     """Turn errors into Corrupt, with the number of the line."""
     try:
         yield
@@ -167,7 +167,7 @@ def _parse_node(words: list[str], now: int) -> tuple[ClusterNode, NodeLine]:
         node.ping_sent = now
     if int(words[5]):
         node.pong_received = now
-    node.config_epoch = parse_number(words[6], LARGEST_EPOCH)
+    node.config_epoch = parse_number(words[6], MAX_STORED_EPOCH)
     return node, line
 
 
@@ -200,7 +200,7 @@ def _parse_fields(node: ClusterNode, fields: list[str]) -> None:
     node.client_addresses = parse_addresses(";".join(announced))
 
 
-def _relate(state: State, node: ClusterNode, line: NodeLine) -> None:
+def _apply_line(state: State, node: ClusterNode, line: NodeLine) -> None:
     """Set a node's master, its slots and its open slots."""
     nodes = state.nodes
     if line.master:
@@ -230,24 +230,30 @@ def _relate(state: State, node: ClusterNode, line: NodeLine) -> None:
 def _parse_vars(state: State, words: list[str]) -> None:
     values = dict(zip(words[1::2], words[2::2], strict=True))
     state.current_epoch = max(
-        state.current_epoch, parse_number(values.get("currentEpoch", "0"), LARGEST_EPOCH)
+        state.current_epoch, parse_number(values.get("currentEpoch", "0"), MAX_STORED_EPOCH)
     )
-    state.last_vote_epoch = parse_number(values.get("lastVoteEpoch", "0"), LARGEST_EPOCH)
+    state.last_vote_epoch = parse_number(values.get("lastVoteEpoch", "0"), MAX_STORED_EPOCH)
     state.current_epoch = max(state.current_epoch, state.max_epoch)
-    if LEFT in values:
-        state.stale_slots = combine_ranges([parse_range(text) for text in values[LEFT].split(",")])
+    if STALE_SLOTS_VAR in values:
+        state.stale_slots = combine_ranges(
+            [parse_range(text) for text in values[STALE_SLOTS_VAR].split(",")]
+        )
     for name, value in values.items():
-        node = state.nodes.get(name.removeprefix(REACH)) if name.startswith(REACH) else None
+        node = (
+            state.nodes.get(name.removeprefix(CLIENT_ADDRESSES_VAR))
+            if name.startswith(CLIENT_ADDRESSES_VAR)
+            else None
+        )
         if node is not None:
             node.client_addresses = parse_addresses(value)
 
 
-def _identify(content: bytes) -> int:
+def _checksum(content: bytes) -> int:
     """Return a checksum of the content. Empty lines at its end make no difference."""
     return crc32(content.rstrip(b"\n"))
 
 
-class ConfigFile:
+class ClusterConfigFile:
     """The file of a running node. Several threads may save: the newest content wins.
 
     A reshard changes thousands of slots in a row, and a client waits for each change. To flush each
@@ -270,21 +276,21 @@ class ConfigFile:
         self._descriptor = -1  # of the file; it holds the lock
         self._saved = 0  # the number of the content in the file; 0: that of an earlier run
         self._base = 0  # the checksum of that content
-        self._notes_path = f"{self.path}.notes"
-        self._notes = -1  # the descriptor of the notes; -1: there are none
-        self._noted = 0  # the number of the content in the last note
-        self._note = b""  # that content
+        self._journal_path = f"{self.path}.notes"
+        self._journal_fd = -1  # the descriptor of the notes; -1: there are none
+        self._journaled = 0  # the number of the content in the last note
+        self._journal_content = b""  # that content
         self._sequence = 0  # counts notes, including those of earlier runs
 
     @property
-    def is_late(self) -> bool:
+    def needs_flush(self) -> bool:
         """Return whether the last note has still to be written to the file."""
-        return self._noted > self._saved
+        return self._journaled > self._saved
 
     @property
-    def newest(self) -> int:
+    def latest_version(self) -> int:
         """The number of the newest content, or 0 if nothing has been saved since the start."""
-        return max(self._saved, self._noted)
+        return max(self._saved, self._journaled)
 
     def open(self) -> bytes:
         """Create the file if necessary, lock it and read it. Raises Locked and OSError."""
@@ -293,18 +299,22 @@ class ConfigFile:
         except BlockingIOError:
             raise Locked from None
         content = restore_file(self.path, self._files, self._warn)
-        self._base = _identify(content)
-        return self._read_note() or content
+        self._base = _checksum(content)
+        return self._read_journal() or content
 
     def save(self, content: bytes, number: int, flush: bool = True) -> None:
         """Write content ``number``, unless a newer one has been written. Raises OSError.
 
         Without ``flush`` the content survives a crash of the process, but not yet of the host.
         """
-        if flush or len(content) > LARGEST_NOTE or not self._note_down(content, number):
+        if (
+            flush
+            or len(content) > MAX_JOURNAL_CONTENT_BYTES
+            or not self._try_journal(content, number)
+        ):
             self._write(content, number)
 
-    async def save_aside(self, content: bytes, number: int) -> None:
+    async def save_in_thread(self, content: bytes, number: int) -> None:
         """Do what :meth:`save` does in a thread. Raises OSError."""
         await self._files.run_in_thread(partial(self.save, content), number)
 
@@ -315,15 +325,15 @@ class ConfigFile:
                 self._files.lock(replacement.descriptor)
             with self._lock:
                 if self._saved < number:
-                    base = _identify(content)
-                    if self._noted > number:
-                        self._put_note(base)
+                    base = _checksum(content)
+                    if self._journaled > number:
+                        self._write_record(base)
                     if replacement.install(self._warn):
                         old, self._descriptor = self._descriptor, replacement.descriptor
                         replacement.descriptor = old
                     self._saved = number
                     self._base = base
-                    self._drop_note()
+                    self._remove_journal()
         finally:
             replacement.close()
         # Even if another thread has installed newer content: it may not have synced the folder yet.
@@ -331,48 +341,48 @@ class ConfigFile:
 
     # Notes.
 
-    def _note_down(self, content: bytes, number: int) -> bool:
+    def _try_journal(self, content: bytes, number: int) -> bool:
         """Write a note. Return False if that is impossible: a full disk, or a read-only folder."""
         with self._lock:
             try:
-                if self._notes < 0:
-                    self._notes = self._files.create(self._notes_path)
-                self._noted = number
-                self._note = content
-                self._put_note(self._base)
+                if self._journal_fd < 0:
+                    self._journal_fd = self._files.create(self._journal_path)
+                self._journaled = number
+                self._journal_content = content
+                self._write_record(self._base)
             except OSError:
                 return False
         return True
 
-    def _put_note(self, base: int) -> None:
+    def _write_record(self, base: int) -> None:
         """Write the newest content as a note.
 
         It belongs to the current file, and to a file with the checksum ``base``. The previous note
         stays intact, since a crash may truncate this one.
         """
         self._sequence += 1
-        sums = (self._base, base, crc32(self._note))
-        head = b"%d %d %d %d %d\n" % (self._sequence, len(self._note), *sums)
-        place = self._sequence % 2 * NOTE_SIZE
-        self._files.overwrite(self._notes, head + self._note, place)
+        sums = (self._base, base, crc32(self._journal_content))
+        head = b"%d %d %d %d %d\n" % (self._sequence, len(self._journal_content), *sums)
+        place = self._sequence % 2 * JOURNAL_RECORD_BYTES
+        self._files.overwrite(self._journal_fd, head + self._journal_content, place)
 
-    def _drop_note(self) -> None:
+    def _remove_journal(self) -> None:
         """Remove the notes if the file is as new."""
-        if self._notes >= 0 and self._noted <= self._saved:
-            self._files.close(self._notes)
-            self._notes = -1
+        if self._journal_fd >= 0 and self._journaled <= self._saved:
+            self._files.close(self._journal_fd)
+            self._journal_fd = -1
             with contextlib.suppress(OSError):
-                self._files.remove(self._notes_path)
+                self._files.remove(self._journal_path)
 
-    def _read_note(self) -> bytes:
+    def _read_journal(self) -> bytes:
         """Return the content of the last valid note of an earlier run, or nothing."""
         try:
-            data = self._files.read_all(self._notes_path)
+            data = self._files.read_all(self._journal_path)
         except FileNotFoundError:
             return b""
         found = b""
-        for place in (0, NOTE_SIZE):
-            head, _, rest = data[place : place + NOTE_SIZE].partition(b"\n")
+        for place in (0, JOURNAL_RECORD_BYTES):
+            head, _, rest = data[place : place + JOURNAL_RECORD_BYTES].partition(b"\n")
             words = head.split()
             if len(words) != 5 or not all(word.isdigit() for word in words):
                 continue
@@ -386,7 +396,7 @@ class ConfigFile:
 
     def close(self) -> None:
         """Close the file, which unlocks it."""
-        for descriptor in (self._notes, self._descriptor):
+        for descriptor in (self._journal_fd, self._descriptor):
             if descriptor >= 0:
                 self._files.close(descriptor)
-        self._notes = self._descriptor = -1
+        self._journal_fd = self._descriptor = -1

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from sentrio.cluster.machine.slots import SlotRanges
 from sentrio.cluster.machine.state import HANDSHAKE, ClusterNode, State, slot_bits
-from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_place
+from sentrio.cluster.mode.endpoints import ENDPOINT_IP, find_host_and_port
 from sentrio.node.protocol.client_addresses import Subnet
 from sentrio.node.protocol.slots import find_ranges
 
@@ -22,7 +22,7 @@ def describe_address(
 
     ``aux`` adds the fields that only the file has.
     """
-    host, port = find_place(node, ENDPOINT_IP, audience, tls)
+    host, port = find_host_and_port(node, ENDPOINT_IP, audience, tls)
     text = f"{host}:{port}@{node.bus_port}"
     if node.hostname or aux:
         text += f",{node.hostname}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.mode.contacts import find_own_address
+from sentrio.cluster.mode.endpoints import find_internal_address
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster
@@ -39,7 +39,7 @@ class NodeView:
         return owner is not myself and owner is not myself.master
 
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
-        return find_own_address(self._state, session, host, port)
+        return find_internal_address(self._state, session, host, port)
 
     def publish(self, argv: list[bytes]) -> None:
         sharded = argv[0].lower() == b"spublish"

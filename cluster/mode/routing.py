@@ -14,7 +14,7 @@ from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import ClusterNode, State, slot_bits
-from sentrio.cluster.mode.contacts import ENDPOINT_IP, find_audience, find_place
+from sentrio.cluster.mode.endpoints import ENDPOINT_IP, find_audience, find_host_and_port
 from sentrio.node.engine.command import MOVABLEKEYS, READONLY, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.engine import Engine
@@ -147,11 +147,11 @@ class Redirector:
     ) -> Error | None:
         state = self.state
         keys: dict[bytes, None] = {}
-        stays = False  # MIGRATE is executed even if the keys are missing here
+        is_migrate = False  # MIGRATE is executed even if the keys are missing here
         for command, argv in requests:
             for key in self._keys_of(command, argv):
                 keys[key] = None
-            stays = stays or command.name == b"migrate"
+            is_migrate = is_migrate or command.name == b"migrate"
             asking = asking or command.name == b"restore-asking"
         slot = -1
         owner: ClusterNode | None = None
@@ -172,7 +172,7 @@ class Redirector:
         target = state.migrating.get(slot) if owner is state.myself else None
         importing = owner is not state.myself and slot in state.importing
         if target is not None or importing:
-            if stays:
+            if is_migrate:
                 return None
             answer = self._route_open_slot(
                 session, kind, slot, target, importing and asking, len(keys) > 1, requests
@@ -202,8 +202,8 @@ class Redirector:
         kind: int,
         slot: int,
         target: ClusterNode | None,
-        admitted: bool,
-        several: bool,
+        asked: bool,
+        multi_key: bool,
         requests: list[tuple[Command, list[bytes]]],
     ) -> Error | None:
         """Route requests for a slot that is being migrated or imported.
@@ -221,7 +221,7 @@ class Redirector:
             for command, argv in requests:
                 if command.name == b"select":
                     db = self._find_database(argv[1], db)
-                elif (target is not None or admitted) and _spans_databases(command, argv, db):
+                elif (target is not None or asked) and _spans_databases(command, argv, db):
                     # Whether the key exists in the other database, on either node, is unknown.
                     return TRY_AGAIN
                 for key in self._keys_of(command, argv):
@@ -233,8 +233,8 @@ class Redirector:
             if present:
                 return TRY_AGAIN
             return self.redirect(session, b"ASK", slot, target)
-        if admitted:
-            if missing and several:
+        if asked:
+            if missing and multi_key:
                 return TRY_AGAIN
             return SERVE_HERE
         return None
@@ -276,7 +276,7 @@ class Redirector:
         if not node.has_address:
             return UNBOUND
         audience = find_audience(self.state, session)
-        host, port = find_place(node, self.endpoint, audience, session.socket.is_tls)
+        host, port = find_host_and_port(node, self.endpoint, audience, session.socket.is_tls)
         return Error(b"%b %d %b:%d" % (word, slot, (host or "").encode(), port))
 
     # Blocked clients.

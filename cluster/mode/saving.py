@@ -5,8 +5,8 @@
 - Replies to commands that change the cluster are sent once the change is on disk. The file is
   written once for all clients of a batch.
 - Replies to CLUSTER SETSLOT, ADDSLOTS and DELSLOTS mostly wait only until the change is noted
-  (:class:`.config_file.ConfigFile`), and the disk follows a moment later. A reshard sends thousands
-  of these commands.
+  (:class:`.config_file.ClusterConfigFile`), and the disk follows a moment later. A reshard sends
+  thousands of these commands.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.mode.config_file import ConfigFile, format_state
+from sentrio.cluster.mode.config_file import ClusterConfigFile, format_state
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 RETRY_SECONDS: Final = 1.0
 # How long changes are gathered before the file is written, if only packets wait for it.
-GATHER_SECONDS: Final = 0.05
+DEBOUNCE_SECONDS: Final = 0.05
 
 
 class Saver:
@@ -34,7 +34,7 @@ class Saver:
 
     def __init__(
         self,
-        file: ConfigFile,
+        file: ClusterConfigFile,
         machine: Machine,
         bus: Bus,
         log: Log,
@@ -48,9 +48,9 @@ class Saver:
         self._log = log
         self._settle = settle
         self._urgent = urgent
-        self._number = file.newest  # of the newest state that is saved or has to be
+        self._version = file.latest_version  # of the newest state that is saved or has to be
         self._wanted = trio.Event()  # set when the thread has to write the file
-        self._may_gather = False  # the state has been noted, so the thread may wait for more
+        self._may_debounce = False  # the state has been noted, so the thread may wait for more
         self._must_save = False  # before the replies of the batch
         self._must_flush = False  # and to disk, not only to a note
 
@@ -60,15 +60,15 @@ class Saver:
         Without ``flush`` the state is only noted. A thread writes it to disk, and packets wait for
         that.
         """
-        self._number += 1
+        self._version += 1
         machine = self._machine
         machine.unsaved = False
-        self._file.save(format_state(machine.state), self._number, flush)
+        self._file.save(format_state(machine.state), self._version, flush)
         if flush:
-            self._bus.barrier.open(self._number)
+            self._bus.barrier.open(self._version)
         else:
             machine.save()
-            self._may_gather = True
+            self._may_debounce = True
             self.hold_packets()
 
     def save_before_reply(self, flush: bool = True) -> None:
@@ -90,19 +90,19 @@ class Saver:
         try:
             self.save_now(flush)
         except OSError as error:
-            self._complain(error)
+            self._retry_after_error(error)
 
     async def check(self) -> None:
         """Write the state again in a thread, to see whether that is possible. Raises OSError."""
-        self._number += 1
-        number = self._number
+        self._version += 1
+        number = self._version
         content = format_state(self._machine.state)
-        await self._file.save_aside(content, number)
+        await self._file.save_in_thread(content, number)
         self._bus.barrier.open(number)
 
-    def save_at_end(self) -> None:
+    def save_on_shutdown(self) -> None:
         """Write noted state to the file at shutdown, so that the next start needs no note."""
-        if self._file.is_late:
+        if self._file.needs_flush:
             try:
                 self.save_now()
             except OSError as error:
@@ -118,8 +118,8 @@ class Saver:
         machine = self._machine
         if machine.unsaved:
             machine.unsaved = False
-            self._number += 1
-            self._bus.barrier.close(self._number)
+            self._version += 1
+            self._bus.barrier.close(self._version)
             if not self._must_save:
                 self._wanted.set()
 
@@ -128,23 +128,23 @@ class Saver:
         while True:
             await self._wanted.wait()
             self._wanted = trio.Event()
-            if self._may_gather:
-                self._may_gather = False
-                await trio.sleep(GATHER_SECONDS)
-            number = self._number
+            if self._may_debounce:
+                self._may_debounce = False
+                await trio.sleep(DEBOUNCE_SECONDS)
+            number = self._version
             content = format_state(self._machine.state)
             self._urgent.add(self)  # Packets that other nodes may be waiting for are held.
             try:
-                await self._file.save_aside(content, number)
+                await self._file.save_in_thread(content, number)
             except OSError as error:
                 self._urgent.discard(self)
                 await trio.sleep(RETRY_SECONDS)
-                self._complain(error)
+                self._retry_after_error(error)
             else:
                 self._urgent.discard(self)
                 self._bus.barrier.open(number)
 
-    def _complain(self, error: OSError) -> None:
+    def _retry_after_error(self, error: OSError) -> None:
         """Log a failed write, and try again. Packets that depend on the state stay held."""
         self._log.warning(f"Could not save the cluster's state: {explain(error)}. Trying again.")
         self._machine.save()

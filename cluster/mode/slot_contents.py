@@ -19,9 +19,9 @@ from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.server.waiting import wait_for_script
 
 # How many keys are listed or deleted before other tasks run.
-PORTION: Final = 300
+BATCH_KEYS: Final = 300
 # It is faster to look at up to so many slots than to find all that are used.
-FEW: Final = 64
+MAX_PROBED_SLOTS: Final = 64
 
 
 class SlotContents:
@@ -30,7 +30,7 @@ class SlotContents:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._databases = engine.keyspace.databases
-        self.emptied: list[int] = []  # slots that FLUSHSLOT is emptying; one may occur twice
+        self.flushing_slots: list[int] = []  # slots that FLUSHSLOT is emptying; one may occur twice
 
     def count(self, slots: Sequence[int]) -> int:
         """Return the number of keys in these slots."""
@@ -43,7 +43,7 @@ class SlotContents:
     def used(self, slots: int = -1) -> int:
         """Return which of the slots have keys, both as bits. -1: all slots."""
         found = 0
-        if slots >= 0 and slots.bit_count() <= FEW:
+        if slots >= 0 and slots.bit_count() <= MAX_PROBED_SLOTS:
             for slot in iterate_slots(slots):
                 if self.count([slot]):
                     found |= 1 << slot
@@ -53,7 +53,7 @@ class SlotContents:
                 found |= slot_index(db).used()
         return found & slots
 
-    def portions(self, slots: Sequence[int]) -> Iterator[tuple[Database, list[bytes]]]:
+    def batches(self, slots: Sequence[int]) -> Iterator[tuple[Database, list[bytes]]]:
         """Yield the keys of these slots in portions, each with its database, one after the other.
 
         The data may change between two portions. Every key that exists all the time is yielded, but
@@ -61,39 +61,39 @@ class SlotContents:
         """
         for db in self._databases:
             for slot in slots if db.count else ():
-                place = slot_index(db).count(slot)
-                while place:
-                    keys, place = slot_index(db).scan(slot, place, PORTION)
+                position = slot_index(db).count(slot)
+                while position:
+                    keys, position = slot_index(db).scan(slot, position, BATCH_KEYS)
                     if keys:
                         yield db, keys
 
-    def delete_at_once(self, slots: Sequence[int], announce: bool = False) -> None:
+    def delete_now(self, slots: Sequence[int], announce: bool = False) -> None:
         """Delete the keys of these slots within a command, however many there are.
 
         The deletions are logged. See :meth:`delete` for ``announce``.
         """
-        for db, keys in self.portions(slots):
+        for db, keys in self.batches(slots):
             db.delete_all(keys, announce)
 
     async def delete(
-        self, slots: int, is_doomed: Callable[[int], bool], announce: bool = False
+        self, slots: int, should_delete: Callable[[int], bool], announce: bool = False
     ) -> None:
         """Delete the keys of these slots, as bits. Other tasks run after each portion.
 
-        A slot is left alone from the moment when ``is_doomed`` returns False for it. The deletions
-        are logged, so replicas follow. ``announce`` emits keyspace events, which is wrong for keys
-        that live on at another node.
+        A slot is left alone from the moment when ``should_delete`` returns False for it. The
+        deletions are logged, so replicas follow. ``announce`` emits keyspace events, which is wrong
+        for keys that live on at another node.
         """
         await wait_for_script(self._engine)
-        left = PORTION
+        left = BATCH_KEYS
         for db in self._databases:
             for slot in iterate_slots(slots if db.count else 0):
-                while is_doomed(slot) and (keys := slot_index(db).keys(slot, left)):
+                while should_delete(slot) and (keys := slot_index(db).keys(slot, left)):
                     db.delete_all(keys, announce)
                     left -= len(keys)
                     if not left:
                         self._engine.propagation.settle_background()
                         await trio.lowlevel.checkpoint()
                         await wait_for_script(self._engine)
-                        left = PORTION
+                        left = BATCH_KEYS
         self._engine.propagation.settle_background()

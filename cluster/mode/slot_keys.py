@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
 
 # Bytes in the index for an entry, and for the list of a slot that has keys.
-PLACE_MEMORY: Final = 9
-LIST_MEMORY: Final = 88
+ENTRY_BYTES: Final = 9
+LIST_BYTES: Final = 88
 
 ZERO: Final = ord("0")
 ONE: Final = ord("1")
@@ -35,7 +35,7 @@ def unused_slots() -> list[list[Entry] | None]:
     return [None] * SLOTS
 
 
-class ConcealedSlots:
+class HiddenSlots:
     """Slots whose keys clients do not see yet, because they are being imported as a whole."""
 
     __slots__ = ("bits", "_flags")
@@ -75,18 +75,26 @@ class SlotIndex(KeyIndex):
     mark   tells the cursors of scans of this index from others; set by the first scan
     """
 
-    __slots__ = ("mark", "_concealed", "_select_foreign", "_slots", "_digits", "_used", "_drained")
+    __slots__ = (
+        "scan_id",
+        "_concealed",
+        "_select_foreign",
+        "_slots",
+        "_digits",
+        "_used",
+        "_drained",
+    )
 
     def __init__(
         self,
-        concealed: ConcealedSlots | None = None,
+        concealed: HiddenSlots | None = None,
         select_foreign: Callable[[int], int] = _select_none,
     ) -> None:
         """``select_foreign`` returns which of some slots another shard serves, both as bits."""
         super().__init__()
-        self.mark = b""
+        self.scan_id = b""
         # The indexes of all databases share this object.
-        self._concealed = ConcealedSlots() if concealed is None else concealed
+        self._concealed = HiddenSlots() if concealed is None else concealed
         self._select_foreign = select_foreign
         # None for a slot that has no keys. Indexes without any keys share one list.
         self._slots: list[list[Entry] | None] = unused_slots()
@@ -99,7 +107,7 @@ class SlotIndex(KeyIndex):
     def add(self, entry: Entry) -> int:
         slot = key_slot(entry.key)
         entries = self._slots[slot]
-        grown = PLACE_MEMORY
+        grown = ENTRY_BYTES
         if entries is None:
             entries = []
             if not self._digits:
@@ -108,7 +116,7 @@ class SlotIndex(KeyIndex):
             self._slots[slot] = entries
             self._digits[~slot] = ONE
             self._used = -1
-            grown += LIST_MEMORY
+            grown += LIST_BYTES
         entry.index_position = len(entries)
         entries.append(entry)
         self.memory += grown
@@ -122,12 +130,12 @@ class SlotIndex(KeyIndex):
         if last is not entry:
             entries[entry.index_position] = last
             last.index_position = entry.index_position
-        grown = -PLACE_MEMORY
+        grown = -ENTRY_BYTES
         if not entries:
             self._slots[slot] = None
             self._digits[~slot] = ZERO
             self._used = -1
-            grown -= LIST_MEMORY
+            grown -= LIST_BYTES
         self.memory += grown
         return grown
 
@@ -170,14 +178,14 @@ class SlotIndex(KeyIndex):
             if entries is not None:
                 size = len(entries)
                 del entries[-budget:]
-                self.memory -= (size - len(entries)) * PLACE_MEMORY
+                self.memory -= (size - len(entries)) * ENTRY_BYTES
                 budget -= size - len(entries)
                 if entries:
                     return False
                 self._slots[self._drained] = None
                 self._digits[~self._drained] = ZERO
                 self._used = -1
-                self.memory -= LIST_MEMORY
+                self.memory -= LIST_BYTES
             self._drained += 1
         return self._drained == SLOTS
 
@@ -195,16 +203,16 @@ class SlotIndex(KeyIndex):
             total += self.count(slot)
         return total
 
-    def keys(self, slot: int, most: int) -> list[bytes]:
+    def keys(self, slot: int, limit: int) -> list[bytes]:
         """Return up to ``most`` keys of a slot, expired ones included."""
         entries = self._slots[slot]
-        return [] if entries is None else [entry.key for entry in entries[:most]]
+        return [] if entries is None else [entry.key for entry in entries[:limit]]
 
     def entries(self, slot: int) -> list[Entry]:
         """Return the entries of a slot. The list must not be changed."""
         return self._slots[slot] or []
 
-    def scan(self, slot: int, place: int, most: int) -> tuple[list[bytes], int]:
+    def scan(self, slot: int, position: int, limit: int) -> tuple[list[bytes], int]:
         """Return up to ``most`` keys of a slot below ``place``, and the place to continue from.
 
         A scan begins with the slot's :meth:`count`, or any larger place, and ends at 0. The keys
@@ -214,11 +222,11 @@ class SlotIndex(KeyIndex):
         entries = self._slots[slot]
         if entries is None:
             return [], 0
-        end = min(place, len(entries))
-        begin = max(0, end - most)
+        end = min(position, len(entries))
+        begin = max(0, end - limit)
         return [entry.key for entry in entries[begin:end]], begin
 
-    def weigh(self, slot: int) -> int:
+    def allocated_size(self, slot: int) -> int:
         """Return how many bytes the keys of a slot take, with their values.
 
         This is an estimate if there are more than SAMPLES.

@@ -16,7 +16,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
-FRAME_SIZE: Final = 29  # of the requests MULTI and EXEC
+MULTI_EXEC_BYTES: Final = 29  # of the requests MULTI and EXEC
 SELECT_HEAD: Final = b"*2\r\n$6\r\nSELECT\r\n"
 
 
@@ -95,7 +95,7 @@ class SlotStats:
         """Add what a transaction costs besides its commands, after EXEC."""
         slot = self._transaction
         if slot >= 0:
-            self.received[slot] += FRAME_SIZE
+            self.received[slot] += MULTI_EXEC_BYTES
             if session.exec_size:
                 self.sent[slot] += array_head_size(session.exec_length)
         self._transaction = self._logging = -1

@@ -8,10 +8,10 @@
 - `splitting.py` takes requests apart that concern several nodes, and merges the replies.
 - `transactions.py`, `waiting.py`, `subscriptions.py`, `caching.py`, `scripting.py` and `logins.py`
   route what has a state.
-- `door.py` keeps clients out until they have logged in, and `directives.py` refuses options.
+- `auth_gate.py` keeps clients out until they have logged in, and `directives.py` refuses options.
 - `cursors.py` keeps scans complete when another node continues them.
 - `duplicates.py` drops messages that two nodes deliver.
-- `directory.py` asks the nodes who owns which slots, each over a connection of `probe.py`.
+- `discovery.py` asks the nodes who owns which slots, each over a connection of `probe.py`.
 - `watchdog.py` notices nodes that have stopped answering.
 - `encoded.py` reads and writes encoded replies.
 """

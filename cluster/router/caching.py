@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.router.guard import NONE, Client, Guard, Tracker
-from sentrio.cluster.router.logins import REFUSALS
-from sentrio.cluster.router.splitting import Gathering, take_first
-from sentrio.cluster.router.upstream import Callback, Pool, Target
+from sentrio.cluster.router.guard import NO_SLOT, Client, ClientTracker, RouterGuard
+from sentrio.cluster.router.logins import AUTH_ERRORS
+from sentrio.cluster.router.splitting import ReplyCollector, take_first
+from sentrio.cluster.router.upstream import Callback, Pool, UpstreamNode
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
 # All that the client has cached may be out of date.
-EVERYTHING: Final = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
-HEAD: Final = EVERYTHING[:-3]
+INVALIDATE_ALL: Final = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
+INVALIDATE_PREFIX: Final = INVALIDATE_ALL[:-3]
 CHANNEL: Final = b"__redis__:invalidate"
 NEEDS_RESP3: Final = Error(
     b"ERR Client tracking can be enabled only in RESP3 mode or when REDIRECT is used"
@@ -40,12 +40,12 @@ NEEDS_RESP3: Final = Error(
 class Caching:
     """Routes CLIENT TRACKING and what belongs to it."""
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: RouterGuard) -> None:
         self._guard = guard
         self._dispatcher = guard.dispatcher
         guard.handlers |= {
             b"client|tracking": self.track,
-            b"client|caching": self.choose,
+            b"client|caching": self.caching,
             b"client|trackinginfo": self.describe,
             b"client|getredir": self.describe,
         }
@@ -54,7 +54,7 @@ class Caching:
         """Begin or end to track what the client reads."""
         session = client.session
         if client.count:
-            return self._guard.wait_even(client, command, argv)
+            return self._guard.wait_for_replies(client, command, argv)
         options = [word.upper() for word in argv[2:]]
         if options[0] == b"OFF":
             self._end(client)
@@ -72,68 +72,70 @@ class Caching:
         elif session.protocol != 3:
             return NEEDS_RESP3
         wait = self._guard.block(client, command, argv)
-        former = client.tracker if isinstance(client.tracker, _Tracker) else None
-        if former is not None:
-            argv = argv + _list_prefixes(former.argv)  # a server adds the new ones to them
-        own = self._track(client, target, argv)
+        previous = client.tracker if isinstance(client.tracker, _UpstreamTracker) else None
+        if previous is not None:
+            argv = argv + _list_prefixes(previous.argv)  # a server adds the new ones to them
+        own_pool = self._track(client, target, argv)
         # With BCAST, each node reports changes from the start. Otherwise one may judge the options.
         slots = [slot for slot, _ in self._dispatcher.masters()] if b"BCAST" in options else []
-        begin = partial(self._begin, client, wait, former)
+        begin = partial(self._begin, client, wait, previous)
         if not slots:
-            self._guard.ask(own, [b"PING"], client.home, begin, True)
+            self._guard.ask(own_pool, [b"PING"], client.home_slot, begin, True)
             return NO_REPLY
-        gathering = Gathering(client, len(slots), take_first, begin)
+        collector = ReplyCollector(client, len(slots), take_first, begin)
         for number, slot in enumerate(slots):
             request = self._dispatcher.make([b"PING"], slot, True)
             request.is_optional = True
-            request.receiver = Callback(partial(gathering.take, number))
-            self._dispatcher.send(own, request)
+            request.receiver = Callback(partial(collector.take, number))
+            self._dispatcher.send(own_pool, request)
         return NO_REPLY
 
     def _track(self, client: Client, target: Session, argv: list[bytes]) -> Pool:
         """Give the client new connections that begin with ``argv``, and return them."""
-        self._guard.close_own(client)
-        client.tracker = _Tracker(self._guard, client, target, argv)
-        return self._guard.part(client)
+        self._guard.close_own_pool(client)
+        client.tracker = _UpstreamTracker(self._guard, client, target, argv)
+        return self._guard.get_own_pool(client)
 
     def _end(self, client: Client) -> None:
         if client.tracker is not None:
-            self._guard.close_own(client)
-            client.is_apart = False
+            self._guard.close_own_pool(client)
+            client.dedicated = False
 
-    def _begin(self, client: Client, wait: Wait, former: _Tracker | None, wire: bytes) -> None:
+    def _begin(
+        self, client: Client, wait: Wait, previous: _UpstreamTracker | None, wire: bytes
+    ) -> None:
         session = client.session
         if session.blocked is not wait:
             return
         reply: Reply = OK
         if wire[0] == ERROR:
             reply = Encoded(wire)
-            if former is None:
+            if previous is None:
                 self._end(client)
             else:
-                self._track(client, former.target, former.argv)
+                self._track(client, previous.target, previous.argv)
         else:
-            client.is_apart = True
-            client.is_settled = False
+            client.dedicated = True
+            client.pool_is_current = False
             if client.tracker is not None:
-                client.tracker.meet_masters()  # those that have failed, when they are back
-        if former is not None:
+                client.tracker.on_new_masters()  # those that have failed, when they are back
+        if previous is not None:
             client.note_loss(None)  # what it has read was tracked for the former connections
         session.engine.blocking.end(wait, reply)
 
-    def choose(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+    def caching(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Send this before the client's next request, which it is about (CLIENT CACHING)."""
-        if client.is_apart and argv[2].upper() in (b"YES", b"NO"):
-            client.preface = argv
-            client.prefaced = []
-            client.is_settled = False
+        if client.dedicated and argv[2].upper() in (b"YES", b"NO"):
+            client.caching_request = argv
+            client.caching_target = []
+            client.pool_is_current = False
             return OK
-        self._guard.forward(client, command, argv, NONE)
+        self._guard.forward(client, command, argv, NO_SLOT)
         return NO_REPLY  # the node says what is wrong
 
     def describe(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Let a node describe the client's connection to it."""
-        self._guard.forward(client, command, argv, NONE)
+        self._guard.forward(client, command, argv, NO_SLOT)
         return NO_REPLY
 
 
@@ -147,13 +149,15 @@ def _list_prefixes(argv: list[bytes]) -> list[bytes]:
     return options
 
 
-class _Tracker(Tracker):
+class _UpstreamTracker(ClientTracker):
     """The tracking of one client. ``target`` gets the invalidations.
 
     If that is another client, the nodes send them to further connections, the *ear*.
     """
 
-    def __init__(self, guard: Guard, client: Client, target: Session, argv: list[bytes]) -> None:
+    def __init__(
+        self, guard: RouterGuard, client: Client, target: Session, argv: list[bytes]
+    ) -> None:
         self._guard = guard
         self._dispatcher = guard.dispatcher
         self._client = client
@@ -161,47 +165,47 @@ class _Tracker(Tracker):
         self.argv = argv
         self._is_broadcast = b"BCAST" in (word.upper() for word in argv)
         self._recovered_ns = -1
-        self._ear: Pool | None = None
+        self._redirect_pool: Pool | None = None
         if target is not client.session:
             identity = client.identity
             identity.protocol = 3
-            self._ear = self._dispatcher.open_pool(
-                identity, on_push=self._tell, on_loss=self._restart
+            self._redirect_pool = self._dispatcher.open_pool(
+                identity, on_push=self._invalidate, on_loss=self._restart
             )
 
-    def attach(self, own: Pool) -> None:
-        if self._ear is None:
-            own.extras = [self.argv]
-            own.on_push = self._tell
+    def attach(self, own_pool: Pool) -> None:
+        if self._redirect_pool is None:
+            own_pool.setup_requests = [self.argv]
+            own_pool.on_push = self._invalidate
         else:
-            own.prepare = partial(self._redirect, self._ear)
+            own_pool.prepare = partial(self._redirect, self._redirect_pool)
 
     def recover(self, is_loss: bool) -> None:
         now = self._dispatcher.engine.ended_ns
         if is_loss or now != self._recovered_ns:  # thousands of slots may move at once
             self._recovered_ns = now
-            self._tell(EVERYTHING)
-            self.meet_masters()
+            self._invalidate(INVALIDATE_ALL)
+            self.on_new_masters()
 
-    def meet_masters(self) -> None:
+    def on_new_masters(self) -> None:
         """With BCAST, connect to all masters, since they report changes without being read."""
-        own = self._client.own
-        if own is not None and self._is_broadcast:
+        own_pool = self._client.own_pool
+        if own_pool is not None and self._is_broadcast:
             for slot, master in self._dispatcher.masters():
-                if master not in own.upstreams:
-                    self._guard.ask(own, [b"PING"], slot, self._resume)
+                if master not in own_pool.upstreams:
+                    self._guard.ask(own_pool, [b"PING"], slot, self._resume)
 
     def _resume(self, wire: bytes) -> None:
         if wire.startswith(b"-CLUSTERDOWN"):
-            self.meet_masters()
+            self.on_new_masters()
         else:
-            self._tell(EVERYTHING)  # for the time before the connection
+            self._invalidate(INVALIDATE_ALL)  # for the time before the connection
 
     def close(self) -> None:
-        if self._ear is not None:
-            self._dispatcher.close_pool(self._ear)
+        if self._redirect_pool is not None:
+            self._dispatcher.close_pool(self._redirect_pool)
 
-    async def _redirect(self, ear: Pool, target: Target) -> list[bytes]:
+    async def _redirect(self, redirect_pool: Pool, target: UpstreamNode) -> list[bytes]:
         """Return the request that makes a node send invalidations to its connection in ``ear``."""
         answered = trio.Event()
         replies: list[bytes] = []
@@ -211,33 +215,33 @@ class _Tracker(Tracker):
             answered.set()
 
         request = self._dispatcher.make([b"CLIENT", b"ID"], 0, True)
-        request.bound = True
+        request.pinned = True
         request.receiver = Callback(take)
-        ear.open(target).post(request)
+        redirect_pool.open(target).post(request)
         self._dispatcher.flush()
         await answered.wait()
-        if replies[0].startswith(REFUSALS):
+        if replies[0].startswith(AUTH_ERRORS):
             return request.argv  # the node refuses it again, and the client gets that error
         if replies[0][0] == ERROR:
             raise OSError(replies[0])
         return [*self.argv, b"REDIRECT", replies[0][1:-2]]
 
-    def _tell(self, wire: bytes) -> None:
+    def _invalidate(self, wire: bytes) -> None:
         """Pass an invalidation on, in the form that the target can receive."""
         target = self.target
         if target.engine.sessions.get(target.id) is not target:
             return
         if target.protocol == 3:
             target.send(wire)
-        elif CHANNEL in target.subscriptions.channels and wire.startswith(HEAD):
-            keys = wire[len(HEAD) :]
+        elif CHANNEL in target.subscriptions.channels and wire.startswith(INVALIDATE_PREFIX):
+            keys = wire[len(INVALIDATE_PREFIX) :]
             target.send(MESSAGE + (b"$-1\r\n" if keys == b"_\r\n" else keys))
 
-    def _restart(self, node: Target) -> None:
+    def _restart(self, node: UpstreamNode) -> None:
         """Track over a new connection to a node, because its invalidations have nowhere to go."""
-        own = self._client.own
+        own_pool = self._client.own_pool
         # The dispatcher closes those to other nodes, when they have answered.
-        if own is not None and node in own.upstreams:
+        if own_pool is not None and node in own_pool.upstreams:
             if node.is_importing or node in self._dispatcher.owners:
-                own.upstreams[node].fail()
+                own_pool.upstreams[node].fail()
         self.recover(True)

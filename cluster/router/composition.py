@@ -92,10 +92,10 @@ def compose(
             ServerCommands(server),
             Telemetry(server),
         ]
-        entries = [parse_address(each) for each in config.text("cluster").split(",") if each]
-        if not entries:
+        seeds = [parse_address(each) for each in config.text("cluster").split(",") if each]
+        if not seeds:
             raise ConfigFileError("A router needs the addresses of nodes: --cluster HOST:PORT,...")
-        router = Router(server, entries, connections=connections)
+        router = Router(server, seeds, connections=connections)
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, router)

@@ -18,23 +18,23 @@ from zlib import crc32
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.encoded import read_items, read_number, write_items
-from sentrio.cluster.router.upstream import Callback, Group
+from sentrio.cluster.router.upstream import Callback, RequestGroup
 from sentrio.node.engine.options import scan_cursor
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError, encode
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.dispatcher import Dispatcher
-    from sentrio.cluster.router.guard import Client, Guard
+    from sentrio.cluster.router.guard import Client, RouterGuard
     from sentrio.node.engine.command import Command
 
 SCANS: Final = frozenset((b"scan", b"hscan", b"sscan", b"zscan"))
 # A cursor is the node's cursor times this, plus a tag that is not 0. With the 32 bits of our nodes,
 # it fits the numbers of JavaScript.
-TAGS: Final = 1 << 20
+TAG_RANGE: Final = 1 << 20
 
 
-class Step:
+class ScanStep:
     """One request of a scan. ``argv`` is what the owner of ``slot`` gets."""
 
     def __init__(self, dispatcher: Dispatcher, command: Command, argv: list[bytes]) -> None:
@@ -46,61 +46,65 @@ class Step:
         else:
             self._slots = [slot for slot, _ in dispatcher.masters()] or [0]
         self._layout = self._find_layout()
-        self._position = self._tag = self._turn = 0
+        self._position = self._tag = self._master_index = 0
         # The reply ends a SCAN. No node redirects that, so only a survey tells whether slots have
         # moved: call `confirm` after one.
-        self.needs_survey = False
+        self.needs_refresh = False
         self.argv = argv
         try:
-            self._position, self._tag = divmod(scan_cursor(argv[at]), TAGS)
+            self._position, self._tag = divmod(scan_cursor(argv[at]), TAG_RANGE)
         except ReplyError:
             pass  # the node reports the error
         else:
             self.argv = [*argv[:at], b"%d" % self._position, *argv[at + 1 :]]
         if self._tag:
-            self._turn = (self._tag - 1) % len(self._slots)
-        self.slot = self._slots[self._turn]
+            self._master_index = (self._tag - 1) % len(self._slots)
+        self.slot = self._slots[self._master_index]
 
     def _find_layout(self) -> int:
         return 0 if self._is_keyed else self._dispatcher.find_layout()
 
-    def _make_tag(self, turn: int, position: int) -> int:
+    def _make_tag(self, master_index: int, position: int) -> int:
         """Return the tag for a position in the answering process. All have position 0 in common."""
         run_id = self._dispatcher.origin.run_id if position else ""
         count = len(self._slots)
-        return 1 + turn + count * (crc32(run_id.encode(), self._layout) % ((TAGS - 1) // count))
+        return (
+            1
+            + master_index
+            + count * (crc32(run_id.encode(), self._layout) % ((TAG_RANGE - 1) // count))
+        )
 
-    def revise(self, wire: bytes) -> bytes:
+    def rewrite_reply(self, wire: bytes) -> bytes:
         """Return the client's reply. Call this while the node's reply is being passed on."""
         if wire[0] == ERROR:
             return wire
         cursor, elements = read_items(wire)
-        position, turn = read_number(cursor), self._turn
+        position, master_index = read_number(cursor), self._master_index
         is_first = not (self._position or self._tag)
-        if not is_first and self._tag != self._make_tag(turn, self._position):
+        if not is_first and self._tag != self._make_tag(master_index, self._position):
             return self._write(0, 0, b"*0\r\n")
         if not position:
-            turn += 1
-            if turn == len(self._slots):
-                self.needs_survey = not self._is_keyed
+            master_index += 1
+            if master_index == len(self._slots):
+                self.needs_refresh = not self._is_keyed
                 return wire
-        return self._write(turn, position, elements)
+        return self._write(master_index, position, elements)
 
     def confirm(self, wire: bytes) -> bytes:
         """Return the revised reply, but go on if it is the last one and slots have just moved."""
-        if not self.needs_survey or self._find_layout() == self._layout:
+        if not self.needs_refresh or self._find_layout() == self._layout:
             return wire
         return self._write(0, 0, read_items(wire)[1])
 
-    def _write(self, turn: int, position: int, elements: bytes) -> bytes:
-        cursor = position * TAGS + self._make_tag(turn, position)
+    def _write(self, master_index: int, position: int, elements: bytes) -> bytes:
+        cursor = position * TAG_RANGE + self._make_tag(master_index, position)
         return write_items([encode(b"%d" % cursor, 2), elements])
 
 
 class Cursors:
     """Routes scans."""
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: RouterGuard) -> None:
         self._guard = guard
         self._dispatcher = guard.dispatcher
         guard.handlers |= dict.fromkeys(SCANS, self.scan)
@@ -111,20 +115,20 @@ class Cursors:
         is_global = command.name == b"scan"
         if is_global and not self._guard.fence(client, command, argv, argv[1] == b"0"):
             return NO_REPLY
-        step = Step(dispatcher, command, argv)
-        portion, index = client.add()
+        step = ScanStep(dispatcher, command, argv)
+        batch, index = client.add()
 
         def take(wire: bytes) -> None:
-            wire = step.revise(wire)
-            if step.needs_survey:
-                dispatcher.survey(lambda: portion.fulfill(index, step.confirm(wire)))
+            wire = step.rewrite_reply(wire)
+            if step.needs_refresh:
+                dispatcher.refresh(lambda: batch.fulfill(index, step.confirm(wire)))
             else:
-                portion.fulfill(index, wire)
+                batch.fulfill(index, wire)
 
         request = dispatcher.make(step.argv, step.slot, True, client)
-        if client.preface:
-            request.group = Group([client.preface, step.argv], False)
-            client.preface = []
+        if client.caching_request:
+            request.group = RequestGroup([client.caching_request, step.argv], False)
+            client.caching_request = []
         request.receiver = Callback(take)
         dispatcher.send(client.pool, request)
         return NO_REPLY

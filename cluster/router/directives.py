@@ -14,7 +14,7 @@ NODE_SECTIONS: Final = (
     *(directives.MONITORING, directives.MEMORY, directives.ENCODINGS),
     *(section for _, section in (*durability.SECTIONS, *replication.SECTIONS, *cluster.SECTIONS)),
 )
-HONOURED: Final = frozenset(
+ROUTER_DIRECTIVES: Final = frozenset(
     ("masterauth", "masteruser", "maxmemory-clients", "latency-tracking-info-percentiles")
 )
 # Directives for nodes in the other sections.
@@ -35,7 +35,7 @@ def refuse_ignored(config: Config) -> None:
         directive = config.find(name)
         assert directive is not None
         is_off = name == "save" and not config.save_points()
-        if name not in HONOURED and config.value(name) != directive.default and not is_off:
+        if name not in ROUTER_DIRECTIVES and config.value(name) != directive.default and not is_off:
             raise ConfigFileError(
                 f"'{name}' has no effect on a router, which keeps no data and has no users. Set it "
                 "on the nodes."

@@ -12,7 +12,7 @@ with a client's password.
 
 - One connection keeps the order by itself, until the node refuses a request. Our nodes then refuse
   the following ones, too (`node/engine/proxies.py`), and all are repeated together.
-- A request that a later one has overtaken all the same is not repeated (:mod:`.precedence`).
+- A request that a later one has overtaken all the same is not repeated (:mod:`.ordering`).
 - While a request waits, or is at another node than the slot's owner, later ones for its slot are
   held.
 
@@ -28,7 +28,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from sentrio.cluster.router.precedence import find_overtaken
+from sentrio.cluster.router.ordering import find_overtaken
 from sentrio.cluster.router.upstream import (
     UNKNOWN,
     Hold,
@@ -36,8 +36,8 @@ from sentrio.cluster.router.upstream import (
     Pool,
     Request,
     Sender,
-    Target,
     Upstream,
+    UpstreamNode,
 )
 from sentrio.node.engine.proxies import STOPPED
 from sentrio.node.protocol.resp import encode_error
@@ -49,13 +49,13 @@ if TYPE_CHECKING:
     from sentrio.node.server.hub import Hub
 
 # How long a request waits before it is sent again to a cluster that could not execute it.
-RETRY_NS: Final = 10_000_000
+RETRY_DELAY_NS: Final = 10_000_000
 # Obstacles that are further apart have nothing to do with each other.
-PAUSE_NS: Final = 5_000_000_000
+RETRY_RESET_NS: Final = 5_000_000_000
 # A node that has lost its slots has this long to answer what it got before.
-FAREWELL_NS: Final = 1_000_000_000
+DRAIN_TIMEOUT_NS: Final = 1_000_000_000
 # For this long after the nodes were asked, requests for all masters rely on their answer.
-FRESH_NS: Final = 100_000_000
+MAX_TOPOLOGY_AGE_NS: Final = 100_000_000
 
 UNBOUND: Final = b"-CLUSTERDOWN Hash slot not served\r\n"
 SKIPPED: Final = b"-CLUSTERDOWN The master has failed\r\n"
@@ -71,12 +71,12 @@ DROPPED: Final = (
     b"-CLUSTERDOWN The command was not executed, because the client closed the connection while "
     b"a shard had no master\r\n"
 )
-BEHIND_REFUSAL: Final = encode_error(STOPPED.text)
+CONNECTION_STOPPED: Final = encode_error(STOPPED.text)
 # The errors that mean that a shard has no master that serves it.
 OUTAGES: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ")
 # A request that a node does not accept at all would break the connection again and again.
-MOST_LOSSES: Final = 3
-BREAKING: Final = (
+MAX_CONNECTION_LOSSES: Final = 3
+CONNECTION_KEEPS_CLOSING: Final = (
     b"-ERR The node has closed the connection several times instead of replying. The request or "
     b"its reply may exceed a limit of the node: see its log.\r\n"
 )
@@ -84,11 +84,11 @@ ASKING: Final = [b"ASKING"]
 
 REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")
 # Commands whose errors a client can choose.
-AUTHORS: Final = frozenset(
+CUSTOM_ERROR_COMMANDS: Final = frozenset(
     (b"eval", b"evalsha", b"eval_ro", b"evalsha_ro", b"fcall", b"fcall_ro", b"debug")
 )
 # How the nodes' errors in NOT_EXECUTED go on, where an application may use the same code.
-GENUINE: Final = re.compile(
+SERVER_ERROR_PATTERN: Final = re.compile(
     rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on)"
     rb"|CLUSTERDOWN (The cluster is down|Hash slot not served)"
     rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"
@@ -101,25 +101,25 @@ class Dispatcher:
     __slots__ = (
         "engine",
         "hub",
-        "patience_ns",
+        "timeout_ns",
         "owners",
-        "bystanders",
+        "slotless_nodes",
         "myself",
         "targets",
         "pools",
         "shared",
-        "marked",
+        "to_flush",
         "was_open",
         "origin",
         "refusal",
         "connect",
-        "doubt",
+        "refresh_soon",
         "_on_delay",
         "_on_masters",
         "_serial",
         "_delayed",
-        "_surveyed_ns",
-        "inquirers",
+        "_refreshed_ns",
+        "refresh_waiters",
         "_layout",
     )
 
@@ -128,43 +128,49 @@ class Dispatcher:
         engine: Engine,
         hub: Hub,
         connect: Callable[[Upstream], None],
-        doubt: Callable[[], None],
+        refresh_soon: Callable[[], None],
         on_delay: Callable[[], None],
         on_masters: Callable[[], None],
     ) -> None:
         self.engine = engine
         self.hub = hub
-        self.patience_ns = 0  # router-timeout
-        self.owners: list[Target | None] = [None] * SLOTS
-        self.bystanders: list[Target] = []  # the nodes without slots: replicas, and some masters
+        self.timeout_ns = 0  # router-timeout
+        self.owners: list[UpstreamNode | None] = [None] * SLOTS
+        self.slotless_nodes: list[
+            UpstreamNode
+        ] = []  # the nodes without slots: replicas, and some masters
         # The node that this router is a part of, once it is known to be a master.
-        self.myself: Target | None = None
-        self.targets: dict[tuple[str, int], Target] = {}  # by host and port
+        self.myself: UpstreamNode | None = None
+        self.targets: dict[tuple[str, int], UpstreamNode] = {}  # by host and port
         self.pools: dict[Pool, None] = {}  # all of them
         # The pools that clients share, by identity.
         self.shared: dict[tuple[bytes, bytes, int, int], Pool] = {}
-        self.marked: list[Upstream] = []  # connections that have requests to send
+        self.to_flush: list[Upstream] = []  # connections that have requests to send
         self.was_open = False  # a node has accepted a connection without a password
         self.origin = UNKNOWN  # the server whose replies are being passed on
         self.refusal = b""  # the error for all requests, while no node tells the router the owners
         self.connect = connect  # begins to open a connection
-        self.doubt = doubt  # asks again who owns the slots
+        self.refresh_soon = refresh_soon  # asks again who owns the slots
         self._on_delay = on_delay  # a hold with a time has been added
         self._on_masters = on_masters  # there are masters that are new
         self._serial = 0  # that of the last request
         self._delayed: list[Hold] = []  # holds that end at a time
-        self._surveyed_ns = -FRESH_NS  # when the nodes were last asked who owns the slots
-        self.inquirers: list[Callable[[], None]] = []  # called when they have been asked again
+        self._refreshed_ns = (
+            -MAX_TOPOLOGY_AGE_NS
+        )  # when the nodes were last asked who owns the slots
+        self.refresh_waiters: list[
+            Callable[[], None]
+        ] = []  # called when they have been asked again
         self._layout = -1  # see `find_layout`; negative until it is needed
         hub.barriers.add(BARRIER_ROUTER, self.flush)
 
     # Connections.
 
-    def find_target(self, host: str, port: int) -> Target:
+    def find_target(self, host: str, port: int) -> UpstreamNode:
         """Return the node at an address."""
         target = self.targets.get((host, port))
         if target is None:
-            target = self.targets[host, port] = Target(host, port)
+            target = self.targets[host, port] = UpstreamNode(host, port)
         return target
 
     def find_pool(self, identity: Identity) -> Pool:
@@ -178,7 +184,7 @@ class Dispatcher:
         self,
         identity: Identity,
         on_push: Callable[[bytes], None] | None = None,
-        on_loss: Callable[[Target], None] | None = None,
+        on_loss: Callable[[UpstreamNode], None] | None = None,
         on_move: Callable[[int], None] | None = None,
     ) -> Pool:
         """Return new connections for one client alone. The caller has to close them."""
@@ -190,17 +196,17 @@ class Dispatcher:
         """Close all connections of a pool, unless it is kept. Requests without a reply get none."""
         if self.shared.get(pool.identity.key) is pool:
             del self.shared[pool.identity.key]
-        pool.is_given_up = True
-        if not pool.keepers:
+        pool.close_requested = True
+        if not pool.ref_count:
             self.pools.pop(pool, None)
             pool.close()
 
     def flush(self) -> None:
         """Send what is queued. The hub calls this before it sends the replies of a batch."""
-        if self.marked:
-            marked = self.marked
-            self.marked = []
-            for upstream in marked:
+        if self.to_flush:
+            to_flush = self.to_flush
+            self.to_flush = []
+            for upstream in to_flush:
                 upstream.flush()
 
     def report_bug(self) -> None:
@@ -211,22 +217,22 @@ class Dispatcher:
     # Requests.
 
     def make(
-        self, argv: list[bytes], slot: int, safe: bool, sender: Sender | None = None
+        self, argv: list[bytes], slot: int, is_retryable: bool, sender: Sender | None = None
     ) -> Request:
         """Return a new request."""
         self._serial += 1
-        request = Request(argv, slot, safe, self._serial)
+        request = Request(argv, slot, is_retryable, self._serial)
         request.sender = sender
         return request
 
     def send(self, pool: Pool, request: Request) -> None:
         """Send a request to the owner of its slot, as soon as that is possible."""
-        if request.is_free:
-            request.slot = self.find_alive(request.slot)
+        if request.any_node:
+            request.slot = self.find_live_slot(request.slot)
         if pool.holds:
             hold = pool.holds.get(request.slot)
             if hold is not None:
-                if hold.due or request.bound:
+                if hold.due or request.pinned:
                     self.delay(pool, request, UNBOUND, hold.is_outage)
                 else:
                     hold.requests.append(request)
@@ -236,8 +242,8 @@ class Dispatcher:
             if self.refusal:
                 request.answer(self.refusal)
             else:
-                self.delay(pool, request, UNBOUND, self._surveyed_ns >= 0)
-        elif target.silent_ns:
+                self.delay(pool, request, UNBOUND, self._refreshed_ns >= 0)
+        elif target.silent_since_ns:
             self.delay(pool, request, UNBOUND, target.is_failed)
         else:
             pool.open(target).post(request)
@@ -246,17 +252,19 @@ class Dispatcher:
         if not self._drop(request):
             self.send(pool, request)
 
-    def find_alive(self, slot: int) -> int:
+    def find_live_slot(self, slot: int) -> int:
         """Return a slot whose owner is alive: this one, or otherwise the next one after it."""
         other = slot
         for _ in range(SLOTS):
             owner = self.owners[other]
-            if owner is not None and not (owner.is_lost or owner.is_failed or owner.silent_ns):
+            if owner is not None and not (
+                owner.is_lost or owner.is_failed or owner.silent_since_ns
+            ):
                 return other
             other = (other + 1) % SLOTS
         return slot
 
-    def delay(self, pool: Pool, request: Request, fault: bytes, is_outage: bool = False) -> None:
+    def delay(self, pool: Pool, request: Request, error: bytes, is_outage: bool = False) -> None:
         """Send a request again in a moment. If its time is up, ``fault`` is its reply.
 
         ``is_outage``: it waits because its shard has no master.
@@ -265,21 +273,21 @@ class Dispatcher:
         if request.is_optional and owner is not None and owner.is_failed:
             request.answer(SKIPPED)
             return
-        if request.bound or self._is_late(request):
-            request.answer(fault)
+        if request.pinned or self._record_failure(request):
+            request.answer(error)
             return
-        if request.is_free:
-            request.slot = self.find_alive(request.slot)  # where later ones go, too
+        if request.any_node:
+            request.slot = self.find_live_slot(request.slot)  # where later ones go, too
         hold = pool.hold(request.slot)
         if not hold.due:
-            hold.due = request.tried_ns + RETRY_NS
+            hold.due = request.failed_ns + RETRY_DELAY_NS
             hold.reasons += 1
             self._delayed.append(hold)
             self._on_delay()
         if is_outage:
             hold.is_outage = request.is_stalled = True
         hold.requests.append(request)
-        self.doubt()
+        self.refresh_soon()
 
     def _drop(self, request: Request) -> bool:
         """Drop a request that no node has, if its client has given it up. Return whether so."""
@@ -295,7 +303,7 @@ class Dispatcher:
         request.answer(DROPPED)
         return True
 
-    def review(self, upstream: Upstream) -> None:
+    def drop_abandoned(self, upstream: Upstream) -> None:
         """Drop requests that were given up while their connection was being opened."""
         queue = upstream.take_queue()
         holds = upstream.take_holds()
@@ -304,17 +312,17 @@ class Dispatcher:
                 upstream.queue.append(request)
         for hold in holds:
             if upstream.queue:
-                upstream.detain(hold.slot)
+                upstream.hold_slot(hold.slot)
             self.release(hold)
 
-    def _is_late(self, request: Request) -> bool:
+    def _record_failure(self, request: Request) -> bool:
         """Note that a request has met an obstacle. Return whether its time is up."""
         now = self.engine.clock.monotonic_ns()
-        if now - request.tried_ns > PAUSE_NS:
+        if now - request.failed_ns > RETRY_RESET_NS:
             # The first obstacle, or the first for long, if the request was blocked in a node.
-            request.deadline = now + self.patience_ns
-            request.losses = 0
-        request.tried_ns = now
+            request.deadline = now + self.timeout_ns
+            request.connection_losses = 0
+        request.failed_ns = now
         return now > request.deadline
 
     def release_due(self) -> bool:
@@ -342,34 +350,36 @@ class Dispatcher:
 
     def is_repeatable(self, request: Request, wire: bytes) -> bool:
         """Return whether a request can be sent again after an error of NOT_EXECUTED."""
-        if request.bound:
+        if request.pinned:
             return False
-        is_script = _name(request) in AUTHORS
+        is_script = _name(request) in CUSTOM_ERROR_COMMANDS
         if not wire.startswith((b"-MOVED ", b"-ASK ")):
-            return not is_script or GENUINE.match(wire) is not None
+            return not is_script or SERVER_ERROR_PATTERN.match(wire) is not None
         found = REDIRECTION.fullmatch(wire)
         if found is None:
             return False
-        return not is_script or (not request.is_free and int(found[2]) == request.slot)
+        return not is_script or (not request.any_node and int(found[2]) == request.slot)
 
     def resume(self, upstream: Upstream) -> None:
         """Repeat the requests of a stopped connection, now that it has no others in flight."""
         pool = upstream.pool
         waiting = upstream.refused + [(request, b"") for request in upstream.take_queue()]
         overtaken = find_overtaken(
-            self.engine.table, [request for request, _ in upstream.refused], upstream.overtakers
+            self.engine.table,
+            [request for request, _ in upstream.refused],
+            upstream.executed_while_stopped,
         )
         holds = upstream.take_holds()
         upstream.refused = []
-        upstream.overtakers = []
+        upstream.executed_while_stopped = []
         upstream.is_stopped = False
         if upstream.process.is_sentrio:
-            self._post_aside(upstream, pool.identity.make_hello(upstream.process), 0)
+            self._post_internal(upstream, pool.identity.make_hello(upstream.process), 0)
         waiting.sort(key=_get_first_serial)
         for request, wire in waiting:
             if request in overtaken:
                 request.answer(OVERTAKEN)
-            elif request.bound and not wire:
+            elif request.pinned and not wire:
                 if request.slot in pool.holds and request.sender is not None:
                     request.answer(UNBOUND)
                 elif request.argv is not ASKING:
@@ -379,10 +389,10 @@ class Dispatcher:
         for hold in holds:
             self.release(hold)
 
-    def _post_aside(self, upstream: Upstream, argv: list[bytes], slot: int) -> None:
+    def _post_internal(self, upstream: Upstream, argv: list[bytes], slot: int) -> None:
         """Send a request about the connection itself, and ignore its reply."""
         request = self.make(argv, slot, True)
-        request.bound = True
+        request.pinned = True
         upstream.post(request)
 
     def _repeat(self, upstream: Upstream, request: Request, wire: bytes) -> None:
@@ -392,7 +402,7 @@ class Dispatcher:
             self.delay(pool, request, wire, True)
         elif self._drop(request):
             return
-        elif not wire or (wire == BEHIND_REFUSAL and not self._is_late(request)):
+        elif not wire or (wire == CONNECTION_STOPPED and not self._record_failure(request)):
             self.send(pool, request)
         elif wire.startswith((b"-MOVED ", b"-ASK ")):
             self._redirect(upstream, request, wire)
@@ -408,55 +418,62 @@ class Dispatcher:
         # Without a host, the node is on the same one.
         host = found[3].decode(errors="replace").strip("[]") or upstream.target.host
         port = int(found[4])
-        if not port or (_name(request) in AUTHORS and (host, port) not in self.targets):
+        if not port or (
+            _name(request) in CUSTOM_ERROR_COMMANDS and (host, port) not in self.targets
+        ):
             self.delay(pool, request, UNBOUND, not port)
         elif found[1] == b"MOVED":
             if self.owners[request.slot] is upstream.target:
                 self.move(request.slot, self.find_target(host, port))
-            self.doubt()
-            if request.tried_ns:
+            self.refresh_soon()
+            if request.failed_ns:
                 # Two nodes may refer to each other until both know of a change.
                 self.delay(pool, request, UNBOUND)
             else:
-                self._is_late(request)
+                self._record_failure(request)
                 self.send(pool, request)
         elif _name(request) == b"watch" or (request.argv and request.group is not None):
             # EXEC goes to the owner, which would know nothing of a watch at the importing node. And
             # ASKING and CLIENT CACHING both hold for just the next request.
             self.delay(pool, request, UNBOUND)
-        elif self._is_late(request):
+        elif self._record_failure(request):
             request.answer(UNBOUND)
         elif hold is not None and hold.requests:
             hold.requests.append(request)
         else:
             importer = pool.open(self.find_target(host, port))
             importer.target.is_importing = True
-            self._post_aside(importer, ASKING, request.slot)
+            self._post_internal(importer, ASKING, request.slot)
             importer.post(request)
-            importer.detain(request.slot)
+            importer.hold_slot(request.slot)
 
-    def rescue(self, upstream: Upstream) -> None:
+    def reroute(self, upstream: Upstream) -> None:
         """Find another way for the requests of a broken connection."""
         pool, target = upstream.pool, upstream.target
         if pool.on_loss is not None and upstream.sock is not None:
             pool.on_loss(target)
-        self.doubt()
+        self.refresh_soon()
         # A node that is merely slow to answer may be running a script.
-        is_outage = target.is_failed or (target.is_lost and not target.silent_ns)
+        is_outage = target.is_failed or (target.is_lost and not target.silent_since_ns)
         refused = [request for request, _ in upstream.refused]
         sent = upstream.take_sent()
-        uncertain = [request for request in sent if not request.safe]
-        repeatable = refused + [request for request in sent if request.safe]
-        overtaken = find_overtaken(self.engine.table, repeatable, upstream.overtakers + uncertain)
+        uncertain = [request for request in sent if not request.is_retryable]
+        repeatable = refused + [request for request in sent if request.is_retryable]
+        overtaken = find_overtaken(
+            self.engine.table, repeatable, upstream.executed_while_stopped + uncertain
+        )
         for request in uncertain:
             request.answer(SKIPPED if request.is_optional and target.is_failed else UNCERTAIN)
         for request in repeatable:
-            if request.bound or request in overtaken:
+            if request.pinned or request in overtaken:
                 request.answer(UNCERTAIN)
-            elif not self._is_late(request) and request.losses >= MOST_LOSSES:
-                request.answer(BREAKING)
+            elif (
+                not self._record_failure(request)
+                and request.connection_losses >= MAX_CONNECTION_LOSSES
+            ):
+                request.answer(CONNECTION_KEEPS_CLOSING)
             else:
-                request.losses += 1
+                request.connection_losses += 1
                 self.delay(pool, request, UNBOUND, is_outage)
         for request in upstream.take_queue():
             self.delay(pool, request, UNBOUND, is_outage)
@@ -465,14 +482,14 @@ class Dispatcher:
 
     # Slots.
 
-    def move(self, slot: int, target: Target) -> None:
+    def move(self, slot: int, target: UpstreamNode) -> None:
         """Note that a slot has another owner."""
         self._reassign({slot: target})
 
-    def _reassign(self, owners: dict[int, Target | None]) -> None:
+    def _reassign(self, owners: dict[int, UpstreamNode | None]) -> None:
         """Note new owners. Hold a slot's requests while its old owner has earlier ones."""
         self._layout = -1
-        lost: dict[Target, set[int]] = {}
+        lost: dict[UpstreamNode, set[int]] = {}
         for slot, target in owners.items():
             old = self.owners[slot]
             if old is target:
@@ -492,9 +509,9 @@ class Dispatcher:
                     for slot in slots:
                         pool.on_move(slot)
                 for slot in slots & upstream.find_slots():
-                    upstream.detain(slot)
+                    upstream.hold_slot(slot)
 
-    def assign(self, owners: list[Target | None]) -> None:
+    def assign(self, owners: list[UpstreamNode | None]) -> None:
         """Note the owners of all slots."""
         if owners == self.owners:
             return
@@ -508,27 +525,27 @@ class Dispatcher:
         self.flush()
 
     @property
-    def is_informed(self) -> bool:
+    def is_topology_fresh(self) -> bool:
         """True if the nodes have just been asked who owns the slots."""
-        return self.engine.ended_ns - self._surveyed_ns < FRESH_NS
+        return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS
 
-    def survey(self, then: Callable[[], None]) -> None:
+    def refresh(self, callback: Callable[[], None]) -> None:
         """Ask the nodes who owns the slots. Then call a function, even if none has answered."""
-        self.inquirers.append(then)
-        self.doubt()
+        self.refresh_waiters.append(callback)
+        self.refresh_soon()
 
-    def end_survey(self, count: int) -> None:
+    def finish_refresh(self, count: int) -> None:
         """Note that the nodes have been asked, for the first ``count`` inquirers."""
-        self._surveyed_ns = self.engine.clock.monotonic_ns()
-        inquirers = self.inquirers[:count]
-        del self.inquirers[:count]
-        for then in inquirers:
-            then()
+        self._refreshed_ns = self.engine.clock.monotonic_ns()
+        refresh_waiters = self.refresh_waiters[:count]
+        del self.refresh_waiters[:count]
+        for callback in refresh_waiters:
+            callback()
         self.flush()
 
-    def masters(self) -> list[tuple[int, Target]]:
+    def masters(self) -> list[tuple[int, UpstreamNode]]:
         """Return the owners of slots in order, each with its first slot."""
-        found: dict[Target, int] = {}
+        found: dict[UpstreamNode, int] = {}
         for slot, target in enumerate(self.owners):
             if target is not None and target not in found:
                 found[target] = slot
@@ -537,12 +554,12 @@ class Dispatcher:
     def find_layout(self) -> int:
         """Return a checksum of which slots have the same owner, whoever that is."""
         if self._layout < 0:
-            firsts: dict[Target | None, int] = {}
+            firsts: dict[UpstreamNode | None, int] = {}
             slots = [firsts.setdefault(owner, slot) for slot, owner in enumerate(self.owners)]
             self._layout = crc32(repr(slots).encode())
         return self._layout
 
-    def give_up(self, target: Target) -> None:
+    def disconnect(self, target: UpstreamNode) -> None:
         """End all connections to a node that does not answer."""
         for pool in list(self.pools):
             upstream = pool.upstreams.get(target)
@@ -550,7 +567,7 @@ class Dispatcher:
                 upstream.fail()
         self.flush()
 
-    def close_useless(self) -> None:
+    def close_stale(self) -> None:
         """Close connections to nodes that no longer own slots, if they are idle or silent."""
         owners = set(self.owners)
         now = self.engine.ended_ns
@@ -562,7 +579,7 @@ class Dispatcher:
                     upstream.close()
                 elif not upstream.is_busy:
                     upstream.fail()  # subscriptions, watches and tracking end with it
-                elif upstream.sock is not None and now - upstream.heard_ns > FAREWELL_NS:
+                elif upstream.sock is not None and now - upstream.last_read_ns > DRAIN_TIMEOUT_NS:
                     upstream.fail()
         self.flush()
 

@@ -19,27 +19,27 @@ MAX_REMEMBERED: Final = 256
 class Duplicates:
     """The recent messages of one subscriber. Times are monotonic, in nanoseconds."""
 
-    __slots__ = ("_recent", "_recent_ns", "_suspects", "_suspects_ns")
+    __slots__ = ("_recent", "_recent_ns", "_possible_duplicates", "_possible_duplicates_ns")
 
     def __init__(self) -> None:
         self._recent: deque[int] = deque(maxlen=MAX_REMEMBERED)  # hashes
         self._recent_ns = 0  # when the last of them was delivered
-        self._suspects: set[int] = set()  # those that a former node has delivered
-        self._suspects_ns = 0
+        self._possible_duplicates: set[int] = set()  # those that a former node has delivered
+        self._possible_duplicates_ns = 0
 
     def note_change(self) -> None:
         """Note that another node delivers messages from now on."""
-        self._suspects = set(self._recent)
-        self._suspects_ns = self._recent_ns
+        self._possible_duplicates = set(self._recent)
+        self._possible_duplicates_ns = self._recent_ns
 
     def admit(self, message: bytes, now_ns: int) -> bool:
         """Return whether a message is to be delivered, and remember it if so."""
         digest = hash(message)
-        if self._suspects:
-            if now_ns - self._suspects_ns > MAX_DELAY_NS:
-                self._suspects = set()
-            elif digest in self._suspects:
-                self._suspects.remove(digest)
+        if self._possible_duplicates:
+            if now_ns - self._possible_duplicates_ns > MAX_DELAY_NS:
+                self._possible_duplicates = set()
+            elif digest in self._possible_duplicates:
+                self._possible_duplicates.remove(digest)
                 return False
         if now_ns - self._recent_ns > MAX_DELAY_NS:
             self._recent.clear()

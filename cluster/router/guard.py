@@ -14,8 +14,16 @@ from mypy_extensions import mypyc_attr
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.routing import CHANNELS, FIRST, NO_KEYS, find_kind
 from sentrio.cluster.router.dispatcher import Dispatcher
-from sentrio.cluster.router.precedence import claim_keys
-from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool, Request, Sender, Target
+from sentrio.cluster.router.ordering import claim_keys
+from sentrio.cluster.router.upstream import (
+    Callback,
+    Identity,
+    Pool,
+    Request,
+    RequestGroup,
+    Sender,
+    UpstreamNode,
+)
 from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, READONLY, Command
@@ -30,18 +38,18 @@ if TYPE_CHECKING:
 # A client must wait before more of its requests are sent if it has not read this many bytes of
 # replies, or if its *window* of requests without a reply is full. The size of a reply is not known
 # in advance, so the window follows that of its last replies.
-MAX_UNREAD: Final = 1024 * 1024
+MAX_UNREAD_BYTES: Final = 1024 * 1024
 WINDOW_BYTES: Final = 4 * 1024 * 1024
-FIRST_WINDOW: Final = 64
+INITIAL_WINDOW: Final = 64
 MAX_WINDOW: Final = 4096
 
 # How a request is routed, in addition to the kinds of `cluster/mode/routing.py`.
-HERE: Final = 10  # by the engine, as if there were no cluster
-SPECIAL: Final = 11  # by a function of its own
+LOCAL_KIND: Final = 10  # by the engine, as if there were no cluster
+HANDLER_KIND: Final = 11  # by a function of its own
 
 # Slots of requests whose keys are not in one slot.
-NONE: Final = -1
-SEVERAL: Final = -2
+NO_SLOT: Final = -1
+MULTI_SLOT: Final = -2
 
 # Commands that are about one node, or change a connection to it, which other clients use, too.
 UNSHAREABLE: Final = frozenset(
@@ -52,21 +60,21 @@ UNSHAREABLE: Final = frozenset(
     )
 )
 
-# Routes a request in its own way, and returns what :meth:`Guard.admit` returns.
+# Routes a request in its own way, and returns what :meth:`RouterGuard.admit` returns.
 Handler = Callable[["Client", Command, list[bytes]], Reply]
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Tracker:
+class ClientTracker:
     """Makes the nodes track what a client reads over its own connections (:mod:`.caching`)."""
 
-    def attach(self, own: Pool) -> None:
+    def attach(self, own_pool: Pool) -> None:
         """Prepare new connections."""
 
     def recover(self, is_loss: bool) -> None:
         """Act on a lost connection, or on a slot that has left one: changes may go unreported."""
 
-    def meet_masters(self) -> None:
+    def on_new_masters(self) -> None:
         """Act on masters that are new."""
 
     def close(self) -> None:
@@ -77,16 +85,16 @@ class Client(Sender):
     """A client of the router.
 
     pool        its connections to the nodes. Mostly it shares them with other clients.
-    is_settled  `pool` is the right one for the client's user, protocol and database.
+    pool_is_current  `pool` is the right one for the client's user, protocol and database.
     own         connections that only this client uses, because they have a state. None: it has not
                 needed any yet.
-    is_apart    It uses them for all requests, because it has told the nodes to track what it reads,
+    dedicated   It uses them for all requests, because it has told the nodes to track what it reads,
                 or has waited for replicas.
     watched     the slots of keys that it watches
-    is_torn     a watched key may have changed without notice, because its connection was lost
+    watch_lost     a watched key may have changed without notice, because its connection was lost
     user        its name and password, as it has sent them. Empty: it has not authenticated.
     borrowed    connections for its blocking commands. None: it has sent none.
-    is_known    A node has let it in, with a password or without.
+    is_admitted    A node has let it in, with a password or without.
     home        the slot whose owner executes its requests without keys
     feed        connections for messages to which the client has subscribed. None: it has not.
     anchor      the node at which it has subscribed to channels and patterns
@@ -94,32 +102,32 @@ class Client(Sender):
     preface     a request about the next one, which must be sent with it. Empty: there is none.
     prefaced    that next request. Empty: it has not arrived yet.
     permitted   the request that a node has allowed this server to execute
-    is_fenced   Its next request waits for all replies (:meth:`Guard.fence`).
+    is_fenced   Its next request waits for all replies (:meth:`RouterGuard.fence`).
     surveyed    the request for which the nodes were last asked who the masters are
     window      how many of its requests may be without a reply
-    claimed     keys for which its later requests may have to wait (:mod:`.precedence`)
+    claimed     keys for which its later requests may have to wait (:mod:`.ordering`)
     """
 
     __slots__ = (
         "pool",
-        "is_settled",
-        "own",
-        "is_apart",
+        "pool_is_current",
+        "own_pool",
+        "dedicated",
         "watched",
-        "is_torn",
+        "watch_lost",
         "user",
         "password",
-        "borrowed",
-        "is_known",
-        "home",
-        "feed",
-        "anchor",
+        "blocking_pool",
+        "is_admitted",
+        "home_slot",
+        "pubsub_pool",
+        "pubsub_node",
         "tracker",
-        "preface",
-        "prefaced",
-        "permitted",
+        "caching_request",
+        "caching_target",
+        "permitted_request",
         "is_fenced",
-        "surveyed",
+        "refreshed_for",
         "window",
         "claimed",
     )
@@ -127,25 +135,25 @@ class Client(Sender):
     def __init__(self, connection: Connection, dispatcher: Dispatcher) -> None:
         super().__init__(connection)
         self.pool: Pool = dispatcher.find_pool(Identity(b"", b"", 2, 0))
-        self.is_settled = False
-        self.own: Pool | None = None
-        self.is_apart = False
+        self.pool_is_current = False
+        self.own_pool: Pool | None = None
+        self.dedicated = False
         self.watched: dict[int, None] = {}
-        self.is_torn = False
+        self.watch_lost = False
         self.user = b""
         self.password = b""
-        self.borrowed: Pool | None = None
-        self.is_known = False
-        self.home = connection.session.id * 101 % SLOTS
-        self.feed: Pool | None = None
-        self.anchor: Target | None = None
-        self.tracker: Tracker | None = None
-        self.preface: list[bytes] = []
-        self.prefaced: list[bytes] = []
-        self.permitted: list[bytes] = []
+        self.blocking_pool: Pool | None = None
+        self.is_admitted = False
+        self.home_slot = connection.session.id * 101 % SLOTS
+        self.pubsub_pool: Pool | None = None
+        self.pubsub_node: UpstreamNode | None = None
+        self.tracker: ClientTracker | None = None
+        self.caching_request: list[bytes] = []
+        self.caching_target: list[bytes] = []
+        self.permitted_request: list[bytes] = []
         self.is_fenced = False
-        self.surveyed: list[bytes] = []
-        self.window = FIRST_WINDOW
+        self.refreshed_for: list[bytes] = []
+        self.window = INITIAL_WINDOW
         self.claimed: dict[bytes, bool] = {}
 
     @property
@@ -156,30 +164,30 @@ class Client(Sender):
 
     def note_request(self, command: Command, argv: list[bytes]) -> None:
         """Keep the preface for one request or transaction, which may have to begin again."""
-        if not self.prefaced:
+        if not self.caching_target:
             if command.name != b"multi" and not command.name.startswith(b"client|"):
-                self.prefaced = argv
-        elif self.prefaced is not argv:
-            self.preface = []
+                self.caching_target = argv
+        elif self.caching_target is not argv:
+            self.caching_request = []
 
-    def note_loss(self, target: Target | None) -> None:
+    def note_loss(self, target: UpstreamNode | None) -> None:
         """Note that its own connection to a node has ended, or with None all of them."""
         owners = self.pool.dispatcher.owners
         for slot in self.watched:
             if target is None or owners[slot] is target:
-                self.is_torn = True
+                self.watch_lost = True
         if self.tracker is not None:
             self.tracker.recover(True)
 
     def note_move(self, slot: int) -> None:
         """Note that a slot has left a node to which it has a connection of its own."""
         if slot in self.watched:
-            self.is_torn = True
+            self.watch_lost = True
         if self.tracker is not None:
             self.tracker.recover(False)
 
 
-class Guard:
+class RouterGuard:
     """Routes the requests of all clients of the router.
 
     handlers    how commands are routed that need more than one reply of one node, by name. The
@@ -221,31 +229,31 @@ class Guard:
         if (
             kind == FIRST
             and not session.gate
-            and client.is_settled
+            and client.pool_is_current
             and len(client.claimed) == 0
             and client.count < client.window
-            and session.out_size < MAX_UNREAD
+            and session.out_size < MAX_UNREAD_BYTES
         ):
             slot = key_slot(argv[1])
-            if self.dispatcher.myself is not None and self._stays(client, command, argv, slot):
+            if self.dispatcher.myself is not None and self._is_local(client, command, argv, slot):
                 return None
             self.forward(client, command, argv, slot)
             return NO_REPLY
         if kind < 0:
             kind = self._kinds[command] = self._classify(command)
-        return self._consider(client, kind, command, argv)
+        return self._route(client, kind, command, argv)
 
     def _classify(self, command: Command) -> int:
         container = command.container
         if command.name in self.handlers:
-            return SPECIAL
+            return HANDLER_KIND
         if command.name in self.local or (container is not None and container.name in self.local):
-            return HERE
+            return LOCAL_KIND
         if command.flags & BLOCKING:
-            return SPECIAL
+            return HANDLER_KIND
         return find_kind(command)
 
-    def _consider(self, client: Client, kind: int, command: Command, argv: list[bytes]) -> Reply:
+    def _route(self, client: Client, kind: int, command: Command, argv: list[bytes]) -> Reply:
         session = client.session
         gate = session.gate
         if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
@@ -256,48 +264,58 @@ class Guard:
         if client.count >= client.window:
             return self._wait_window(client, command, argv)
         if client.is_fenced and client.count:
-            return self.wait_even(client, command, argv)
+            return self.wait_for_replies(client, command, argv)
         client.is_fenced = False
-        if session.out_size >= MAX_UNREAD:
+        if session.out_size >= MAX_UNREAD_BYTES:
             return self._wait_drained(client, command, argv)
-        if not client.is_settled:
-            refusal = None if client.is_known else self._parts.logins.screen(client, command, argv)
+        if not client.pool_is_current:
+            refusal = (
+                None
+                if client.is_admitted
+                else self._parts.logins.check_admission(client, command, argv)
+            )
             if refusal is not None:
                 return refusal
-            if client.preface:
+            if client.caching_request:
                 client.note_request(command, argv)
-            apart = client.is_apart or client.watched
-            pool = self.part(client) if apart else self.dispatcher.find_pool(client.identity)
+            use_own = client.dedicated or client.watched
+            pool = (
+                self.get_own_pool(client) if use_own else self.dispatcher.find_pool(client.identity)
+            )
             if pool is not client.pool and client.count:
-                return self.wait_even(client, command, argv)
+                return self.wait_for_replies(client, command, argv)
             client.pool = pool
-            client.is_settled = client.is_known and not client.preface
-        if kind == HERE:
-            return self._parts.logins.prove(client, command, argv)
+            client.pool_is_current = client.is_admitted and not client.caching_request
+        if kind == LOCAL_KIND:
+            return self._parts.logins.check_permission(client, command, argv)
         if not client.count:
             client.claimed.clear()
         if not claim_keys(client.claimed, session, command, argv):
-            return self.wait_even(client, command, argv)
-        if kind == SPECIAL:
+            return self.wait_for_replies(client, command, argv)
+        if kind == HANDLER_KIND:
             handler = self.handlers.get(command.name)
             if handler is None:
                 return self._parts.waiting.wait(client, command, argv)
             return handler(client, command, argv)
         slot = self.find_slot(command, argv)
-        if slot == SEVERAL or (slot == NONE and _concerns_all(command)):
+        if slot == MULTI_SLOT or (slot == NO_SLOT and _is_broadcast(command)):
             return self._parts.splitting.split(client, command, argv)
-        if slot != NONE and self._stays(client, command, argv, slot):
+        if slot != NO_SLOT and self._is_local(client, command, argv, slot):
             return None
         self.forward(client, command, argv, slot)
         return NO_REPLY
 
-    def _stays(self, client: Client, command: Command, argv: list[bytes], slot: int) -> bool:
+    def _is_local(self, client: Client, command: Command, argv: list[bytes], slot: int) -> bool:
         """Return whether this node can execute a request with keys itself.
 
         It cannot while an earlier request of the client may be on its way to this node.
         """
         myself = self.dispatcher.myself
-        if myself is None or self.dispatcher.owners[slot] is not myself or client.own is not None:
+        if (
+            myself is None
+            or self.dispatcher.owners[slot] is not myself
+            or client.own_pool is not None
+        ):
             return False
         if client.count:
             upstream = client.pool.upstreams.get(myself)
@@ -313,17 +331,17 @@ class Guard:
         if kind in (FIRST, CHANNELS):
             return key_slot(argv[1])
         if kind == NO_KEYS:
-            return NONE
+            return NO_SLOT
         try:
             positions = command.key_positions(argv)
         except ValueError:
-            return NONE  # the node reports the error
+            return NO_SLOT  # the node reports the error
         if not positions:
-            return NONE
+            return NO_SLOT
         slot = key_slot(argv[positions[0]])
         for at in positions:
             if key_slot(argv[at]) != slot:
-                return SEVERAL
+                return MULTI_SLOT
         return slot
 
     # Sending.
@@ -335,13 +353,13 @@ class Guard:
         """
         dispatcher = self.dispatcher
         request = dispatcher.make(argv, slot, bool(command.flags & READONLY), client)
-        if slot == NONE:
-            request.slot = client.home
-            request.is_free = True
-        if client.preface:
-            request.group = Group([client.preface, argv], False)
-            client.preface = []
-        request.portion, request.index = client.add()
+        if slot == NO_SLOT:
+            request.slot = client.home_slot
+            request.any_node = True
+        if client.caching_request:
+            request.group = RequestGroup([client.caching_request, argv], False)
+            client.caching_request = []
+        request.batch, request.index = client.add()
         dispatcher.send(client.pool, request)
 
     def ask(
@@ -350,46 +368,46 @@ class Guard:
         argv: list[bytes],
         slot: int,
         call: Callable[[bytes], None],
-        is_free: bool = False,
+        any_node: bool = False,
         sender: Sender | None = None,
     ) -> Request:
         """Send a request that changes nothing to the owner of a slot, and pass on the reply.
 
-        ``is_free``: another node can execute it, too. ``sender``: the client whose own request
+        ``any_node``: another node can execute it, too. ``sender``: the client whose own request
         waits for the reply, and is dropped with this one.
         """
         request = self.dispatcher.make(argv, slot, True, sender)
-        request.is_free = is_free
+        request.any_node = any_node
         request.receiver = Callback(call)
         self.dispatcher.send(pool, request)
         return request
 
-    def part(self, client: Client) -> Pool:
+    def get_own_pool(self, client: Client) -> Pool:
         """Return connections that only this client uses."""
         identity = client.identity
-        old = client.own
+        old = client.own_pool
         if old is not None and old.identity.key == identity.key:
             return old
-        own = client.own = self.dispatcher.open_pool(
+        own_pool = client.own_pool = self.dispatcher.open_pool(
             identity, on_loss=client.note_loss, on_move=client.note_move
         )
         if client.tracker is not None:
-            client.tracker.attach(own)
+            client.tracker.attach(own_pool)
         if old is not None:
             self.dispatcher.close_pool(old)
             client.note_loss(None)
-        return own
+        return own_pool
 
-    def close_own(self, client: Client) -> None:
+    def close_own_pool(self, client: Client) -> None:
         """Close the connections that only this client uses, which ends its tracking."""
         if client.tracker is not None:
             client.tracker.close()
             client.tracker = None
-        if client.own is not None:
-            self.dispatcher.close_pool(client.own)
-            client.own = None
+        if client.own_pool is not None:
+            self.dispatcher.close_pool(client.own_pool)
+            client.own_pool = None
             client.note_loss(None)
-        client.is_settled = False
+        client.pool_is_current = False
 
     # Waiting.
 
@@ -413,40 +431,46 @@ class Guard:
         wait.unblockable = timeout_reply is not NO_REPLY
         return wait
 
-    def wait_even(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+    def wait_for_replies(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Begin with the request again when all earlier ones have been answered."""
-        client.on_all_fulfilled = _Resumption(client, self.block(client, command, argv)).resume
+        client.on_all_fulfilled = _DeferredRequest(client, self.block(client, command, argv)).resume
         return NO_REPLY
 
     def fence(
-        self, client: Client, command: Command, argv: list[bytes], needs_survey: bool = True
+        self, client: Client, command: Command, argv: list[bytes], needs_refresh: bool = True
     ) -> bool:
         """Return whether a request for all masters can be sent. If not, it begins again later.
 
         It concerns all keys, so it waits for the client's earlier requests, and later ones wait for
-        it. No node redirects it. So with ``needs_survey``, it also waits until the nodes have been
+        it. No node redirects it. So with ``needs_refresh``, it also waits until the nodes have been
         asked who the masters are.
         """
         if client.count:
-            self.wait_even(client, command, argv)
+            self.wait_for_replies(client, command, argv)
             return False
-        if needs_survey and client.surveyed is not argv and not self.dispatcher.is_informed:
-            client.surveyed = argv
-            self.dispatcher.survey(_Resumption(client, self.block(client, command, argv)).resume)
+        if (
+            needs_refresh
+            and client.refreshed_for is not argv
+            and not self.dispatcher.is_topology_fresh
+        ):
+            client.refreshed_for = argv
+            self.dispatcher.refresh(
+                _DeferredRequest(client, self.block(client, command, argv)).resume
+            )
             return False
         client.is_fenced = True
-        client.is_settled = False  # keeps the next request off the short way
+        client.pool_is_current = False  # keeps the next request off the short way
         return True
 
     def _wait_window(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Begin with the request again when the window is empty, and adapt it to the replies."""
         count, received = client.count, client.received
-        resumption = _Resumption(client, self.block(client, command, argv))
+        deferred = _DeferredRequest(client, self.block(client, command, argv))
 
         def adapt() -> None:
             fitting = WINDOW_BYTES * count // (client.received - received + 1)
             client.window = max(1, min(fitting, MAX_WINDOW))
-            resumption.resume()
+            deferred.resume()
 
         client.on_all_fulfilled = adapt
         return NO_REPLY
@@ -454,11 +478,11 @@ class Guard:
     def _wait_drained(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Begin with the request again when the client has read its replies."""
         wait = self.block(client, command, argv)
-        client.session.on_drained = _Resumption(client, wait).resume
+        client.session.on_drained = _DeferredRequest(client, wait).resume
         return NO_REPLY
 
 
-class _Resumption:
+class _DeferredRequest:
     """Executes a request that had to wait."""
 
     __slots__ = ("client", "wait")
@@ -478,7 +502,7 @@ class _Resumption:
                 session.retry(self.wait.argv)
 
 
-def _concerns_all(command: Command) -> bool:
+def _is_broadcast(command: Command) -> bool:
     """Return whether a command without keys is meant for all nodes."""
     return any(tip.startswith("request_policy:all") for tip in command.spec.tips)
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.router.guard import NONE, Client, Guard
+from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.splitting import URGENT
-from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
+from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -21,7 +21,7 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, enco
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
 if TYPE_CHECKING:
-    from sentrio.cluster.router.door import Door
+    from sentrio.cluster.router.auth_gate import AuthGate
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Session
 
@@ -30,16 +30,20 @@ ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 # Errors that say nothing of the user's rights.
 UNAVAILABLE: Final = (b"BUSY ", b"LOADING ", b"CLUSTERDOWN ", b"MASTERDOWN ", b"TRYAGAIN ")
 # Errors about the user or its password, which another attempt does not end.
-REFUSALS: Final = (DENIED, b"-NOAUTH", b"-WRONGPASS")
+AUTH_ERRORS: Final = (DENIED, b"-NOAUTH", b"-WRONGPASS")
 NO_LOGIN: Final = b"-NOAUTH Authentication required.\r\n"
-CERTIFIED: Final = (
+CERTIFICATE_USER: Final = (
     b"NOAUTH This client is the user '%b' by its certificate, which a router cannot show to other "
     b"nodes. Send AUTH with the user's name and password, or use the nodes' own ports."
 )
 # An argument that no subcommand of CLIENT accepts, so that it only tells whether the user may
 # call it, and the errors that mean yes. All others, such as that for too many clients, mean no.
-INVALID: Final = b"?"
-ADMITTED: Final = (b"-ERR No such client", b"-ERR syntax error", b"-ERR value is not an integer")
+INVALID_ARGUMENT: Final = b"?"
+ARGUMENT_ERRORS: Final = (
+    b"-ERR No such client",
+    b"-ERR syntax error",
+    b"-ERR value is not an integer",
+)
 
 
 class Logins:
@@ -49,19 +53,19 @@ class Logins:
     clients, and the router only notes their credentials for requests to other nodes.
     """
 
-    def __init__(self, guard: Guard, door: Door | None) -> None:
+    def __init__(self, guard: RouterGuard, auth_gate: AuthGate | None) -> None:
         self._guard = guard
         self._dispatcher = guard.dispatcher
-        self._door = door
-        self._is_node = door is None
+        self._auth_gate = auth_gate
+        self._is_node = auth_gate is None
         if self._is_node:
             guard.dispatcher.engine.users.on_login.append(_note_login)
         guard.handlers |= {
             b"auth": self.authenticate,
-            b"hello": self.greet,
+            b"hello": self.hello,
             b"select": self.select,
             b"reset": self.reset,
-            b"role": self.tell_role,
+            b"role": self.role,
         }
 
     def authenticate(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -69,13 +73,13 @@ class Logins:
         if len(argv) > 3:
             return None
         if client.count:
-            return self._guard.wait_even(client, command, argv)
+            return self._guard.wait_for_replies(client, command, argv)
         if self._is_node:
             return None
         user = b"" if len(argv) == 2 else argv[1]
         return self._log_in(client, command, argv, user, argv[-1])
 
-    def screen(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+    def check_admission(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Keep a client out unless the nodes would execute its requests as its user.
 
         A node is asked whether it still lets clients in without a password. When it gets one, its
@@ -83,19 +87,19 @@ class Logins:
         """
         name = client.session.user.name
         if self._is_node and name != (client.user or DEFAULT) and not command.flags & NO_AUTH:
-            return Error(CERTIFIED % name)
+            return Error(CERTIFICATE_USER % name)
         if self._is_harmless(command):
             return None
         if self._is_node or not self._dispatcher.was_open:
-            client.is_known = True
+            client.is_admitted = True
             return None
         wait = self._guard.block(client, command, argv)
         pool = self._dispatcher.find_pool(client.identity)
         # The request would wait for the owner of its keys in any case.
         slot = self._guard.find_slot(command, argv)
-        question = [b"AUTH", b"default", b""]
-        let_in = partial(self._let_in, client, wait)
-        self._guard.ask(pool, question, client.home if slot < 0 else slot, let_in, True, client)
+        probe = [b"AUTH", b"default", b""]
+        let_in = partial(self._finish_admission, client, wait)
+        self._guard.ask(pool, probe, client.home_slot if slot < 0 else slot, let_in, True, client)
         return NO_REPLY
 
     def _is_harmless(self, command: Command) -> bool:
@@ -106,15 +110,15 @@ class Logins:
         is_local = is_local and command.name not in self._guard.handlers
         return is_local and not command.flags & ADMIN and command.name != b"multi"
 
-    def _let_in(self, client: Client, wait: Wait, wire: bytes) -> None:
+    def _finish_admission(self, client: Client, wait: Wait, wire: bytes) -> None:
         session = client.session
         if session.blocked is not wait or session.retry is None:
             return
         blocking = session.engine.blocking
         if wire[0] == ERROR:
-            blocking.end(wait, Encoded(NO_LOGIN if wire.startswith(REFUSALS) else wire))
+            blocking.end(wait, Encoded(NO_LOGIN if wire.startswith(AUTH_ERRORS) else wire))
             return
-        client.is_known = True
+        client.is_admitted = True
         blocking.cancel(wait)
         session.retry(wait.argv)
 
@@ -122,17 +126,17 @@ class Logins:
         self, client: Client, command: Command, argv: list[bytes], user: bytes, password: bytes
     ) -> Reply:
         session = client.session
-        assert self._door is not None
-        login = self._door.translate(user, password)
+        assert self._auth_gate is not None
+        login = self._auth_gate.translate(user, password)
         if login is None:
             return Error(WRONG_PASSWORD)
         user, password = login
         identity = Identity(user, password, session.protocol, session.db.index)
         request = [b"AUTH", user, password] if user else [b"AUTH", password]
-        self._try(client, command, argv, identity, request)
+        self._try_identity(client, command, argv, identity, request)
         return NO_REPLY
 
-    def _try(
+    def _try_identity(
         self,
         client: Client,
         command: Command,
@@ -143,10 +147,10 @@ class Logins:
         """Take on an identity if a node accepts a request with it."""
         pool = self._dispatcher.find_pool(identity)
         wait = self._guard.block(client, command, argv)
-        settle = partial(self._settle, client, wait, pool)
-        self._guard.ask(pool, request, client.home, settle, True, client)
+        settle = partial(self._finish_login, client, wait, pool)
+        self._guard.ask(pool, request, client.home_slot, settle, True, client)
 
-    def _settle(self, client: Client, wait: Wait, pool: Pool, wire: bytes) -> None:
+    def _finish_login(self, client: Client, wait: Wait, pool: Pool, wire: bytes) -> None:
         """Take on the identity of ``pool``, or reply with the node's error."""
         session = client.session
         count = len(session.engine.keyspace.databases)
@@ -156,14 +160,14 @@ class Logins:
                 b"as the nodes have (--databases)." % count
             )
         if wire[0] != ERROR:
-            pool.rights.add(b"ping")
+            pool.permissions.add(b"ping")
             client.user = pool.identity.user
             client.password = pool.identity.password
-            client.is_known = True
-            if self._door is not None and (client.user or client.password):
-                self._door.admit(session)
+            client.is_admitted = True
+            if self._auth_gate is not None and (client.user or client.password):
+                self._auth_gate.admit(session)
             session.db = session.engine.keyspace.databases[pool.identity.db]
-            client.is_settled = False
+            client.pool_is_current = False
         if session.blocked is not wait:
             return
         blocking = session.engine.blocking
@@ -174,11 +178,11 @@ class Logins:
         else:
             blocking.end(wait, Encoded(wire))
 
-    def greet(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+    def hello(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Log in first if HELLO has credentials. The engine does the rest."""
         if client.count:
-            return self._guard.wait_even(client, command, argv)
-        client.is_settled = False
+            return self._guard.wait_for_replies(client, command, argv)
+        client.pool_is_current = False
         at = _find_credentials(argv)
         if self._is_node or not at:
             return None
@@ -188,32 +192,32 @@ class Logins:
         """Ask a node whether it has the database (SELECT)."""
         session = client.session
         if client.count:
-            return self._guard.wait_even(client, command, argv)
-        client.is_settled = False
+            return self._guard.wait_for_replies(client, command, argv)
+        client.pool_is_current = False
         index = parse_integer(argv[1])
         if index is None or index < 0:
-            self._guard.forward(client, command, argv, NONE)
+            self._guard.forward(client, command, argv, NO_SLOT)
             return NO_REPLY  # the node says what is wrong
         if index == 0:
             session.db = session.engine.keyspace.databases[0]
             return OK
         identity = Identity(client.user, client.password, session.protocol, index)
-        self._try(client, command, argv, identity, argv)
+        self._try_identity(client, command, argv, identity, argv)
         return NO_REPLY
 
     def reset(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Forget who the client is. The engine does the rest."""
         if client.count:
-            return self._guard.wait_even(client, command, argv)
+            return self._guard.wait_for_replies(client, command, argv)
         client.user = client.password = b""
-        client.is_apart = client.is_settled = client.is_known = False
+        client.dedicated = client.pool_is_current = client.is_admitted = False
         client.watched = {}
-        client.is_torn = False
+        client.watch_lost = False
         return None
 
     # Commands that the router executes.
 
-    def prove(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+    def check_permission(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Let a node decide whether the client may call a command that the router executes.
 
         All users may call most of them, if they have authenticated. For CLIENT KILL and the like
@@ -221,45 +225,49 @@ class Logins:
         """
         if self._is_node:
             return None
-        if command.flags & NO_AUTH or client.permitted is argv:
+        if command.flags & NO_AUTH or client.permitted_request is argv:
             return None
         pool = self._dispatcher.find_pool(client.identity)  # on its own, EXEC would end a watch
-        right = command.name if command.flags & ADMIN or command.name == b"multi" else b"ping"
-        if right in pool.rights:
+        permission = command.name if command.flags & ADMIN or command.name == b"multi" else b"ping"
+        if permission in pool.permissions:
             return None
-        question = [*argv[:2], INVALID] if command.flags & ADMIN else [b"PING"]
-        request = self._dispatcher.make(question, client.home, True, client)
-        request.is_free = True
-        if right == b"multi":
-            request.group = Group([[b"MULTI"], [b"EXEC"]], False)
+        probe = [*argv[:2], INVALID_ARGUMENT] if command.flags & ADMIN else [b"PING"]
+        request = self._dispatcher.make(probe, client.home_slot, True, client)
+        request.any_node = True
+        if permission == b"multi":
+            request.group = RequestGroup([[b"MULTI"], [b"EXEC"]], False)
         wait = self._guard.block(client, command, argv)
-        request.receiver = Callback(partial(self._decide, client, wait, pool, right))
+        request.receiver = Callback(
+            partial(self._finish_permission_check, client, wait, pool, permission)
+        )
         self._dispatcher.send(pool, request)
         return NO_REPLY
 
-    def tell_role(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+    def role(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Answer ROLE as a master without replicas does."""
-        refusal = self.prove(client, command, argv)
+        refusal = self.check_permission(client, command, argv)
         return Encoded(encode([b"master", 0, []], 2)) if refusal is None else refusal
 
-    def _decide(self, client: Client, wait: Wait, pool: Pool, right: bytes, wire: bytes) -> None:
+    def _finish_permission_check(
+        self, client: Client, wait: Wait, pool: Pool, permission: bytes, wire: bytes
+    ) -> None:
         session = client.session
         if session.blocked is not wait or session.retry is None:
             return
         if wait.command.flags & ADMIN:
-            is_allowed = wire.startswith(ADMITTED)  # asked each time, since rights change
+            is_allowed = wire.startswith(ARGUMENT_ERRORS)  # asked each time, since rights change
         else:
-            is_allowed = wire[0] != ERROR or (right == b"ping" and wire.startswith(DENIED))
+            is_allowed = wire[0] != ERROR or (permission == b"ping" and wire.startswith(DENIED))
             if is_allowed:
-                pool.rights.add(right)
-            elif right == b"multi":
+                pool.permissions.add(permission)
+            elif permission == b"multi":
                 # If MULTI failed for a passing reason, the requests that the client has pipelined
                 # behind it would be executed singly.
                 is_allowed = wire.removeprefix(ABORTED).lstrip(b"-").startswith(UNAVAILABLE)
         if not is_allowed:
             session.engine.blocking.end(wait, Encoded(wire))
             return
-        client.permitted = wait.argv
+        client.permitted_request = wait.argv
         session.engine.blocking.cancel(wait)
         session.retry(wait.argv)
 
@@ -270,7 +278,7 @@ def _note_login(session: Session, name: bytes, password: bytes) -> None:
     if isinstance(client, Client):
         client.user = name
         client.password = password
-        client.is_settled = False
+        client.pool_is_current = False
 
 
 def _find_credentials(argv: list[bytes]) -> int:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from sentrio.cluster.router.blocking import BlockingRouter
     from sentrio.cluster.router.logins import Logins
     from sentrio.cluster.router.splitting import Splitting
-    from sentrio.cluster.router.transactions import Transactions
-    from sentrio.cluster.router.waiting import Waiting
+    from sentrio.cluster.router.transactions import TransactionRouter
 
 
 class RouterParts(Protocol):
@@ -16,5 +16,5 @@ class RouterParts(Protocol):
 
     logins: Logins  # checks passwords, and the rights for commands that this server executes
     splitting: Splitting  # routes requests that concern several slots or all nodes
-    transactions: Transactions  # checks whether a command can be queued
-    waiting: Waiting  # routes blocking commands
+    transactions: TransactionRouter  # checks whether a command can be queued
+    waiting: BlockingRouter  # routes blocking commands

@@ -25,7 +25,10 @@ def install_router(server: Server, route: Guard) -> Router:
     config = server.config
     secure = not config.integer("port")
     port = config.integer("tls-port" if secure else "port")
-    host = next((host for host in config.values("bind") if host.strip("-") not in ANY), LOOPBACK)
+    host = next(
+        (host for host in config.values("bind") if host.strip("-") not in WILDCARD_ADDRESSES),
+        LOOPBACK,
+    )
     router = Router(server, [Address(host.strip("-"), port)], route=route)
     suffix = b":%d" % config.integer("router-port")
 
@@ -39,4 +42,4 @@ def install_router(server: Server, route: Guard) -> Router:
 
 
 # Values of `bind` that stand for all addresses.
-ANY = frozenset(("*", "::*", "0.0.0.0", "::"))
+WILDCARD_ADDRESSES = frozenset(("*", "::*", "0.0.0.0", "::"))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.router.upstream import UNKNOWN, Process, Target
+from sentrio.cluster.router.upstream import UNKNOWN, ServerInstance, UpstreamNode
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
@@ -21,26 +21,26 @@ if TYPE_CHECKING:
     from sentrio.node.system.network import Connector
 
 # How long a node may take to answer before it counts as silent.
-REPLY_SECONDS: Final = 1.0
+REPLY_TIMEOUT_SECONDS: Final = 1.0
 
 
 class LoginDenied(Unreachable):
     """The node does not accept the router's credentials, or these lack a right."""
 
 
-class Foreign(Unreachable):
+class ForeignNode(Unreachable):
     """The node belongs to another cluster than the router's."""
 
 
 class UpstreamProbe:
-    """Asks the node at one address, and keeps ``target.silent_ns`` up to date.
+    """Asks the node at one address, and keeps ``target.silent_since_ns`` up to date.
 
     ``is_ours`` tells whether a node's view describes the router's cluster.
     """
 
     def __init__(
         self,
-        target: Target,
+        target: UpstreamNode,
         network: Connector,
         credentials: Credentials,
         clock: Clock,
@@ -49,17 +49,19 @@ class UpstreamProbe:
         self.target = target
         self._address = Address(target.host, target.port)
         self._network = network
-        self._connection = AsyncConnection(network, self._address, credentials, REPLY_SECONDS)
+        self._connection = AsyncConnection(
+            network, self._address, credentials, REPLY_TIMEOUT_SECONDS
+        )
         self._clock = clock
         self._is_ours = is_ours
         self._lock = trio.Lock()
         self._is_open = False
         self._process = UNKNOWN  # at the other end of the open connection, once it is checked
         self._checks = 0  # how many have begun
-        self._outcome: Process | Unreachable = UNKNOWN  # of the last one
+        self._outcome: ServerInstance | Unreachable = UNKNOWN  # of the last one
 
     @property
-    def is_asking(self) -> bool:
+    def is_busy(self) -> bool:
         return self._lock.locked()
 
     def close(self) -> None:
@@ -67,7 +69,7 @@ class UpstreamProbe:
         self._is_open = False
         self._process = UNKNOWN
 
-    async def survey(self) -> tuple[View, Reply, bool]:
+    async def refresh(self) -> tuple[View, Reply, bool]:
         """Return the node's CLUSTER NODES and CLUSTER SLOTS, and whether it considers all well.
 
         Raises Unreachable, also as LoginDenied and Foreign.
@@ -77,12 +79,14 @@ class UpstreamProbe:
                 [["CLUSTER", "NODES"], ["CLUSTER", "SLOTS"], ["CLUSTER", "INFO"]]
             )
             view = self._read_nodes(nodes)
-            self._check(slots)
+            self._raise_if_error(slots)
             return view, slots, parse_info(about).get("cluster_state") == "ok"
 
-    async def is_locked(self) -> bool:
+    async def requires_password(self) -> bool:
         """Return whether a new client of the node needs a password. Raises Unreachable."""
-        connection = AsyncConnection(self._network, self._address, Credentials(), REPLY_SECONDS)
+        connection = AsyncConnection(
+            self._network, self._address, Credentials(), REPLY_TIMEOUT_SECONDS
+        )
         try:
             # Every user may send these. RESET ends a login by the router's certificate.
             _, reply = await connection.pipeline([["RESET"], ["HELLO"]])
@@ -90,8 +94,8 @@ class UpstreamProbe:
             connection.close()
         return isinstance(reply, ErrorReply) and reply.code == "NOAUTH"
 
-    async def identify(self) -> Process:
-        """Return the server that is at the address now. Raises like :meth:`survey`.
+    async def identify(self) -> ServerInstance:
+        """Return the server that is at the address now. Raises like :meth:`refresh`.
 
         UNKNOWN: it is running a script, and does not say who it is.
 
@@ -110,16 +114,18 @@ class UpstreamProbe:
                 raise self._outcome
             return self._outcome
 
-    async def _identify(self) -> Process:
+    async def _identify(self) -> ServerInstance:
         if self._process is not UNKNOWN:
             await self._ask([["PING"]])  # any reply over the same connection is proof enough
         if self._process is UNKNOWN:
             nodes, about = await self._ask([["CLUSTER", "NODES"], ["INFO", "server"]])
             if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in (nodes, about)):
                 return UNKNOWN  # it answers nothing before SCRIPT KILL, which has to get through
-            own = self._read_nodes(nodes).own
+            own_pool = self._read_nodes(nodes).own
             fields = parse_info(about)
-            self._process = Process(fields.get("run_id", own.id), "sentrio_version" in fields)
+            self._process = ServerInstance(
+                fields.get("run_id", own_pool.id), "sentrio_version" in fields
+            )
         return self._process
 
     async def _ask(self, requests: Sequence[Sequence[str]]) -> list[Reply]:
@@ -132,31 +138,33 @@ class UpstreamProbe:
                 replies = await self._connection.pipeline(requests)
             except Unreachable as error:
                 self.close()
-                is_silent = trio.current_time() >= began + REPLY_SECONDS
-                self.target.silent_ns = (self.target.silent_ns or began_ns) if is_silent else 0
+                is_silent = trio.current_time() >= began + REPLY_TIMEOUT_SECONDS
+                self.target.silent_since_ns = (
+                    (self.target.silent_since_ns or began_ns) if is_silent else 0
+                )
                 if isinstance(error, WrongPassword):
                     raise LoginDenied(str(error)) from None
                 if is_silent or not was_open:
                     raise
             else:
                 self._is_open = True
-                self.target.silent_ns = 0
+                self.target.silent_since_ns = 0
                 return replies
 
-    def _check(self, reply: Reply) -> None:
+    def _raise_if_error(self, reply: Reply) -> None:
         if isinstance(reply, ErrorReply):
             kind = LoginDenied if reply.code in ("NOAUTH", "NOPERM") else Unreachable
             raise kind(f"{self._address}: {reply.text}")
 
     def _read_nodes(self, reply: Reply) -> View:
-        self._check(reply)
+        self._raise_if_error(reply)
         try:
             view = parse_view(reply)
         except NotClusterNodes as error:
             raise Unreachable(f"{self._address}: {error}") from None
         if not self._is_ours(view):
             self._process = UNKNOWN
-            raise Foreign(
+            raise ForeignNode(
                 f"{self._address} belongs to another cluster, and is ignored. If that cluster has "
                 "replaced the former one, restart the router."
             )

@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from sentrio.cluster.router.auth_gate import AuthGate
+from sentrio.cluster.router.blocking import BlockingRouter
 from sentrio.cluster.router.caching import Caching
 from sentrio.cluster.router.cursors import Cursors
-from sentrio.cluster.router.directory import NO_ACCESS, Directory
-from sentrio.cluster.router.dispatcher import RETRY_NS, Dispatcher
-from sentrio.cluster.router.door import Door
+from sentrio.cluster.router.discovery import NO_ACCESS, Discovery
+from sentrio.cluster.router.dispatcher import RETRY_DELAY_NS, Dispatcher
 from sentrio.cluster.router.encoded import read_text, write_text
-from sentrio.cluster.router.guard import Client, Guard
+from sentrio.cluster.router.guard import Client, RouterGuard
 from sentrio.cluster.router.logins import Logins
 from sentrio.cluster.router.probe import LoginDenied
 from sentrio.cluster.router.scripting import RemoteRunner
 from sentrio.cluster.router.splitting import ROUTER_SECTION, URGENT, Splitting
 from sentrio.cluster.router.subscriptions import Subscriptions
-from sentrio.cluster.router.transactions import Transactions
+from sentrio.cluster.router.transactions import TransactionRouter
 from sentrio.cluster.router.upstream import UNKNOWN
-from sentrio.cluster.router.waiting import Waiting
 from sentrio.cluster.router.watchdog import Watchdog
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
@@ -39,14 +39,14 @@ if TYPE_CHECKING:
 
     from sentrio.cluster.router.upstream import Request, Upstream
     from sentrio.node.client.address import Address
-    from sentrio.node.engine.guards import Guard as EngineGuard
+    from sentrio.node.engine.guards import Guard
     from sentrio.node.engine.session import Session
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.connection import Connections
 
-READ_SIZE: Final = 4096
-FEW_IDENTITIES: Final = 16  # whose connections stay open without clients
+READ_BYTES: Final = 4096
+MIN_POOL_LIMIT: Final = 16  # whose connections stay open without clients
 ROUTER_REQUESTS: Final = frozenset((b"router", b"default", b"all", b"everything"))  # of INFO
 # Commands that the router executes, including their subcommands.
 LOCAL: Final = frozenset(
@@ -60,10 +60,10 @@ class Router(Component):
     def __init__(
         self,
         server: Server,
-        entries: Iterable[Address],
+        seeds: Iterable[Address],
         *,
         connections: Connections | None = None,
-        route: EngineGuard | None = None,
+        route: Guard | None = None,
     ) -> None:
         """``entries`` are nodes from which the router learns of the others.
 
@@ -76,36 +76,36 @@ class Router(Component):
         self._network = server.tls.to_nodes
         self._nursery: trio.Nursery | None = None
         self._delayed = trio.Event()  # set when a request has been delayed
-        self._most_shared = FEW_IDENTITIES  # with more shared pools, unused ones are closed
+        self._pool_limit = MIN_POOL_LIMIT  # with more shared pools, unused ones are closed
         # The connections to nodes and their bytes. Counted in each tick, to keep INFO cheap.
         self._links = self._link_memory = 0
         self.dispatcher = Dispatcher(
             server.engine,
             server.hub,
             connect=self._connect,
-            doubt=self._doubt,
+            refresh_soon=self._refresh_soon,
             on_delay=self._wake,
-            on_masters=self._meet_masters,
+            on_masters=self._on_new_masters,
         )
-        door = None if connections is None else Door(self.dispatcher, connections)
-        self.guard = Guard(self.dispatcher, self, LOCAL, route)
+        auth_gate = None if connections is None else AuthGate(self.dispatcher, connections)
+        self.guard = RouterGuard(self.dispatcher, self, LOCAL, route)
         self.splitting = Splitting(self.guard)
-        self.splitting.revisions[b"info"] = self._add_section
-        self.logins = Logins(self.guard, door)
-        self.transactions = Transactions(self.guard, self.splitting)
+        self.splitting.reply_filters[b"info"] = self._add_section
+        self.logins = Logins(self.guard, auth_gate)
+        self.transactions = TransactionRouter(self.guard, self.splitting)
         Caching(self.guard)
         Cursors(self.guard)
         self._subscriptions = Subscriptions(self.guard)
-        self.waiting = Waiting(self.guard, self.splitting, self._start)
+        self.waiting = BlockingRouter(self.guard, self.splitting, self._start)
         RemoteRunner(self.guard, self.splitting, self._start)
-        self.directory = Directory(
+        self.discovery = Discovery(
             self.dispatcher,
             self._network,
             server.log,
-            entries,
-            on_lock=None if door is None else door.follow_nodes,
+            seeds,
+            on_auth_check=None if auth_gate is None else auth_gate.set_password_required,
         )
-        self._watchdog = Watchdog(self.dispatcher, self.directory, self._start)
+        self._watchdog = Watchdog(self.dispatcher, self.discovery, self._start)
         config.on_change(("router-split", "router-timeout"), self._configure)
         config.on_change(("masteruser", "masterauth", "requirepass"), self._log_in)
         self._configure()
@@ -113,7 +113,7 @@ class Router(Component):
 
     def _configure(self) -> None:
         config = self.engine.config
-        self.dispatcher.patience_ns = config.integer("router-timeout") * 1_000_000
+        self.dispatcher.timeout_ns = config.integer("router-timeout") * 1_000_000
         self.splitting.enabled = config.boolean("router-split")
 
     def _log_in(self) -> None:
@@ -121,7 +121,7 @@ class Router(Component):
         # With a name, AUTH also succeeds at nodes that need no password.
         user = config.text("masteruser") or "default"
         password = config.text("masterauth") or config.text("requirepass")
-        self.directory.log_in(Credentials(user, password))
+        self.discovery.log_in(Credentials(user, password))
 
     def sections(self) -> Sequence[Section]:
         return (Section(ROUTER_SECTION, self._collect),)
@@ -148,12 +148,12 @@ class Router(Component):
         session.promises = Client(connection, self.dispatcher)
 
     def tick(self, now_ns: int) -> None:
-        self.dispatcher.close_useless()
+        self.dispatcher.close_stale()
         self._watchdog.tick(now_ns)
         links = [link for pool in self.dispatcher.pools for link in pool.upstreams.values()]
         self._links = len(links)
         self._link_memory = sum(link.memory for link in links)
-        if len(self.dispatcher.shared) > self._most_shared:
+        if len(self.dispatcher.shared) > self._pool_limit:
             self._close_unused()
 
     def _close_unused(self) -> None:
@@ -164,17 +164,17 @@ class Router(Component):
             if key not in used and not pool.is_busy:
                 dispatcher.close_pool(pool)
         self.waiting.close_idle()
-        self._most_shared = max(FEW_IDENTITIES, 2 * len(dispatcher.shared))
+        self._pool_limit = max(MIN_POOL_LIMIT, 2 * len(dispatcher.shared))
 
     def _list_clients(self) -> list[Client]:
         found = [session.promises for session in self.engine.sessions.values()]
         return [client for client in found if isinstance(client, Client)]
 
-    def _meet_masters(self) -> None:
+    def _on_new_masters(self) -> None:
         for client in self._list_clients():
-            self._subscriptions.meet_masters(client)
+            self._subscriptions.on_new_masters(client)
             if client.tracker is not None:
-                client.tracker.meet_masters()
+                client.tracker.on_new_masters()
 
     def session_closed(self, session: Session) -> None:
         self.session_reset(session)
@@ -186,34 +186,34 @@ class Router(Component):
         client = session.promises
         if isinstance(client, Client):
             self._subscriptions.forget(client)
-            self.waiting.take_back(client)
-            self.guard.close_own(client)
+            self.waiting.release_pool(client)
+            self.guard.close_own_pool(client)
 
     def _start(self, task: Callable[[], Awaitable[None]]) -> None:
         assert self._nursery is not None
-        self._nursery.start_soon(self._survive, task)
+        self._nursery.start_soon(self._run_guarded, task)
 
-    async def _survive(self, task: Callable[[], Awaitable[None]]) -> None:
+    async def _run_guarded(self, task: Callable[[], Awaitable[None]]) -> None:
         """Run a client's task. A bug in it must not end the server."""
         try:
             await task()
         except Exception:
             self.dispatcher.report_bug()
 
-    def _doubt(self) -> None:
-        self.directory.doubt()
+    def _refresh_soon(self) -> None:
+        self.discovery.refresh_soon()
 
     def _wake(self) -> None:
         self._delayed.set()
 
     async def run(self) -> None:
         async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(self.directory.run)
+            self._nursery.start_soon(self.discovery.run)
             while True:
                 await self._delayed.wait()
                 self._delayed = trio.Event()
                 while self.dispatcher.release_due():  # noqa: ASYNC110 as many as there are
-                    await trio.sleep(RETRY_NS / 1e9)
+                    await trio.sleep(RETRY_DELAY_NS / 1e9)
 
     # Connections to nodes.
 
@@ -233,9 +233,9 @@ class Router(Component):
             return
         close = partial(_close, stream)
         try:
-            upstream.process = await self.directory.identify(target)
+            upstream.process = await self.discovery.identify(target)
             with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-                refusal = await _greet(stream, upstream)
+                refusal = await _handshake(stream, upstream)
                 if not refusal and upstream.process is UNKNOWN:
                     await _serve_urgent(stream, upstream)
                     refusal = encode_error(BUSY.text)
@@ -267,14 +267,14 @@ def _close(stream: Any) -> None:
     stream.socket.close()
 
 
-async def _greet(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
+async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
     """Send what a connection begins with. Return the first error, or nothing.
 
     That is at least HELLO, which every user may send. A proxy in front of a dead node, such as
     Docker's, accepts connections, too, and writes that were sent there could not be repeated.
     """
     pool = upstream.pool
-    requests = pool.identity.greet(upstream.process) + pool.extras
+    requests = pool.identity.handshake_requests(upstream.process) + pool.setup_requests
     if pool.prepare is not None:
         requests.append(await pool.prepare(upstream.target))
     is_anonymous = not (pool.identity.user or pool.identity.password)
@@ -321,7 +321,7 @@ async def _exchange(
     await stream.send_all(b"".join(map(encode_request, requests)))
     replies: list[bytes] = []
     while len(replies) < len(requests):
-        data = await stream.receive_some(READ_SIZE)
+        data = await stream.receive_some(READ_BYTES)
         if not data:
             raise OSError("connection closed")
         replies += upstream.splitter.feed(bytes(data))

@@ -19,12 +19,12 @@ import greenlet
 import trio
 
 from sentrio.cluster.mode.routing import CROSS_SLOT
-from sentrio.cluster.router.cursors import SCANS, Step
-from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
+from sentrio.cluster.router.blocking import may_block
+from sentrio.cluster.router.cursors import SCANS, ScanStep
+from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.splitting import Merge, Parts, Splitting, take_first
-from sentrio.cluster.router.transactions import is_personal
+from sentrio.cluster.router.transactions import is_connection_command
 from sentrio.cluster.router.upstream import Callback, Identity
-from sentrio.cluster.router.waiting import may_block
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
 from sentrio.node.protocol.replies import ERROR
@@ -48,14 +48,14 @@ if TYPE_CHECKING:
     from sentrio.node.lua.interpreter import Interpreter
 
 # How long Lua runs before the router does other work.
-SLICE_NS: Final = 5_000_000
+TIME_SLICE_NS: Final = 5_000_000
 # The texts that are kept for EVALSHA. Of others, a node may know the text.
-MOST_TEXTS: Final = 1000
-MOST_TEXT_BYTES: Final = 32 * 1024 * 1024
+MAX_CACHED_SCRIPTS: Final = 1000
+MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 KILLED: Final = b"ERR Script killed by user with SCRIPT KILL."
 STATUS: Final = 43  # +
 BY_DIGEST: Final = (b"evalsha", b"evalsha_ro")
-DESERTED: Final = b"ERR The client does not wait for the script any more."
+ABANDONED: Final = b"ERR The client does not wait for the script any more."
 
 
 class RemoteRunner(Runner):
@@ -63,7 +63,7 @@ class RemoteRunner(Runner):
 
     def __init__(
         self,
-        guard: Guard,
+        guard: RouterGuard,
         splitting: Splitting,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
@@ -82,8 +82,8 @@ class RemoteRunner(Runner):
         self._worker: Any = None
         self._main: Any = None
         for name in (b"eval", b"eval_ro", *BY_DIGEST):
-            splitting.substitutes[name] = self.accept
-        splitting.revisions |= {
+            splitting.cross_slot_handlers[name] = self.accept
+        splitting.reply_filters |= {
             b"script|load": self.load,
             b"script|flush": self.flush,
             b"script|kill": self.interrupt,
@@ -94,7 +94,7 @@ class RemoteRunner(Runner):
     def load(self, argv: list[bytes], wire: bytes) -> bytes:
         """Remember a script that all nodes have got (SCRIPT LOAD)."""
         if wire[0] != ERROR:
-            self._note(argv[2])
+            self._cache_text(argv[2])
         return wire
 
     def flush(self, argv: list[bytes], wire: bytes) -> bytes:
@@ -119,7 +119,7 @@ class RemoteRunner(Runner):
     def accept(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Run a script as soon as all others have ended."""
         if client.count:
-            return self._guard.wait_even(client, command, argv)
+            return self._guard.wait_for_replies(client, command, argv)
         self._waiting.append((client, self._guard.block(client, command, argv)))
         if len(self._waiting) == 1:
             self._run_next()
@@ -160,10 +160,10 @@ class RemoteRunner(Runner):
         # The nodes know whether the user may run scripts.
         by_digest = wait.command.name in BY_DIGEST
         question = [argv[0], b"" if by_digest else b"return 1", b"0"]
-        refusal = self._ask(question, NONE, True)
+        refusal = self._ask(question, NO_SLOT, True)
         if refusal[0] == ERROR and not refusal.startswith(b"-NOSCRIPT"):
             return Encoded(refusal)
-        text = self._find_text(argv[1].lower()) if by_digest else self._note(argv[1])
+        text = self._find_text(argv[1].lower()) if by_digest else self._cache_text(argv[1])
         if text is None:
             return Error(NO_SCRIPT)
         try:
@@ -175,7 +175,7 @@ class RemoteRunner(Runner):
         self.run = ScriptRun(script, argv, client.session, read_only, False)
         machine = script.interpreter.machine
         machine.limit = self.memory_limit
-        machine.pause_at = self.engine.clock.monotonic_ns() + SLICE_NS
+        machine.pause_at = self.engine.clock.monotonic_ns() + TIME_SLICE_NS
         try:
             result = machine.run(script.number, argv[3 : 3 + count], argv[3 + count :], False)
         finally:
@@ -187,27 +187,27 @@ class RemoteRunner(Runner):
     def pause(self) -> bytes | None:
         """Let the server do other work, because Lua has been running for long."""
         client, wait = self._waiting[0]
-        self._start(self._go_on)
+        self._start(self._continue)
         self._main.switch()
         if self.run is not None:
-            pause_at = self.engine.clock.monotonic_ns() + SLICE_NS
+            pause_at = self.engine.clock.monotonic_ns() + TIME_SLICE_NS
             self.run.script.interpreter.machine.pause_at = pause_at
-        return None if self._is_wanted(client, wait) else DESERTED
+        return None if self._is_wanted(client, wait) else ABANDONED
 
-    async def _go_on(self) -> None:
+    async def _continue(self) -> None:
         await trio.lowlevel.checkpoint()
         self._switch(None)
         self._guard.dispatcher.flush()  # no batch of the hub is running, which would do it
 
     # The scripts.
 
-    def _note(self, text: bytes) -> bytes:
+    def _cache_text(self, text: bytes) -> bytes:
         """Keep a text for EVALSHA, and return it."""
         digest = hashlib.sha1(text).hexdigest().encode()
         if digest not in self._texts:
             self._texts[digest] = text
             self._text_size += len(text)
-        while len(self._texts) > MOST_TEXTS or self._text_size > MOST_TEXT_BYTES:
+        while len(self._texts) > MAX_CACHED_SCRIPTS or self._text_size > MAX_CACHED_SCRIPT_BYTES:
             self._text_size -= len(self._texts.pop(next(iter(self._texts))))
         return text
 
@@ -215,10 +215,10 @@ class RemoteRunner(Runner):
         """Return a script's text. Valkey's nodes and ours tell those that this router forgot."""
         text = self._texts.get(digest)
         if text is None:
-            wire = self._ask([b"SCRIPT", b"SHOW", digest], NONE, True)
+            wire = self._ask([b"SCRIPT", b"SHOW", digest], NO_SLOT, True)
             found = make_value(Encoded(wire), 2)
             if wire[0] != ERROR and type(found) is bytes:
-                text = self._note(found)
+                text = self._cache_text(found)
         return text
 
     def _compile(self, text: bytes) -> Script:
@@ -228,7 +228,7 @@ class RemoteRunner(Runner):
         if script is not None:
             return script
         flags, body = parse_script_shebang(text)
-        if self._interpreter is None or len(self._scripts) > MOST_TEXTS:
+        if self._interpreter is None or len(self._scripts) > MAX_CACHED_SCRIPTS:
             api = Api(self)
             functions = api.script_functions | api.eval_functions
             self._interpreter = api.make_interpreter(functions, dict(TARGETS))
@@ -250,45 +250,45 @@ class RemoteRunner(Runner):
             return make_error(b"ERR Unknown Redis command called from script")
         if not command.accepts(len(argv)):
             return make_error(b"ERR Wrong number of args calling Redis command from script")
-        if command.flags & NOSCRIPT or is_personal(command) or may_block(command, argv):
+        if command.flags & NOSCRIPT or is_connection_command(command) or may_block(command, argv):
             return make_error(b"ERR This Redis command is not allowed from script")
         if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
             return make_error(b"ERR Write commands are not allowed from read-only scripts.")
         client, wait = self._waiting[0]
         if not self._is_wanted(client, wait):
             run.script.interpreter.machine.pause_at = 0  # not one more command
-            return make_error(DESERTED)
+            return make_error(ABANDONED)
         wire = self._execute_remotely(command, argv)
-        run.script.interpreter.machine.pause_at = self.engine.clock.monotonic_ns() + SLICE_NS
+        run.script.interpreter.machine.pause_at = self.engine.clock.monotonic_ns() + TIME_SLICE_NS
         reply = Status(wire[1:-2]) if wire[0] == STATUS else Encoded(wire)
         return make_value(reply, self.client.protocol)
 
     def _execute_remotely(self, command: Command, argv: list[bytes]) -> bytes:
         if command.name in SCANS:
-            step = Step(self._guard.dispatcher, command, argv)
-            wire = step.revise(self._ask(step.argv, step.slot, True))
-            if step.needs_survey:
-                self._survey()
+            step = ScanStep(self._guard.dispatcher, command, argv)
+            wire = step.rewrite_reply(self._ask(step.argv, step.slot, True))
+            if step.needs_refresh:
+                self._refresh()
             return step.confirm(wire)
-        safe = bool(command.flags & READONLY)
+        is_retryable = bool(command.flags & READONLY)
         slot = self._guard.find_slot(command, argv)
         parts: Parts = []
         merge: Merge = take_first
-        if slot == SEVERAL:
-            divided = self._splitting.divide(command, argv)
+        if slot == MULTI_SLOT:
+            divided = self._splitting.split_by_slot(command, argv)
             if divided is None:
                 return encode(CROSS_SLOT, 2)
             parts, merge = divided
-        elif self._splitting.concerns_all(command):
-            if not self._guard.dispatcher.is_informed:
-                self._survey()
-            parts, merge = self._splitting.spread(command, argv)
+        elif self._splitting.is_broadcast(command):
+            if not self._guard.dispatcher.is_topology_fresh:
+                self._refresh()
+            parts, merge = self._splitting.fan_out(command, argv)
         if not parts:
-            return self._ask(argv, slot, safe)
-        replies = [self._ask(words, where, safe) for where, words in parts]
+            return self._ask(argv, slot, is_retryable)
+        replies = [self._ask(words, where, is_retryable) for where, words in parts]
         return next((reply for reply in replies if reply[0] == ERROR), None) or merge(replies)
 
-    def _ask(self, argv: list[bytes], slot: int, safe: bool) -> bytes:
+    def _ask(self, argv: list[bytes], slot: int, is_retryable: bool) -> bytes:
         """Return the encoded reply of a slot's owner, or with NONE of any node.
 
         The server does other work meanwhile.
@@ -297,8 +297,8 @@ class RemoteRunner(Runner):
         dispatcher = self._guard.dispatcher
         database = client.session.db.index
         identity = Identity(client.user, client.password, self.client.protocol, database)
-        request = dispatcher.make(argv, client.home if slot == NONE else slot, safe)
-        request.is_free = slot == NONE
+        request = dispatcher.make(argv, client.home_slot if slot == NO_SLOT else slot, is_retryable)
+        request.any_node = slot == NO_SLOT
         replies: list[bytes] = []
         request.receiver = Callback(partial(self._take, replies))
         dispatcher.send(dispatcher.find_pool(identity), request)
@@ -306,10 +306,10 @@ class RemoteRunner(Runner):
             self._main.switch()
         return replies[0]
 
-    def _survey(self) -> None:
+    def _refresh(self) -> None:
         """Wait until the nodes have been asked who owns the slots."""
         ends: list[bytes] = []
-        self._guard.dispatcher.survey(partial(self._take, ends, b""))
+        self._guard.dispatcher.refresh(partial(self._take, ends, b""))
         while not ends:
             self._main.switch()
 

@@ -22,14 +22,14 @@ from sentrio.cluster.router.encoded import (
     write_items,
     write_text,
 )
-from sentrio.cluster.router.guard import NONE, Client, Guard, Handler
+from sentrio.cluster.router.guard import NO_SLOT, Client, Handler, RouterGuard
 from sentrio.cluster.router.upstream import (
     DISCARDED,
     NOT_EXECUTED,
     Callback,
-    Group,
     Identity,
-    Target,
+    RequestGroup,
+    UpstreamNode,
 )
 from sentrio.node.engine.command import READONLY, Command, KeySpec
 from sentrio.node.protocol.replies import ERROR
@@ -46,13 +46,13 @@ ALL_SHARDS: Final = "request_policy:all_shards"
 # Commands for all masters that these execute while a script is running.
 URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
 # Commands for all masters that are not about their data, so that failed ones can be left out.
-DISPENSABLE: Final = frozenset((b"info", b"pubsub", b"script"))
+BEST_EFFORT: Final = frozenset((b"info", b"pubsub", b"script"))
 
 
-class Gathering:
+class ReplyCollector:
     """The replies to the parts of a request. ``on_end`` gets the merged one, or the first error."""
 
-    __slots__ = ("client", "on_end", "size", "parts", "missing", "merge", "tolerant")
+    __slots__ = ("client", "on_end", "size", "parts", "missing", "merge", "one_success_suffices")
 
     def __init__(
         self, client: Client, count: int, merge: Merge, on_end: Callable[[bytes], None]
@@ -63,7 +63,7 @@ class Gathering:
         self.parts: list[bytes] = [b""] * count
         self.missing = count
         self.merge = merge
-        self.tolerant = False  # one part that succeeds is enough
+        self.one_success_suffices = False  # one part that succeeds is enough
 
     def take(self, number: int, wire: bytes) -> None:
         """Take the reply to one part. If that is SKIPPED, the part is left out."""
@@ -76,7 +76,7 @@ class Gathering:
         errors = [part for part in self.parts if part[0] == ERROR]
         # Of the nodes that are told to kill a script, the one that runs it has the telling error.
         errors.sort(key=lambda error: error.startswith(b"-NOTBUSY"))
-        if errors and (not self.tolerant or len(errors) == len(self.parts)):
+        if errors and (not self.one_success_suffices or len(errors) == len(self.parts)):
             self.on_end(errors[0])
         else:
             self.on_end(self.merge([part for part in self.parts if part[0] != ERROR]))
@@ -89,10 +89,10 @@ class Splitting:
     ``revisions`` get a request to all masters with its merged reply, and return the client's.
     """
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: RouterGuard) -> None:
         self.enabled = True
-        self.substitutes: dict[bytes, Handler] = {}
-        self.revisions: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
+        self.cross_slot_handlers: dict[bytes, Handler] = {}
+        self.reply_filters: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
         self._guard = guard
         self._dispatcher = guard.dispatcher
         guard.handlers |= dict.fromkeys(SPECIAL_MERGES, self._broadcast)
@@ -101,9 +101,9 @@ class Splitting:
         """Route a request whose keys are in several slots, or that concerns all nodes."""
         if "request_policy:multi_shard" in command.spec.tips:
             return self._split_keys(client, command, argv)
-        if self.concerns_all(command):
+        if self.is_broadcast(command):
             return self._broadcast(client, command, argv)
-        substitute = self.substitutes.get(command.name)
+        substitute = self.cross_slot_handlers.get(command.name)
         if substitute is None or not self.enabled:
             return CROSS_SLOT
         return substitute(client, command, argv)
@@ -111,14 +111,14 @@ class Splitting:
     # Requests with keys.
 
     def _split_keys(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        divided = self.divide(command, argv)
+        divided = self.split_by_slot(command, argv)
         if divided is None:
             return CROSS_SLOT
         parts, merge = divided
         self.scatter(client, parts, merge, bool(command.flags & READONLY))
         return NO_REPLY
 
-    def divide(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge] | None:
+    def split_by_slot(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge] | None:
         """Return a request for each slot, and how to merge their replies. None: impossible.
 
         Each request has the keys in its slot, with the arguments that follow a key.
@@ -136,29 +136,29 @@ class Splitting:
         slots: dict[int, list[int]] = {}
         for number, at in enumerate(positions):
             slots.setdefault(key_slot(argv[at]), []).append(number)
-        merge = _find_merge(command, _Scatter(list(slots.values())).merge)
+        merge = _find_merge(command, _KeyOrder(list(slots.values())).merge)
         parts = []
         for slot, numbers in slots.items():
-            words = _begin(spec, argv, len(numbers))
+            words = _key_prefix(spec, argv, len(numbers))
             for number in numbers:
                 words += argv[positions[number] : positions[number] + step]
             parts.append((slot, words + argv[end:]))
         return parts, merge
 
-    def scatter(self, client: Client, parts: Parts, merge: Merge, safe: bool) -> None:
+    def scatter(self, client: Client, parts: Parts, merge: Merge, is_retryable: bool) -> None:
         """Send a request to the owner of each slot, and promise the merged reply to the client."""
-        portion, index = client.add()
-        gathering = Gathering(client, len(parts), merge, partial(portion.fulfill, index))
+        batch, index = client.add()
+        collector = ReplyCollector(client, len(parts), merge, partial(batch.fulfill, index))
         for number, (slot, words) in enumerate(parts):
-            request = self._dispatcher.make(words, slot, safe, client)
-            if client.preface:
-                request.group = Group([client.preface, words], False)
-            request.receiver = Callback(partial(gathering.take, number))
+            request = self._dispatcher.make(words, slot, is_retryable, client)
+            if client.caching_request:
+                request.group = RequestGroup([client.caching_request, words], False)
+            request.receiver = Callback(partial(collector.take, number))
             self._dispatcher.send(client.pool, request)
 
     # Requests to all masters.
 
-    def concerns_all(self, command: Command) -> bool:
+    def is_broadcast(self, command: Command) -> bool:
         """Return whether a command needs all masters."""
         if command.name in self._guard.local:
             return False
@@ -171,9 +171,9 @@ class Splitting:
         is_urgent = command.name in URGENT
         if not self._guard.fence(client, command, argv, not is_urgent):
             return NO_REPLY
-        parts, merge = self.spread(command, argv)
+        parts, merge = self.fan_out(command, argv)
         if not parts:
-            self._guard.forward(client, command, argv, NONE)
+            self._guard.forward(client, command, argv, NO_SLOT)
             return NO_REPLY
         dispatcher = self._dispatcher
         pool = client.pool
@@ -181,29 +181,29 @@ class Splitting:
             # On the usual connections it may follow a script. A node that runs one refuses SELECT.
             identity = Identity(client.user, client.password, client.session.protocol, 0)
             pool = dispatcher.open_pool(identity)
-        portion, index = client.add()
+        batch, index = client.add()
 
         def end(wire: bytes) -> None:
             if is_urgent:
                 dispatcher.close_pool(pool)
-            revise = self.revisions.get(command.name)
-            portion.fulfill(index, wire if revise is None else revise(argv, wire))
+            rewrite_reply = self.reply_filters.get(command.name)
+            batch.fulfill(index, wire if rewrite_reply is None else rewrite_reply(argv, wire))
 
         tips = command.spec.tips
-        bystanders = dispatcher.bystanders if ALL_NODES in tips else []
-        gathering = Gathering(client, len(parts) + len(bystanders), merge, end)
-        gathering.tolerant = "response_policy:one_succeeded" in tips
+        slotless_nodes = dispatcher.slotless_nodes if ALL_NODES in tips else []
+        collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
+        collector.one_success_suffices = "response_policy:one_succeeded" in tips
         for number, (slot, _) in enumerate(parts):
             request = dispatcher.make(argv, slot, bool(command.flags & READONLY), client)
-            request.is_optional = _is_dispensable(command)
-            take = partial(gathering.take, number)
+            request.is_optional = _is_best_effort(command)
+            take = partial(collector.take, number)
             request.receiver = Callback(partial(self._note_skipped, command, slot, take))
             dispatcher.send(pool, request)
-        for number, target in enumerate(bystanders, len(parts)):
+        for number, target in enumerate(slotless_nodes, len(parts)):
             request = dispatcher.make(argv, 0, False)
-            request.bound = True
-            take = partial(gathering.take, number)
-            request.receiver = Callback(partial(self._excuse, command, target, take))
+            request.pinned = True
+            take = partial(collector.take, number)
+            request.receiver = Callback(partial(self._filter_slotless_reply, command, target, take))
             if target.is_failed:
                 request.answer(SKIPPED)
             else:
@@ -219,8 +219,8 @@ class Splitting:
             self._warn(command, owner)
         take(wire)
 
-    def _excuse(
-        self, command: Command, target: Target, take: Callable[[bytes], None], wire: bytes
+    def _filter_slotless_reply(
+        self, command: Command, target: UpstreamNode, take: Callable[[bytes], None], wire: bytes
     ) -> None:
         """Pass on the reply of a node without slots, or leave it out if the node is down.
 
@@ -233,7 +233,7 @@ class Splitting:
             wire = SKIPPED
         take(wire)
 
-    def _warn(self, command: Command, target: Target) -> None:
+    def _warn(self, command: Command, target: UpstreamNode) -> None:
         """Log that a node has missed a change of settings."""
         if _changes_settings(command):
             self._dispatcher.engine.log.warning(
@@ -241,7 +241,7 @@ class Splitting:
                 "when the node is back."
             )
 
-    def spread(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge]:
+    def fan_out(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge]:
         """Return a request for each master, with its first slot, and how to merge their replies.
 
         Masters that have failed are left out if the request does not need their data. Without any
@@ -249,7 +249,7 @@ class Splitting:
         """
         masters = self._dispatcher.masters()
         alive = [(slot, target) for slot, target in masters if not target.is_failed]
-        if alive and _is_dispensable(command):
+        if alive and _is_best_effort(command):
             for _, target in masters:
                 if target.is_failed:
                     self._warn(command, target)
@@ -258,9 +258,9 @@ class Splitting:
         return [(slot, argv) for slot, _ in masters], merge
 
 
-def _is_dispensable(command: Command) -> bool:
+def _is_best_effort(command: Command) -> bool:
     """Return whether a request for all masters can do without those that have failed."""
-    return (command.container or command).name in DISPENSABLE or ALL_NODES in command.spec.tips
+    return (command.container or command).name in BEST_EFFORT or ALL_NODES in command.spec.tips
 
 
 def _changes_settings(command: Command) -> bool:
@@ -278,7 +278,7 @@ def _find_merge(command: Command, default: Merge) -> Merge:
     return default
 
 
-def _begin(spec: KeySpec, argv: list[bytes], count: int) -> list[bytes]:
+def _key_prefix(spec: KeySpec, argv: list[bytes], count: int) -> list[bytes]:
     """Return what precedes the keys in a request with ``count`` of them."""
     words = argv[: spec.index]
     if spec.keynum is not None:
@@ -289,15 +289,15 @@ def _begin(spec: KeySpec, argv: list[bytes], count: int) -> list[bytes]:
 # Merging.
 
 
-def sum_up(parts: list[bytes]) -> bytes:
+def merge_sum(parts: list[bytes]) -> bytes:
     return b":%d\r\n" % sum(map(read_number, parts))
 
 
-def find_least(parts: list[bytes]) -> bytes:
+def merge_min(parts: list[bytes]) -> bytes:
     return b":%d\r\n" % min(map(read_number, parts))
 
 
-def find_most(parts: list[bytes]) -> bytes:
+def merge_max(parts: list[bytes]) -> bytes:
     return b":%d\r\n" % max(map(read_number, parts))
 
 
@@ -312,24 +312,24 @@ def concatenate(parts: list[bytes]) -> bytes:
     return write_items([item for part in parts for item in read_items(part)])
 
 
-def intersect(parts: list[bytes]) -> bytes:
+def merge_logical_and(parts: list[bytes]) -> bytes:
     """Return the least number, or the least of each position in arrays."""
     if parts[0][0] != 42:
-        return find_least(parts)
+        return merge_min(parts)
     return write_items(
-        [find_least(list(each)) for each in zip(*map(read_items, parts), strict=True)]
+        [merge_min(list(each)) for each in zip(*map(read_items, parts), strict=True)]
     )
 
 
-def unite(parts: list[bytes]) -> bytes:
+def merge_union(parts: list[bytes]) -> bytes:
     return write_items(list(dict.fromkeys(item for part in parts for item in read_items(part))))
 
 
-def add_up(parts: list[bytes]) -> bytes:
+def merge_counts(parts: list[bytes]) -> bytes:
     """Add the numbers that follow the names, which are the same in all parts."""
     columns = list(zip(*map(read_items, parts), strict=True))
     return write_items(
-        [sum_up(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)]
+        [merge_sum(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)]
     )
 
 
@@ -339,16 +339,16 @@ def choose_any(parts: list[bytes]) -> bytes:
 
 
 MERGES: Final[dict[str, Merge]] = {
-    "agg_sum": sum_up,
-    "agg_min": find_least,
-    "agg_max": find_most,
-    "agg_logical_and": intersect,
+    "agg_sum": merge_sum,
+    "agg_min": merge_min,
+    "agg_max": merge_max,
+    "agg_logical_and": merge_logical_and,
     "all_succeeded": take_first,
     "one_succeeded": take_first,
 }
 
 
-class _Scatter:
+class _KeyOrder:
     """Brings the elements of several arrays into the order of the keys.
 
     ``places`` has the positions of each part's elements.
@@ -371,7 +371,7 @@ class _Scatter:
 
 ROUTER_SECTION: Final = "Router"
 # Fields that are sums over all masters. Others are those of the first.
-ADDITIVE: Final = frozenset(
+SUMMED_FIELDS: Final = frozenset(
     (
         *(b"used_memory", b"used_memory_rss", b"used_memory_peak", b"used_memory_dataset"),
         *(b"total_system_memory", b"maxmemory", b"total_commands_processed"),
@@ -383,10 +383,14 @@ ADDITIVE: Final = frozenset(
     )
 )
 # What tells a client that the server belongs to a cluster.
-REPLACED: Final = {b"redis_mode": b"standalone", b"cluster_enabled": b"0", b"role": b"master"}
+OVERRIDDEN_FIELDS: Final = {
+    b"redis_mode": b"standalone",
+    b"cluster_enabled": b"0",
+    b"role": b"master",
+}
 
 
-def merge_information(parts: list[bytes]) -> bytes:
+def merge_info(parts: list[bytes]) -> bytes:
     """Merge the texts of INFO. A section has all fields that any master's section has."""
     sections: dict[bytes, dict[bytes, list[bytes]]] = {}
     for part in parts:
@@ -406,9 +410,9 @@ def merge_information(parts: list[bytes]) -> bytes:
 
 
 def _merge_field(name: bytes, values: list[bytes]) -> bytes:
-    if name in REPLACED:
-        return REPLACED[name]
-    if name in ADDITIVE:
+    if name in OVERRIDDEN_FIELDS:
+        return OVERRIDDEN_FIELDS[name]
+    if name in SUMMED_FIELDS:
         if any(b"." in value for value in values):
             return b"%.6f" % sum(map(float, values))
         return b"%d" % sum(map(int, values))
@@ -426,11 +430,11 @@ def _merge_field(name: bytes, values: list[bytes]) -> bytes:
 
 # Commands whose tips do not say how to merge their replies.
 SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
-    b"info": merge_information,
+    b"info": merge_info,
     b"randomkey": choose_any,
-    b"pubsub|channels": unite,
-    b"pubsub|shardchannels": unite,
-    b"pubsub|numsub": add_up,
-    b"pubsub|shardnumsub": add_up,
-    b"pubsub|numpat": sum_up,
+    b"pubsub|channels": merge_union,
+    b"pubsub|shardchannels": merge_union,
+    b"pubsub|numsub": merge_counts,
+    b"pubsub|shardnumsub": merge_counts,
+    b"pubsub|numpat": merge_sum,
 }

@@ -17,8 +17,15 @@ from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import SKIPPED
 from sentrio.cluster.router.duplicates import Duplicates
 from sentrio.cluster.router.encoded import read_items, read_text
-from sentrio.cluster.router.guard import NONE, Client, Guard
-from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool, Request, Target
+from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard
+from sentrio.cluster.router.upstream import (
+    Callback,
+    Identity,
+    Pool,
+    Request,
+    RequestGroup,
+    UpstreamNode,
+)
 from sentrio.node.engine.session import GATE_SUBSCRIBED
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply
@@ -40,13 +47,13 @@ if TYPE_CHECKING:
 EVENT_CHANNELS: Final = (b"__keyspace@", b"__keyevent@")
 EVENT_PATTERNS: Final = b"__key"
 # Always allowed, and answered even if nothing else is.
-SEAL: Final = [b"HELLO"]
+TERMINATOR: Final = [b"HELLO"]
 
 
 class Subscriptions:
     """Routes SUBSCRIBE and the commands like it, and passes on messages."""
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: RouterGuard) -> None:
         self._guard = guard
         self._dispatcher = guard.dispatcher
         for name in (b"subscribe", b"psubscribe", b"ssubscribe"):
@@ -57,15 +64,20 @@ class Subscriptions:
     def subscribe(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Subscribe at the nodes, and confirm it when they have."""
         if client.count:
-            return self._guard.wait_even(client, command, argv)
-        feed = client.feed
-        if feed is not None and feed.identity.key[:2] != (client.user, client.password):
-            self._dispatcher.close_pool(feed)  # the nodes have to judge by the new login
-            client.feed = None
+            return self._guard.wait_for_replies(client, command, argv)
+        pubsub_pool = client.pubsub_pool
+        if pubsub_pool is not None and pubsub_pool.identity.key[:2] != (
+            client.user,
+            client.password,
+        ):
+            self._dispatcher.close_pool(pubsub_pool)  # the nodes have to judge by the new login
+            client.pubsub_pool = None
             self._open(client)
-            self.repeat(client)
+            self.resubscribe(client)
         wait = self._guard.block(client, command, argv)
-        self._follow(client, command.name, argv[1:], partial(self._confirm, client, wait), True)
+        self._subscribe_upstream(
+            client, command.name, argv[1:], partial(self._confirm, client, wait), True
+        )
         return NO_REPLY
 
     def _confirm(self, client: Client, wait: Wait, errors: list[bytes]) -> None:
@@ -88,9 +100,9 @@ class Subscriptions:
         blocking.cancel(wait)
         session.send(b"".join(replies))
         if errors:
-            self._renew(client, word)  # at the failed masters, too, when they are back
+            self._resubscribe_kind(client, word)  # at the failed masters, too, when they are back
 
-    def _follow(
+    def _subscribe_upstream(
         self,
         client: Client,
         word: bytes,
@@ -102,7 +114,7 @@ class Subscriptions:
 
         ``skips_failed``: do not wait for the keyspace events of masters that have failed.
         """
-        feed = self._open(client)
+        pubsub_pool = self._open(client)
         slots: dict[int, list[bytes]] = {}
         for name in names:
             for slot in self._find_slots(word, name):
@@ -115,58 +127,66 @@ class Subscriptions:
             missing -= 1
             if wire[0] == ERROR:
                 errors.append(wire)
-            elif request.is_free:
-                self._anchor(client, feed, request.slot)
+            elif request.any_node:
+                self._set_pubsub_node(client, pubsub_pool, request.slot)
             if not missing:
                 call(errors)
 
         for slot, chosen in slots.items():
             request = self._make(client, slot, [word, *chosen])
-            request.is_free = slot == NONE
-            request.is_optional = skips_failed and slot != NONE and word != b"ssubscribe"
+            request.any_node = slot == NO_SLOT
+            request.is_optional = skips_failed and slot != NO_SLOT and word != b"ssubscribe"
             request.receiver = Callback(partial(take, request))
-            self._dispatcher.send(feed, request)
+            self._dispatcher.send(pubsub_pool, request)
 
     def _make(self, client: Client, slot: int, argv: list[bytes]) -> Request:
         """Return a request for the owner of a slot, or with NONE for the client's anchor."""
-        if slot == NONE:
+        if slot == NO_SLOT:
             # The client stays with its anchor when its slot moves.
-            owners, anchor = self._dispatcher.owners, client.anchor
-            if anchor is not None and owners[client.home] is not anchor and anchor in owners:
-                client.home = owners.index(anchor)
-            slot = client.home
+            owners, pubsub_node = self._dispatcher.owners, client.pubsub_node
+            if (
+                pubsub_node is not None
+                and owners[client.home_slot] is not pubsub_node
+                and pubsub_node in owners
+            ):
+                client.home_slot = owners.index(pubsub_node)
+            slot = client.home_slot
         request = self._dispatcher.make([], slot, True)
-        request.group = Group([argv, SEAL], True)
+        request.group = RequestGroup([argv, TERMINATOR], True)
         return request
 
-    def _anchor(self, client: Client, feed: Pool, slot: int) -> None:
+    def _set_pubsub_node(self, client: Client, pubsub_pool: Pool, slot: int) -> None:
         """Make the owner of a slot the one node for the client's channels and patterns."""
-        former = client.anchor
-        client.anchor = self._dispatcher.owners[slot]
-        client.home = slot
-        if former is not None and former is not client.anchor and former in feed.upstreams:
+        previous = client.pubsub_node
+        client.pubsub_node = self._dispatcher.owners[slot]
+        client.home_slot = slot
+        if (
+            previous is not None
+            and previous is not client.pubsub_node
+            and previous in pubsub_pool.upstreams
+        ):
             # Messages would come twice from two nodes. The loss moves all subscriptions here.
-            feed.upstreams[former].fail()
+            pubsub_pool.upstreams[previous].fail()
 
-    def _recover(self, client: Client, duplicates: Duplicates, target: Target) -> None:
+    def _recover(self, client: Client, duplicates: Duplicates, target: UpstreamNode) -> None:
         """Subscribe again, because the connection to a node was lost."""
         duplicates.note_change()
-        if client.anchor is target:
-            client.anchor = None
-        self.repeat(client)
+        if client.pubsub_node is target:
+            client.pubsub_node = None
+        self.resubscribe(client)
 
     def _open(self, client: Client) -> Pool:
         """Return the connections for the client's messages."""
-        if client.feed is None:
+        if client.pubsub_pool is None:
             identity = Identity(client.user, client.password, 3, client.session.db.index)
-            client.anchor = None
+            client.pubsub_node = None
             duplicates = Duplicates()
-            client.feed = self._dispatcher.open_pool(
+            client.pubsub_pool = self._dispatcher.open_pool(
                 identity,
                 on_push=partial(self._deliver, client, duplicates),
                 on_loss=partial(self._recover, client, duplicates),
             )
-        return client.feed
+        return client.pubsub_pool
 
     def unsubscribe(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Unsubscribe at the nodes, too, without waiting for them."""
@@ -178,31 +198,31 @@ class Subscriptions:
             if name in names:
                 del names[name]
                 end_subscription(session, name)
-                self._leave(client, word, name)
+                self._unsubscribe_upstream(client, word, name)
             replies.append(confirm(session, word, name, _count(session, word)))
         if not replies:
             replies.append(confirm(session, word, None, _count(session, word)))
-        if client.feed is not None and not session.gate & GATE_SUBSCRIBED:
-            self._dispatcher.close_pool(client.feed)
-            client.feed = None
+        if client.pubsub_pool is not None and not session.gate & GATE_SUBSCRIBED:
+            self._dispatcher.close_pool(client.pubsub_pool)
+            client.pubsub_pool = None
         return answer(session, replies)
 
-    def _leave(self, client: Client, word: bytes, name: bytes) -> None:
+    def _unsubscribe_upstream(self, client: Client, word: bytes, name: bytes) -> None:
         """Unsubscribe the client's connections from one name."""
         for slot in self._find_slots(word, name):
-            if client.feed is not None:
+            if client.pubsub_pool is not None:
                 request = self._make(client, slot, [word, name])
                 # Without an anchor, it follows the request that is looking for one.
-                request.is_free = slot == NONE and client.anchor is None
-                self._dispatcher.send(client.feed, request)
+                request.any_node = slot == NO_SLOT and client.pubsub_node is None
+                self._dispatcher.send(client.pubsub_pool, request)
 
     def _find_slots(self, word: bytes, name: bytes) -> list[int]:
         """Return slots of all nodes from which messages of this name come. NONE: any one node."""
         if word in (b"ssubscribe", b"sunsubscribe"):
             return [key_slot(name)]
         if name.startswith(EVENT_PATTERNS if word.startswith(b"p") else EVENT_CHANNELS):
-            return [slot for slot, _ in self._dispatcher.masters()] or [NONE]
-        return [NONE]
+            return [slot for slot, _ in self._dispatcher.masters()] or [NO_SLOT]
+        return [NO_SLOT]
 
     def forget(self, client: Client) -> None:
         """End all subscriptions, because the client has disconnected or sent RESET."""
@@ -215,22 +235,24 @@ class Subscriptions:
             for name in list(names):
                 del names[name]
                 end_subscription(session, name)
-        if client.feed is not None:
-            self._dispatcher.close_pool(client.feed)
-            client.feed = None
+        if client.pubsub_pool is not None:
+            self._dispatcher.close_pool(client.pubsub_pool)
+            client.pubsub_pool = None
 
-    def repeat(self, client: Client) -> None:
+    def resubscribe(self, client: Client) -> None:
         """Subscribe again, because a connection was lost or there are other masters."""
         for word in (b"subscribe", b"psubscribe", b"ssubscribe"):
-            self._renew(client, word)
+            self._resubscribe_kind(client, word)
 
-    def _renew(self, client: Client, word: bytes) -> None:
+    def _resubscribe_kind(self, client: Client, word: bytes) -> None:
         """Repeat the client's subscriptions of one kind."""
         names = list(_list_names(client.session, word))
-        if names and client.feed is not None:
-            self._follow(client, word, names, partial(self._insist, client, word))
+        if names and client.pubsub_pool is not None:
+            self._subscribe_upstream(
+                client, word, names, partial(self._retry_until_subscribed, client, word)
+            )
 
-    def _insist(self, client: Client, word: bytes, errors: list[bytes]) -> None:
+    def _retry_until_subscribed(self, client: Client, word: bytes, errors: list[bytes]) -> None:
         """Go on until the cluster has recovered, however long that takes.
 
         A client is disconnected if a node refuses it, for lack of a right or of room.
@@ -241,16 +263,16 @@ class Subscriptions:
             if session.wake is not None:
                 session.wake()
         elif errors:
-            self._renew(client, word)
+            self._resubscribe_kind(client, word)
 
-    def meet_masters(self, client: Client) -> None:
+    def on_new_masters(self, client: Client) -> None:
         """Subscribe a client to the keyspace events of masters that are new."""
         session = client.session
         if any(
             name.startswith(EVENT_PATTERNS)
             for name in [*session.subscriptions.channels, *session.subscriptions.patterns]
         ):
-            self.repeat(client)
+            self.resubscribe(client)
 
     def _deliver(self, client: Client, duplicates: Duplicates, wire: bytes) -> None:
         """Pass on a message, unless the client has unsubscribed meanwhile."""
@@ -259,7 +281,9 @@ class Subscriptions:
         if kind == b"sunsubscribe":
             if name in session.subscriptions.shard_channels:  # the slot has another owner now
                 word = b"ssubscribe"
-                self._follow(client, word, [name], partial(self._insist, client, word))
+                self._subscribe_upstream(
+                    client, word, [name], partial(self._retry_until_subscribed, client, word)
+                )
         elif kind.endswith(b"message") and name in _list_names(session, kind):
             is_event = name.startswith(EVENT_PATTERNS)  # which only one node delivers
             if is_event or duplicates.admit(wire, self._dispatcher.engine.ended_ns):

@@ -16,13 +16,19 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.routing import CROSS_SLOT
-from sentrio.cluster.router.cursors import SCANS, Step
+from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.dispatcher import UNCERTAIN
 from sentrio.cluster.router.encoded import read_items, write_items
-from sentrio.cluster.router.guard import NONE, SEVERAL, UNSHAREABLE, Client, Guard
+from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, UNSHAREABLE, Client, RouterGuard
 from sentrio.cluster.router.logins import DENIED
 from sentrio.cluster.router.splitting import Merge, Splitting, take_first
-from sentrio.cluster.router.upstream import DISCARDED, NOT_EXECUTED, Callback, Group, Target
+from sentrio.cluster.router.upstream import (
+    DISCARDED,
+    NOT_EXECUTED,
+    Callback,
+    RequestGroup,
+    UpstreamNode,
+)
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, Encoded, Reply, encode
@@ -35,9 +41,9 @@ if TYPE_CHECKING:
 
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 # Errors that EXEC passes on without saying that the transaction was discarded.
-UNALTERED: Final = (b"-EXECABORT", UNCERTAIN, DISCARDED, *NOT_EXECUTED)
+PASSTHROUGH_ERRORS: Final = (b"-EXECABORT", UNCERTAIN, DISCARDED, *NOT_EXECUTED)
 # Commands about the connection, which the router's clients do not share with a node.
-PERSONAL: Final = frozenset(
+CONNECTION_COMMANDS: Final = frozenset(
     (
         *(b"auth", b"client", b"hello", b"psubscribe", b"punsubscribe", b"select", b"ssubscribe"),
         *(b"subscribe", b"sunsubscribe", b"unsubscribe", *UNSHAREABLE),
@@ -45,47 +51,50 @@ PERSONAL: Final = frozenset(
 )
 
 
-def is_personal(command: Command) -> bool:
+def is_connection_command(command: Command) -> bool:
     """Return whether a command is about the connection, and so must not take a shared one."""
-    return command.name in PERSONAL or (command.container or command).name in PERSONAL
+    return (
+        command.name in CONNECTION_COMMANDS
+        or (command.container or command).name in CONNECTION_COMMANDS
+    )
 
 
-class Piece:
+class Subtransaction:
     """The commands of a transaction that are in one slot.
 
     ``places`` tells for each of them its place in the transaction, and which part of the command
-    there it is. ``is_free``: any node can execute them.
+    there it is. ``any_node``: any node can execute them.
     """
 
-    __slots__ = ("slot", "is_free", "places", "requests")
+    __slots__ = ("slot", "any_node", "positions", "requests")
 
     def __init__(self, slot: int) -> None:
         self.slot = slot
-        self.is_free = False
-        self.places: list[tuple[int, int]] = []
+        self.any_node = False
+        self.positions: list[tuple[int, int]] = []
         self.requests: list[list[bytes]] = []
 
-    def add(self, place: int, part: int, request: list[bytes]) -> None:
-        self.places.append((place, part))
+    def add(self, position: int, part: int, request: list[bytes]) -> None:
+        self.positions.append((position, part))
         self.requests.append(request)
 
 
-class _Cutter:
+class _Partitioner:
     """The pieces of a transaction, in the order in which they are sent."""
 
-    def __init__(self, owners: Sequence[Target | None]) -> None:
-        self.pieces: list[Piece] = []
+    def __init__(self, owners: Sequence[UpstreamNode | None]) -> None:
+        self.subtransactions: list[Subtransaction] = []
         self._owners = owners
-        self._open: dict[int, Piece] = {}  # those that can take more commands, by slot
+        self._open: dict[int, Subtransaction] = {}  # those that can take more commands, by slot
 
-    def find(self, slot: int) -> Piece:
+    def find(self, slot: int) -> Subtransaction:
         """Return the piece for the next command in a slot."""
         if slot not in self._open:
-            self._open[slot] = Piece(slot)
-            self.pieces.append(self._open[slot])
+            self._open[slot] = Subtransaction(slot)
+            self.subtransactions.append(self._open[slot])
         return self._open[slot]
 
-    def find_last(self, slot: int, coming: Iterable[int]) -> Piece:
+    def find_last(self, slot: int, later_slots: Iterable[int]) -> Subtransaction:
         """Return the piece for a command about all keys of the slot's owner.
 
         That is the owner's last piece, or that of the next of the ``coming`` slots that it owns.
@@ -95,14 +104,14 @@ class _Cutter:
         owned = [each for each in self._open if self._owners[each] is owner]
         for earlier in owned[:-1]:
             del self._open[earlier]
-        later = (each for each in coming if each >= 0 and self._owners[each] is owner)
+        later = (each for each in later_slots if each >= 0 and self._owners[each] is owner)
         return self.find(owned[-1] if owned else next(later, slot))
 
 
-class Transactions:
+class TransactionRouter:
     """Routes transactions."""
 
-    def __init__(self, guard: Guard, splitting: Splitting) -> None:
+    def __init__(self, guard: RouterGuard, splitting: Splitting) -> None:
         self._guard = guard
         self._splitting = splitting
         self._dispatcher = guard.dispatcher
@@ -122,10 +131,10 @@ class Transactions:
         slots = dict.fromkeys(map(key_slot, argv[1:]))
         if len(slots) > 1 and not self._splitting.enabled:
             return CROSS_SLOT
-        if not client.watched and not client.is_apart:
+        if not client.watched and not client.dedicated:
             if client.count:
-                return self._guard.wait_even(client, command, argv)
-            client.pool = self._guard.part(client)
+                return self._guard.wait_for_replies(client, command, argv)
+            client.pool = self._guard.get_own_pool(client)
         client.watched |= slots
         parts = [
             (slot, [argv[0], *(key for key in argv[1:] if key_slot(key) == slot)]) for slot in slots
@@ -146,26 +155,26 @@ class Transactions:
 
     def _end_watches(self, client: Client) -> None:
         self.unwatch_slots(client, list(client.watched))
-        self._return(client)
+        self._reset_watch_state(client)
 
     def unwatch_slots(self, client: Client, slots: list[int]) -> None:
         """Make the owners of these slots forget all watches of the client's connections."""
         for slot in slots:
             self._guard.ask(client.pool, [b"UNWATCH"], slot, _ignore)
 
-    def _return(self, client: Client) -> None:
+    def _reset_watch_state(self, client: Client) -> None:
         """Let the client use shared connections again, as soon as it has all replies."""
         if client.watched:
             client.watched = {}
-            client.is_settled = False
-        client.is_torn = False
+            client.pool_is_current = False
+        client.watch_lost = False
 
     # Execution.
 
     def queue(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Refuse a command as a node does, if it can be executed in no transaction."""
-        if self._guard.find_slot(command, argv) == SEVERAL:
-            if self._splitting.divide(command, argv) is None:
+        if self._guard.find_slot(command, argv) == MULTI_SLOT:
+            if self._splitting.split_by_slot(command, argv) is None:
                 return CROSS_SLOT
         return None
 
@@ -181,164 +190,174 @@ class Transactions:
             return None
         if client.watched and client.claimed and client.count:
             # The WATCH may have to be sent again.
-            return self._guard.wait_even(client, command, argv)
+            return self._guard.wait_for_replies(client, command, argv)
         commands = [queued.command for queued in queue]
-        if any(each.name == b"scan" or self._splitting.concerns_all(each) for each in commands):
+        if any(each.name == b"scan" or self._splitting.is_broadcast(each) for each in commands):
             if not self._guard.fence(client, command, argv):
                 return NO_REPLY
         session.discard_transaction()
         for queued in queue:
-            if is_personal(queued.command):
+            if is_connection_command(queued.command):
                 self._end_watches(client)
                 name = queued.command.name
                 return Encoded(ABORTED + b"the router cannot queue '%b'\r\n" % name)
-        if client.is_torn:
+        if client.watch_lost:
             self._end_watches(client)
             return NULL_ARRAY
-        joint = self._cut(client, queue)
-        if joint is None:
+        split = self._partition(client, queue)
+        if split is None:
             self._end_watches(client)
             return Encoded(encode(CROSS_SLOT, 2))
-        slots = [piece.slot for piece in joint.pieces]
+        slots = [subtransaction.slot for subtransaction in split.subtransactions]
         if client.watched and (len(slots) > 1 or slots != list(client.watched)):
             wait = self._guard.block(client, command, argv)
-            _Verification(self, client, joint, wait).begin()
+            _WatchCheck(self, client, split, wait).begin()
         else:
-            portion, index = client.add()
-            joint.on_end = partial(portion.fulfill, index)
+            batch, index = client.add()
+            split.on_end = partial(batch.fulfill, index)
             for number in range(len(slots)):
-                self.send_piece(client, joint, number, bool(client.watched))
-        self._return(client)
+                self.send_part(client, split, number, bool(client.watched))
+        self._reset_watch_state(client)
         return NO_REPLY
 
-    def _cut(self, client: Client, queue: Sequence[QueuedCommand]) -> Joint | None:
+    def _partition(self, client: Client, queue: Sequence[QueuedCommand]) -> SplitTransaction | None:
         """Cut a transaction into pieces, or return None if it must not be cut."""
-        cutter = _Cutter(self._dispatcher.owners)
+        partitioner = _Partitioner(self._dispatcher.owners)
         merges: dict[int, Merge] = {}
-        steps: dict[int, Step] = {}
+        steps: dict[int, ScanStep] = {}
         slots = [self._guard.find_slot(queued.command, queued.argv) for queued in queue]
         # Other commands without keys are executed with those of the first slot.
-        first = next((slot for slot in (*slots, *client.watched) if slot >= 0), NONE)
-        is_free = first == NONE
-        if is_free:
-            first = self._dispatcher.find_alive(client.home)
-        for place, (slot, queued) in enumerate(zip(slots, queue, strict=True)):
+        first = next((slot for slot in (*slots, *client.watched) if slot >= 0), NO_SLOT)
+        any_node = first == NO_SLOT
+        if any_node:
+            first = self._dispatcher.find_live_slot(client.home_slot)
+        for position, (slot, queued) in enumerate(zip(slots, queue, strict=True)):
             if queued.command.name in SCANS:
-                step = steps[place] = Step(self._dispatcher, queued.command, queued.argv)
-                if slot == NONE:
-                    piece = cutter.find_last(step.slot, islice(slots, place, None))
+                step = steps[position] = ScanStep(self._dispatcher, queued.command, queued.argv)
+                if slot == NO_SLOT:
+                    subtransaction = partitioner.find_last(step.slot, islice(slots, position, None))
                 else:
-                    piece = cutter.find(slot)
-                piece.add(place, 0, step.argv)
+                    subtransaction = partitioner.find(slot)
+                subtransaction.add(position, 0, step.argv)
                 continue
-            if self._splitting.concerns_all(queued.command):
-                parts, merge = self._splitting.spread(queued.command, queued.argv)
+            if self._splitting.is_broadcast(queued.command):
+                parts, merge = self._splitting.fan_out(queued.command, queued.argv)
                 if parts:
-                    merges[place] = merge
+                    merges[position] = merge
                     for number, (where, words) in enumerate(parts):
-                        coming = islice(slots, place, None)
-                        cutter.find_last(where, coming).add(place, number, words)
+                        later_slots = islice(slots, position, None)
+                        partitioner.find_last(where, later_slots).add(position, number, words)
                     continue
-            parts = [(first if slot == NONE else slot, queued.argv)]
-            if slot == SEVERAL:
-                divided = self._splitting.divide(queued.command, queued.argv)
+            parts = [(first if slot == NO_SLOT else slot, queued.argv)]
+            if slot == MULTI_SLOT:
+                divided = self._splitting.split_by_slot(queued.command, queued.argv)
                 if divided is None:
                     return None
-                parts, merges[place] = divided
+                parts, merges[position] = divided
             for number, (where, words) in enumerate(parts):
-                cutter.find(where).add(place, number, words)
-        if len(cutter.pieces) > 1 and not self._splitting.enabled:
+                partitioner.find(where).add(position, number, words)
+        if len(partitioner.subtransactions) > 1 and not self._splitting.enabled:
             return None
-        if is_free and not merges and not steps:
-            cutter.find(first).is_free = True
-        joint = Joint(client, cutter.pieces, merges, len(queue))
-        joint.steps = steps
-        return joint
+        if any_node and not merges and not steps:
+            partitioner.find(first).any_node = True
+        split = SplitTransaction(client, partitioner.subtransactions, merges, len(queue))
+        split.steps = steps
+        return split
 
-    def send_piece(self, client: Client, joint: Joint, number: int, watched: bool) -> None:
+    def send_part(
+        self, client: Client, split: SplitTransaction, number: int, watched: bool
+    ) -> None:
         """Send one piece. If ``watched``, only the connection that watches keys can execute it."""
-        piece = joint.pieces[number]
-        request = self._dispatcher.make([], piece.slot, False, client)
-        preface = [client.preface] if client.preface else []
-        request.group = Group([*preface, [b"MULTI"], *piece.requests, [b"EXEC"]], False)
-        request.bound = watched
-        request.is_free = piece.is_free
+        subtransaction = split.subtransactions[number]
+        request = self._dispatcher.make([], subtransaction.slot, False, client)
+        caching_request = [client.caching_request] if client.caching_request else []
+        request.group = RequestGroup(
+            [*caching_request, [b"MULTI"], *subtransaction.requests, [b"EXEC"]], False
+        )
+        request.pinned = watched
+        request.any_node = subtransaction.any_node
 
         def take(wire: bytes) -> None:
             if wire.startswith(DENIED):
                 # The user may have lost this right.
-                self._dispatcher.find_pool(client.identity).rights.discard(b"multi")
+                self._dispatcher.find_pool(client.identity).permissions.discard(b"multi")
             elif watched and wire.startswith(NOT_EXECUTED):
-                wire = joint.null  # the watched keys may have another owner
-            joint.take(number, wire)
+                wire = split.null  # the watched keys may have another owner
+            split.take(number, wire)
 
         request.receiver = Callback(take)
         self._dispatcher.send(client.pool, request)
 
 
-class Joint:
+class SplitTransaction:
     """The pieces of a transaction, and their joined reply, which ``on_end`` gets."""
 
     def __init__(
-        self, client: Client, pieces: list[Piece], merges: dict[int, Merge], count: int
+        self,
+        client: Client,
+        subtransactions: list[Subtransaction],
+        merges: dict[int, Merge],
+        count: int,
     ) -> None:
-        self.pieces = pieces
+        self.subtransactions = subtransactions
         self.null = encode(NULL_ARRAY, client.session.protocol)
         self.on_end: Callable[[bytes], None] = _ignore
         # Called once, after the reply to the first piece.
         self.on_first: Callable[[], None] | None = None
         self.failures: list[bytes] = []  # the replies of pieces that were not executed
-        self.steps: dict[int, Step] = {}  # the scans among the commands, by place
+        self.steps: dict[int, ScanStep] = {}  # the scans among the commands, by place
         self._client = client
         self._size = 0  # bytes of the replies so far
         self._merges = merges
         self._items: list[dict[int, bytes]] = [{} for _ in range(count)]  # replies by part
-        self._missing = len(pieces)
+        self._missing = len(subtransactions)
 
     def take(self, number: int, wire: bytes) -> None:
         """Take the reply to one piece. If no piece was executed, the transaction fails."""
-        places = self.pieces[number].places
-        if wire[0] == ERROR and not wire.startswith(UNALTERED):
+        positions = self.subtransactions[number].positions
+        if wire[0] == ERROR and not wire.startswith(PASSTHROUGH_ERRORS):
             wire = ABORTED + wire[1:].removeprefix(b"ERR ")
         self._size += len(wire)
         if (wire[0] == ERROR and wire != DISCARDED) or wire == self.null:
-            items = [wire] * len(places)
+            items = [wire] * len(positions)
             self.failures.append(wire)
         elif wire == DISCARDED or not self._client.admit(self._size):
-            items = [DISCARDED] * len(places)  # it was executed, so the other pieces must be, too
+            items = [DISCARDED] * len(
+                positions
+            )  # it was executed, so the other pieces must be, too
         else:
             items = [
-                self.steps[place].revise(item) if place in self.steps else item
-                for (place, _), item in zip(places, read_items(wire), strict=True)
+                self.steps[position].rewrite_reply(item) if position in self.steps else item
+                for (position, _), item in zip(positions, read_items(wire), strict=True)
             ]
-        for (place, part), item in zip(places, items, strict=True):
-            self._items[place][part] = item
+        for (position, part), item in zip(positions, items, strict=True):
+            self._items[position][part] = item
         self._missing -= 1
         if self.on_first is not None:
             on_first, self.on_first = self.on_first, None
             on_first()
         if self._missing:
             return
-        if len(self.failures) == len(self.pieces):
+        if len(self.failures) == len(self.subtransactions):
             self.on_end(self.failures[0])
-        elif any(step.needs_survey for step in self.steps.values()):
-            self._client.pool.dispatcher.survey(self._end)
+        elif any(step.needs_refresh for step in self.steps.values()):
+            self._client.pool.dispatcher.refresh(self._end)
         else:
             self._end()
 
     def _end(self) -> None:
-        for place, step in self.steps.items():
-            self._items[place][0] = step.confirm(self._items[place][0])
+        for position, step in self.steps.items():
+            self._items[position][0] = step.confirm(self._items[position][0])
         self.on_end(write_items(list(map(self._merge, range(len(self._items))))))
 
-    def _merge(self, place: int) -> bytes:
+    def _merge(self, position: int) -> bytes:
         """Return the reply of one command."""
-        parts = [part for _, part in sorted(self._items[place].items())]
+        parts = [part for _, part in sorted(self._items[position].items())]
         errors = [part for part in parts if part[0] == ERROR]
-        return errors[0] if errors else self._merges.get(place, take_first)(parts)
+        return errors[0] if errors else self._merges.get(position, take_first)(parts)
 
 
-class _Verification:
+class _WatchCheck:
     """Executes a transaction of a client that watches keys in other slots, too.
 
     First each node says whether the keys that it watches have changed, by an empty transaction.
@@ -346,11 +365,11 @@ class _Verification:
     """
 
     def __init__(
-        self, transactions: Transactions, client: Client, joint: Joint, wait: Wait
+        self, transactions: TransactionRouter, client: Client, split: SplitTransaction, wait: Wait
     ) -> None:
         self._transactions = transactions
         self._client = client
-        self._joint = joint
+        self._split = split
         self._wait = wait
         self._watched = list(client.watched)
         self._missing = 0
@@ -358,17 +377,17 @@ class _Verification:
 
     def begin(self) -> None:
         """Ask all nodes but one whether watched keys have changed."""
-        joint, client = self._joint, self._client
-        joint.on_end = self._end
+        split, client = self._split, self._client
+        split.on_end = self._end
         dispatcher = client.pool.dispatcher
         owners = {dispatcher.owners[slot]: slot for slot in self._watched}
-        if joint.pieces:
-            owners.pop(dispatcher.owners[joint.pieces[0].slot], None)
+        if split.subtransactions:
+            owners.pop(dispatcher.owners[split.subtransactions[0].slot], None)
         self._missing = len(owners) + 1
         for slot in owners.values():
             request = dispatcher.make([], slot, True)
-            request.group = Group([[b"MULTI"], [b"EXEC"]], False)
-            request.bound = True
+            request.group = RequestGroup([[b"MULTI"], [b"EXEC"]], False)
+            request.pinned = True
             request.receiver = Callback(self._verify)
             dispatcher.send(client.pool, request)
         self._verify(b"*0\r\n")
@@ -380,20 +399,20 @@ class _Verification:
             return
         if self._is_stale:
             self._transactions.unwatch_slots(self._client, self._watched)
-        if self._is_stale or not self._joint.pieces:
-            self._end(self._joint.null if self._is_stale else b"*0\r\n")
+        if self._is_stale or not self._split.subtransactions:
+            self._end(self._split.null if self._is_stale else b"*0\r\n")
             return
-        self._joint.on_first = self._go_on
-        self._transactions.send_piece(self._client, self._joint, 0, True)
+        self._split.on_first = self._continue
+        self._transactions.send_part(self._client, self._split, 0, True)
 
-    def _go_on(self) -> None:
+    def _continue(self) -> None:
         """Execute the other pieces, if the first one was executed."""
-        joint = self._joint
-        if joint.failures:
-            self._end(joint.failures[0])
+        split = self._split
+        if split.failures:
+            self._end(split.failures[0])
             return
-        for number in range(1, len(joint.pieces)):
-            self._transactions.send_piece(self._client, joint, number, False)
+        for number in range(1, len(split.subtransactions)):
+            self._transactions.send_part(self._client, split, number, False)
 
     def _end(self, wire: bytes) -> None:
         session = self._client.session

@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from sentrio.node.server.connection import Connection
     from sentrio.node.system.wire import Wire
 
-READ_SIZE: Final = 64 * 1024
+READ_BYTES: Final = 64 * 1024
 # So many requests are sent before the end of the batch, so that the node need not wait for it.
-PORTION: Final = 128
+FLUSH_THRESHOLD: Final = 128
 # How many answered requests are removed from a list at once.
-MOST_ANSWERED: Final = 1024
+MAX_ANSWERED: Final = 1024
 # Errors that mean that a request was not executed, but can be: elsewhere, or later.
 NOT_EXECUTED: Final = (
     *(b"-MOVED ", b"-ASK ", b"-TRYAGAIN ", b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN "),
@@ -45,17 +45,25 @@ NOT_EXECUTED: Final = (
 DISCARDED: Final = b"-ERR The reply exceeds the client's limit\r\n"
 
 
-class Target:
+class UpstreamNode:
     """A node's address. Times are monotonic nanoseconds.
 
     is_lost        The last attempt to connect to it failed.
     is_failed      The cluster has declared it failed (FAIL).
     is_importing   ASK has named it, and it has not got or lost a slot since.
-    silent_ns      since when it has not answered the router's probes. 0: it answers them.
+    silent_since_ns      since when it has not answered the router's probes. 0: it answers them.
     broken_ns      when a connection to it last broke, or it lost its last slot
     """
 
-    __slots__ = ("host", "port", "is_lost", "is_failed", "is_importing", "silent_ns", "broken_ns")
+    __slots__ = (
+        "host",
+        "port",
+        "is_lost",
+        "is_failed",
+        "is_importing",
+        "silent_since_ns",
+        "broken_ns",
+    )
 
     def __init__(self, host: str, port: int) -> None:
         self.host = host
@@ -63,14 +71,14 @@ class Target:
         self.is_lost = False
         self.is_failed = False
         self.is_importing = False
-        self.silent_ns = 0
+        self.silent_since_ns = 0
         self.broken_ns = 0
 
     def __repr__(self) -> str:
         return f"{self.host}:{self.port}"
 
 
-class Process:
+class ServerInstance:
     """The server behind a connection. ``run_id`` changes with each of its restarts."""
 
     __slots__ = ("run_id", "is_sentrio")
@@ -80,7 +88,7 @@ class Process:
         self.is_sentrio = is_sentrio
 
 
-UNKNOWN: Final = Process("", False)
+UNKNOWN: Final = ServerInstance("", False)
 
 
 class Sender(Promises):
@@ -96,7 +104,7 @@ class Sender(Promises):
         super().__init__(connection.session)
         self.connection = connection
         self.dropped = 0
-        self.wrote: dict[Target, int] = {}
+        self.wrote: dict[UpstreamNode, int] = {}
 
     def admit(self, size: int) -> bool:
         """Return whether so many bytes of one reply may be held. If not, disconnect the client."""
@@ -129,18 +137,18 @@ class Callback(Receiver):
         self._call(wire)
 
 
-class Group:
+class RequestGroup:
     """Several requests that are sent together, such as a transaction. Their last reply counts.
 
     With ``seals``, any of the others may have no reply of its own, because it is answered by push
     messages. So the last one is a request that never fails.
     """
 
-    __slots__ = ("requests", "seals", "replies")
+    __slots__ = ("requests", "has_terminator", "replies")
 
-    def __init__(self, requests: list[list[bytes]], seals: bool) -> None:
+    def __init__(self, requests: list[list[bytes]], has_terminator: bool) -> None:
         self.requests = requests
-        self.seals = seals
+        self.has_terminator = has_terminator
         self.replies: list[bytes] = []
 
     def encode(self) -> bytes:
@@ -155,7 +163,7 @@ class Group:
         """
         replies = self.replies
         replies.append(wire)
-        if self.seals:
+        if self.has_terminator:
             if wire[0] == ERROR:
                 return b""
         elif len(replies) < len(self.requests):
@@ -174,7 +182,7 @@ class Request:
     """A request on its way to the owner of a slot.
 
     slot       The owner of this slot executes it, whether or not it has a key there.
-    is_free    Other nodes can execute it, too, because it has no keys.
+    any_node    Other nodes can execute it, too, because it has no keys.
     is_optional
                It is answered with SKIPPED instead of waiting for an owner that has failed.
     safe       It can be sent again although it may have been executed, because it changes nothing.
@@ -183,7 +191,7 @@ class Request:
     is_stalled It has waited for a shard without a master.
     bound      Only this connection can execute it. If that is impossible, its reply is an error.
     group      what is sent in place of ``argv``. None: nothing else.
-    tried_ns   when it last met an obstacle, in monotonic nanoseconds
+    failed_ns   when it last met an obstacle, in monotonic nanoseconds
     losses     how many connections have broken while they carried it, since the first obstacle
     deadline   when it fails if the obstacles last. 0: it has met none yet.
     """
@@ -191,39 +199,39 @@ class Request:
     __slots__ = (
         "argv",
         "slot",
-        "is_free",
+        "any_node",
         "is_optional",
-        "safe",
-        "bound",
+        "is_retryable",
+        "pinned",
         "group",
         "serial",
         "sender",
         "is_stalled",
-        "tried_ns",
-        "losses",
+        "failed_ns",
+        "connection_losses",
         "deadline",
         "receiver",
-        "portion",
+        "batch",
         "index",
     )
 
-    def __init__(self, argv: list[bytes], slot: int, safe: bool, serial: int) -> None:
+    def __init__(self, argv: list[bytes], slot: int, is_retryable: bool, serial: int) -> None:
         self.argv = argv
         self.slot = slot
-        self.is_free = False
+        self.any_node = False
         self.is_optional = False
-        self.safe = safe
-        self.bound = False
-        self.group: Group | None = None
+        self.is_retryable = is_retryable
+        self.pinned = False
+        self.group: RequestGroup | None = None
         self.serial = serial
         self.sender: Sender | None = None
         self.is_stalled = False
-        self.tried_ns = 0
-        self.losses = 0
+        self.failed_ns = 0
+        self.connection_losses = 0
         self.deadline = 0
         # Who gets the reply: the receiver, or the client to whom it is promised.
         self.receiver: Receiver | None = None
-        self.portion: ReplyBatch | None = None
+        self.batch: ReplyBatch | None = None
         self.index = 0
 
     def encode(self) -> bytes:
@@ -232,8 +240,8 @@ class Request:
 
     def answer(self, wire: bytes) -> None:
         """Pass the reply on."""
-        if self.portion is not None:
-            self.portion.fulfill(self.index, wire)
+        if self.batch is not None:
+            self.batch.fulfill(self.index, wire)
         elif self.receiver is not None:
             self.receiver.take(self, wire)
 
@@ -272,12 +280,12 @@ class Identity:
     def key(self) -> tuple[bytes, bytes, int, int]:
         return self.user, self.password, self.protocol, self.db
 
-    def make_hello(self, process: Process) -> list[bytes]:
+    def make_hello(self, process: ServerInstance) -> list[bytes]:
         """Return HELLO, which also lets a stopped connection to one of our nodes continue."""
         hello = [b"HELLO", b"%d" % self.protocol]
         return [*hello, b"PROXY"] if process.is_sentrio else hello
 
-    def greet(self, process: Process) -> list[list[bytes]]:
+    def handshake_requests(self, process: ServerInstance) -> list[list[bytes]]:
         """Return the requests that begin a connection."""
         requests: list[list[bytes]] = []
         if self.user:
@@ -307,14 +315,14 @@ class Pool:
         "identity",
         "upstreams",
         "holds",
-        "extras",
+        "setup_requests",
         "prepare",
         "on_push",
         "on_loss",
         "on_move",
-        "rights",
-        "keepers",
-        "is_given_up",
+        "permissions",
+        "ref_count",
+        "close_requested",
     )
 
     def __init__(
@@ -322,23 +330,23 @@ class Pool:
         dispatcher: Dispatcher,
         identity: Identity,
         on_push: Callable[[bytes], None] | None,
-        on_loss: Callable[[Target], None] | None,
+        on_loss: Callable[[UpstreamNode], None] | None,
         on_move: Callable[[int], None] | None,
     ) -> None:
         self.dispatcher = dispatcher
         self.identity = identity
-        self.upstreams: dict[Target, Upstream] = {}
+        self.upstreams: dict[UpstreamNode, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
-        self.extras: list[list[bytes]] = []
-        self.prepare: Callable[[Target], Awaitable[list[bytes]]] | None = None
+        self.setup_requests: list[list[bytes]] = []
+        self.prepare: Callable[[UpstreamNode], Awaitable[list[bytes]]] | None = None
         self.on_push = on_push
         self.on_loss = on_loss
         self.on_move = on_move
-        self.rights: set[bytes] = set()
-        self.keepers = 0
-        self.is_given_up = False
+        self.permissions: set[bytes] = set()
+        self.ref_count = 0
+        self.close_requested = False
 
-    def open(self, target: Target) -> Upstream:
+    def open(self, target: UpstreamNode) -> Upstream:
         """Return the connection to a node. It may yet have to be opened."""
         upstream = self.upstreams.get(target)
         if upstream is None:
@@ -379,22 +387,22 @@ class Upstream:
         "is_closed",
         "is_stopped",
         "refused",
-        "overtakers",
+        "executed_while_stopped",
         "queue",
         "_sent",
         "_answered",
         "_removed",
         "_holds",
-        "heard_ns",
+        "last_read_ns",
         "release",
         "splitter",
         "_wire",
         "_fd",
-        "_marked",
+        "_flush_scheduled",
         "_unsent",
     )
 
-    def __init__(self, pool: Pool, target: Target) -> None:
+    def __init__(self, pool: Pool, target: UpstreamNode) -> None:
         self.pool = pool
         self.target = target
         self.dispatcher = pool.dispatcher
@@ -404,7 +412,7 @@ class Upstream:
         self.is_stopped = False
         # While it is stopped: the refused requests with their errors, and those executed since.
         self.refused: list[tuple[Request, bytes]] = []
-        self.overtakers: list[Request] = []
+        self.executed_while_stopped: list[Request] = []
         self.queue: list[Request] = []  # not sent yet
         # Sent, at least in part. The first `_answered` have their reply, and are soon removed.
         self._sent: list[Request] = []
@@ -412,12 +420,12 @@ class Upstream:
         self._removed = 0  # how many requests have left `_sent`
         # Holds that wait for this connection, each until it has answered so many requests.
         self._holds: list[tuple[int, Hold]] = []
-        self.heard_ns = 0  # when the node last sent anything, or had nothing to answer
+        self.last_read_ns = 0  # when the node last sent anything, or had nothing to answer
         self.release: Callable[[], None] | None = None  # closes what else belongs to the socket
         self.splitter = ReplySplitter()
         self._wire: Wire | None = None
         self._fd = -1
-        self._marked = False  # the dispatcher will call `flush`
+        self._flush_scheduled = False  # the dispatcher will call `flush`
         self._unsent: memoryview | None = None  # what the socket has not accepted yet
 
     @property
@@ -435,7 +443,7 @@ class Upstream:
         slots = {request.slot for request in self._sent[self._answered :] + self.queue}
         return slots | {request.slot for request, _ in self.refused}
 
-    def detain(self, slot: int) -> None:
+    def hold_slot(self, slot: int) -> None:
         """Hold the slot's further requests until this connection has answered those that it has."""
         hold = self.pool.hold(slot)
         hold.reasons += 1
@@ -471,11 +479,11 @@ class Upstream:
     def post(self, request: Request) -> None:
         """Queue a request. It is sent with others, at the end of the batch or before."""
         self.queue.append(request)
-        if len(self.queue) == PORTION:
+        if len(self.queue) == FLUSH_THRESHOLD:
             self.flush()
-        elif not self._marked:
-            self._marked = True
-            self.dispatcher.marked.append(self)
+        elif not self._flush_scheduled:
+            self._flush_scheduled = True
+            self.dispatcher.to_flush.append(self)
 
     def begin(self, sock: socket.socket, wire: Wire) -> None:
         """Use the socket, which is connected and greeted."""
@@ -484,19 +492,19 @@ class Upstream:
         self._wire = wire
         self._fd = sock.fileno()
         hub = self.dispatcher.hub
-        hub.event_handlers[self._fd] = self.attend
+        hub.event_handlers[self._fd] = self.handle_events
         hub.poller.register(self._fd, READABLE)
-        self.dispatcher.review(self)
+        self.dispatcher.drop_abandoned(self)
         self.flush()
 
     def flush(self) -> None:
         """Send what is queued, as far as the socket accepts it."""
-        self._marked = False
+        self._flush_scheduled = False
         wire = self._wire
         if wire is None or self._unsent is not None or not self.queue or self.is_stopped:
             return
         if self._answered == len(self._sent):
-            self.heard_ns = self.dispatcher.engine.ended_ns
+            self.last_read_ns = self.dispatcher.engine.ended_ns
         data = b"".join([request.encode() for request in self.queue])
         self._sent.extend(self.queue)
         self.queue.clear()
@@ -510,7 +518,7 @@ class Upstream:
             self._unsent = memoryview(data)[sent:]
             self.dispatcher.hub.poller.modify(self._fd, READABLE | WRITABLE)
 
-    def attend(self, events: int) -> None:
+    def handle_events(self, events: int) -> None:
         """Handle what the poller reports."""
         wire = self._wire
         if wire is None:
@@ -519,7 +527,7 @@ class Upstream:
             if events & WRITABLE:
                 self._transmit(wire)
             if events != WRITABLE:
-                data = wire.receive(READ_SIZE)
+                data = wire.receive(READ_BYTES)
                 if not data:
                     self.fail()
                 else:
@@ -531,7 +539,7 @@ class Upstream:
         except Exception:  # a bug must not end the server, which may be a node with data
             self.dispatcher.report_bug()
             self.fail()
-        if self.dispatcher.marked:
+        if self.dispatcher.to_flush:
             self.dispatcher.flush()
 
     def _transmit(self, wire: Wire) -> None:
@@ -549,7 +557,7 @@ class Upstream:
 
     def _take(self, data: bytes) -> None:
         dispatcher = self.dispatcher
-        self.heard_ns = dispatcher.engine.ended_ns
+        self.last_read_ns = dispatcher.engine.ended_ns
         dispatcher.origin = self.process
         sent = self._sent
         at: i64 = self._answered
@@ -575,13 +583,13 @@ class Upstream:
                     self.refused.append((request, wire))
                     continue
             elif self.is_stopped:
-                self.overtakers.append(request)
-            if not request.safe and request.sender is not None:
-                request.sender.wrote[self.target] = self.heard_ns
+                self.executed_while_stopped.append(request)
+            if not request.is_retryable and request.sender is not None:
+                request.sender.wrote[self.target] = self.last_read_ns
             request.answer(wire)
             if self.is_closed:
                 return
-        if 8 * at >= len(sent) or at > MOST_ANSWERED:
+        if 8 * at >= len(sent) or at > MAX_ANSWERED:
             del sent[:at]
             self._removed += at
             self._answered = 0
@@ -626,7 +634,7 @@ class Upstream:
             if self.sock is not None:
                 self.target.broken_ns = self.dispatcher.engine.ended_ns
             self.close()
-            self.dispatcher.rescue(self)
+            self.dispatcher.reroute(self)
 
     def refuse(self, error: bytes) -> None:
         """Close the connection, because the node does not accept it, and answer all requests."""

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.client.errors import Unreachable
 
 if TYPE_CHECKING:
-    from sentrio.cluster.router.directory import Directory
+    from sentrio.cluster.router.discovery import Discovery
     from sentrio.cluster.router.dispatcher import Dispatcher
-    from sentrio.cluster.router.upstream import Target
+    from sentrio.cluster.router.upstream import UpstreamNode
 
 # A node is asked if a connection has waited this long for a reply, and no more often than that.
-QUIET_NS: Final = 1_000_000_000
+PROBE_INTERVAL_NS: Final = 1_000_000_000
 # A node that runs a script is silent until `busy-reply-threshold`, which is 5 s by default.
 MIN_SILENCE_NS: Final = 7_000_000_000
 
@@ -32,42 +32,42 @@ class Watchdog:
     def __init__(
         self,
         dispatcher: Dispatcher,
-        directory: Directory,
+        discovery: Discovery,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self._dispatcher = dispatcher
-        self._directory = directory
+        self._discovery = discovery
         self._start = start
         self._due_ns = 0
-        self._asking: set[Target] = set()
+        self._asking: set[UpstreamNode] = set()
 
     def tick(self, now_ns: int) -> None:
         """Probe the owners of slots that are silent, and each second the nodes that are quiet."""
         dispatcher = self._dispatcher
-        suspects = {target for target in dispatcher.targets.values() if target.silent_ns}
+        suspects = {target for target in dispatcher.targets.values() if target.silent_since_ns}
         if suspects:
             suspects.intersection_update(dispatcher.owners)
         if now_ns >= self._due_ns:
-            self._due_ns = now_ns + QUIET_NS
+            self._due_ns = now_ns + PROBE_INTERVAL_NS
             for pool in dispatcher.pools:
                 for target, upstream in pool.upstreams.items():
                     # A subscriber's connection waits for messages, without a request.
                     is_waiting = upstream.is_busy or pool.on_push is not None
-                    if is_waiting and now_ns - upstream.heard_ns > QUIET_NS:
+                    if is_waiting and now_ns - upstream.last_read_ns > PROBE_INTERVAL_NS:
                         suspects.add(target)
         for target in suspects - self._asking:
             self._asking.add(target)
             self._start(partial(self._probe, target))
 
-    async def _probe(self, target: Target) -> None:
+    async def _probe(self, target: UpstreamNode) -> None:
         dispatcher = self._dispatcher
         try:
             with contextlib.suppress(Unreachable):
-                await self._directory.identify(target)
+                await self._discovery.identify(target)
         finally:
             self._asking.remove(target)
-        if target.silent_ns:
-            dispatcher.doubt()
-            silence_ns = dispatcher.engine.clock.monotonic_ns() - target.silent_ns
-            if target.is_failed or silence_ns > max(dispatcher.patience_ns, MIN_SILENCE_NS):
-                dispatcher.give_up(target)
+        if target.silent_since_ns:
+            dispatcher.refresh_soon()
+            silence_ns = dispatcher.engine.clock.monotonic_ns() - target.silent_since_ns
+            if target.is_failed or silence_ns > max(dispatcher.timeout_ns, MIN_SILENCE_NS):
+                dispatcher.disconnect(target)

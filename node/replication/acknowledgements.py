@@ -46,16 +46,16 @@ NO_LOG_ON_REPLICAS: Final = (
 NO_LOG: Final = b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
 
 
-class Aim:
+class WaitCondition:
     """The condition for which a client is blocked in WAIT or WAITAOF."""
 
-    __slots__ = ("replicas", "position", "in_log", "local", "logged")
+    __slots__ = ("replicas", "position", "needs_fsync", "local", "logged")
 
     def __init__(self, replicas: int, position: int) -> None:
         self.replicas = replicas  # how many replicas must have acknowledged `position`
         self.position = position  # offset after the last write before the command
         # WAITAOF: synced to the replicas' append-only files.
-        self.in_log = False
+        self.needs_fsync = False
         # WAITAOF: this server's own file must be synced, too.
         self.local = False
         self.logged = 0  # then: how many bytes of it (see AofWriter.logged)
@@ -65,22 +65,22 @@ class Acknowledgements(Component):
     """Tracks the replicas' acknowledgements, and serves the clients that wait for them."""
 
     def __init__(
-        self, server: Server, role: Role, history: History, feed: Feed, log_file: AppendOnlyFile
+        self, server: Server, role: Role, history: History, feed: Feed, aof: AppendOnlyFile
     ) -> None:
         super().__init__(server.engine)
         self._config = server.config
         self._role = role
         self._history = history
         self._feed = feed
-        self._log_file = log_file
+        self._aof = aof
         # The clients blocked in WAIT and WAITAOF.
-        self._aims: dict[Wait, Aim] = {}
+        self._conditions: dict[Wait, WaitCondition] = {}
         # Called after each acknowledgement of a replica.
-        self.heard: list[Callable[[], None]] = []
+        self.ack_listeners: list[Callable[[], None]] = []
         # Offset right after the last GETACK. While it has not changed, there is nothing to ask for.
-        self._asked = -1
-        self._least = 0  # min-replicas-to-write
-        self._largest_lag = 0  # min-replicas-max-lag, in milliseconds
+        self._getack_offset = -1
+        self._min_replicas = 0  # min-replicas-to-write
+        self._max_lag_ms = 0  # min-replicas-max-lag, in milliseconds
         self.guarding = False  # whether `guard` is installed in the engine
         self._config.on_change(("min-replicas-to-write", "min-replicas-max-lag"), self.configure)
         self.configure()
@@ -91,9 +91,9 @@ class Acknowledgements(Component):
     def configure(self) -> None:
         """Apply the configuration directives and the role."""
         config = self._config
-        self._least = config.integer("min-replicas-to-write")
-        self._largest_lag = config.integer("min-replicas-max-lag") * 1000
-        wanted = bool(self._least and self._largest_lag and not self._role.is_replica)
+        self._min_replicas = config.integer("min-replicas-to-write")
+        self._max_lag_ms = config.integer("min-replicas-max-lag") * 1000
+        wanted = bool(self._min_replicas and self._max_lag_ms and not self._role.is_replica)
         if wanted and not self.guarding:
             self.engine.guards.add(STAGE_REPLICA, self.guard)
         elif self.guarding and not wanted:
@@ -105,7 +105,7 @@ class Acknowledgements(Component):
     def count_good(self) -> int:
         """Return the number of replicas that sent something within ``min-replicas-max-lag``."""
         # In whole seconds, like the lag that INFO reports.
-        since = (self.engine.keyspace.now - self._largest_lag) // 1000
+        since = (self.engine.keyspace.now - self._max_lag_ms) // 1000
         return sum(
             replica.streaming and replica.session.last_read_ms // 1000 >= since
             for replica in self._feed.replicas.values()
@@ -114,54 +114,57 @@ class Acknowledgements(Component):
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes while there are too few good replicas."""
         flags = session.queued_flags if command.name == b"exec" else command.flags
-        if flags & WRITE and self.count_good() < self._least:
+        if flags & WRITE and self.count_good() < self._min_replicas:
             return NO_REPLICAS
         return None
 
     # WAIT.
 
-    def hear(self, replica: Replica, offset: int, logged: int) -> None:
+    def on_ack(self, replica: Replica, offset: int, logged: int) -> None:
         """Record the offset that a replica has, and the one synced to its append-only file."""
         if offset > replica.offset or logged > replica.logged:
             replica.offset = max(replica.offset, offset)
             replica.logged = max(replica.logged, logged)
             self.check()
-        for hear in self.heard:
-            if not self.engine.suspension.defer_if_active(hear):
-                hear()
+        for listener in self.ack_listeners:
+            if not self.engine.suspension.defer_if_active(listener):
+                listener()
 
     def check(self) -> None:
         """Unblock the clients whose condition is met."""
-        log_file = self._log_file
+        aof = self._aof
         blocking = self.engine.blocking
-        for wait, aim in list(self._aims.items()):
-            if aim.local and log_file.state == OFF:
+        for wait, condition in list(self._conditions.items()):
+            if condition.local and aof.state == OFF:
                 self.engine.statistics.count_error(NO_LOG)
                 blocking.finish_counted(wait, Error(NO_LOG))
                 continue
-            wait.timeout_reply = self._describe(aim)
-            if self._is_reached(aim):
+            wait.timeout_reply = self._describe(condition)
+            if self._is_reached(condition):
                 blocking.finish_counted(wait, wait.timeout_reply)
 
-    def _count(self, aim: Aim) -> int:
+    def _count(self, condition: WaitCondition) -> int:
         """Return how many replicas have acknowledged the position."""
         return sum(
-            replica.streaming and (replica.logged if aim.in_log else replica.offset) >= aim.position
+            replica.streaming
+            and (replica.logged if condition.needs_fsync else replica.offset) >= condition.position
             for replica in self._feed.replicas.values()
         )
 
-    def _has_logged(self, aim: Aim) -> bool:
+    def _is_fsynced_locally(self, condition: WaitCondition) -> bool:
         """Return whether this server's append-only file is synced up to the position."""
-        log_file = self._log_file
-        return log_file.state == ON and log_file.writer.durable >= aim.logged
+        aof = self._aof
+        return aof.state == ON and aof.writer.durable >= condition.logged
 
-    def _is_reached(self, aim: Aim) -> bool:
-        return self._count(aim) >= aim.replicas and (not aim.local or self._has_logged(aim))
+    def _is_reached(self, condition: WaitCondition) -> bool:
+        return self._count(condition) >= condition.replicas and (
+            not condition.local or self._is_fsynced_locally(condition)
+        )
 
-    def _describe(self, aim: Aim) -> Reply:
+    def _describe(self, condition: WaitCondition) -> Reply:
         """Return the command's reply according to the current state."""
-        count = self._count(aim)
-        return [int(self._has_logged(aim)), count] if aim.in_log else count
+        count = self._count(condition)
+        return [int(self._is_fsynced_locally(condition)), count] if condition.needs_fsync else count
 
     @GROUP.command(
         "wait",
@@ -180,7 +183,7 @@ class Acknowledgements(Component):
             raise ReplyError(NOT_ON_REPLICAS)
         wanted = integer(argv[1])
         timeout = _parse_timeout(argv[2], ctx.now)
-        return self._wait_for(ctx, argv, timeout, Aim(wanted, self._feed.written))
+        return self._wait_for(ctx, argv, timeout, WaitCondition(wanted, self._feed.written))
 
     @GROUP.command(
         "waitaof",
@@ -193,36 +196,38 @@ class Acknowledgements(Component):
         syntax="numlocal:integer numreplicas:integer timeout:integer",
         tips=("request_policy:all_shards", "response_policy:agg_min"),
     )
-    def wait_for_log(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def waitaof(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return whether this server's file is synced (1 or 0), and how many replicas' are."""
         local = bounded_integer(argv[1], 0, 1)
         wanted = positive_integer(argv[2])
         timeout = _parse_timeout(argv[3], ctx.now)
         if self._role.is_replica:
             raise ReplyError(NO_LOG_ON_REPLICAS)
-        log_file = self._log_file
-        if local and log_file.state == OFF:
+        aof = self._aof
+        if local and aof.state == OFF:
             raise ReplyError(NO_LOG)
-        aim = Aim(wanted, self._feed.written)
-        aim.in_log = True
-        aim.local = bool(local)
-        aim.logged = log_file.writer.logged
-        return self._wait_for(ctx, argv, timeout, aim)
+        condition = WaitCondition(wanted, self._feed.written)
+        condition.needs_fsync = True
+        condition.local = bool(local)
+        condition.logged = aof.writer.logged
+        return self._wait_for(ctx, argv, timeout, condition)
 
-    def _wait_for(self, ctx: Session, argv: list[bytes], timeout: int, aim: Aim) -> Reply:
-        if self._is_reached(aim) or ctx.deny_blocking:
-            return self._describe(aim)
-        wait = self.engine.blocking.wait(ctx, argv, timeout, self._describe(aim))
+    def _wait_for(
+        self, ctx: Session, argv: list[bytes], timeout: int, condition: WaitCondition
+    ) -> Reply:
+        if self._is_reached(condition) or ctx.deny_blocking:
+            return self._describe(condition)
+        wait = self.engine.blocking.wait(ctx, argv, timeout, self._describe(condition))
         wait.on_end = self._forget
-        self._aims[wait] = aim
-        self.ask()
+        self._conditions[wait] = condition
+        self.request_acks()
         return NO_REPLY
 
-    def has_everything(self, replica: Replica) -> bool:
+    def is_caught_up(self, replica: Replica) -> bool:
         """Return whether the replica has acknowledged all changes of the data."""
         return replica.streaming and replica.offset >= self._feed.written
 
-    def ask(self) -> None:
+    def request_acks(self) -> None:
         """Request acknowledgements from the replicas, unless nothing has changed since.
 
         During a pause nothing may be added to the history. Replicas acknowledge every second
@@ -231,12 +236,12 @@ class Acknowledgements(Component):
         history = self._history
         if self.engine.keyspace.expiry_inhibitors & CLIENTS_PAUSED or not self._feed.replicas:
             return
-        if history.offset != self._asked:
-            self._feed.fill(GETACK)
-            self._asked = history.offset
+        if history.offset != self._getack_offset:
+            self._feed.append_control(GETACK)
+            self._getack_offset = history.offset
 
     def _forget(self, wait: Wait) -> None:
-        del self._aims[wait]
+        del self._conditions[wait]
 
 
 def _parse_timeout(argument: bytes, now: int) -> int:

@@ -12,7 +12,7 @@ from bisect import bisect_right
 from typing import Final
 
 # Bytes that are collected before they become an immutable block.
-BLOCK: Final = 16 * 1024
+BLOCK_BYTES: Final = 16 * 1024
 
 
 class Backlog:
@@ -40,7 +40,7 @@ class Backlog:
         """Append to the stream."""
         self._tail += data
         self.end += len(data)
-        if len(self._tail) >= BLOCK:
+        if len(self._tail) >= BLOCK_BYTES:
             self._blocks.append(bytes(self._tail))
             self._positions.append(self.end - len(self._tail))
             self._tail.clear()
@@ -79,7 +79,7 @@ class Backlog:
 
         ``needed`` is the lowest position that a replica still has to read from.
         """
-        least = min(self.end - self.size, needed)
+        keep_from = min(self.end - self.size, needed)
         count = 0
         while count < len(self._blocks):
             following = (
@@ -87,7 +87,7 @@ class Backlog:
                 if count + 1 < len(self._blocks)
                 else self.end - len(self._tail)
             )
-            if following > least:
+            if following > keep_from:
                 break
             self.start = following
             count += 1

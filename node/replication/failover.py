@@ -51,7 +51,7 @@ UNWRITABLE: Final = "Write error to failover target"
 DENIED: Final = f"{REJECTED} for lack of its password. Set masterauth on this server, too."
 
 
-class Request:
+class FailoverOptions:
     """The options of FAILOVER."""
 
     __slots__ = ("target", "timeout", "force")
@@ -101,7 +101,7 @@ class Failover(Component):
         self._target: tuple[str, int] | None = None
         self._force = False  # hand over after the timeout even if the target lacks data
         self._end = 0  # end of the timeout, Unix milliseconds; 0: none
-        master_side.acknowledgements.heard.append(self._check)
+        master_side.acknowledgements.ack_listeners.append(self._check)
 
     def groups(self) -> tuple[Group]:
         return (GROUP,)
@@ -131,18 +131,19 @@ class Failover(Component):
                 raise ReplyError(b"ERR No failover in progress.")
             self.abort("Failover manually aborted")
             return OK
-        request = Request(argv)
+        request = FailoverOptions(argv)
         self._verify(request)
         self._target = request.target
         self._force = request.force
         self._end = ctx.now + request.timeout if request.timeout else 0
         self.state = WAITING
         self._log.notice(f"FAILOVER requested to {self._describe_target()}.")
-        self._master_side.acknowledgements.ask()  # or writes would be paused for up to a second
+        # Or writes would be paused for up to a second.
+        self._master_side.acknowledgements.request_acks()
         self._pause.begin(PAUSE_WRITE, FOREVER, BY_FAILOVER)
         return OK
 
-    def _verify(self, request: Request) -> None:
+    def _verify(self, request: FailoverOptions) -> None:
         """Check whether the failover is possible. Raises ReplyError."""
         replicas = self._master_side.replicas
         if self.state != NONE:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.replication.replica import AWAITING, CATCHING_UP, ONLINE, Replica
+from sentrio.node.replication.replica import CATCHING_UP, ONLINE, WAIT_BGSAVE_END, Replica
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from sentrio.node.replication.role import Role
 
 # Bytes of the backlog, or of a snapshot's file, that are queued for a replica at once.
-PORTION: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 # Bytes by which the backlog may grow before it is trimmed again.
-SLACK: Final = 64 * 1024
+TRIM_SLACK_BYTES: Final = 64 * 1024
 UNLIMITED: Final = 1 << 62
 
 
@@ -44,13 +44,13 @@ class Feed:
         self._reading_log = False
         # Data that the batch has appended to the backlog, but that are not queued for `online` yet,
         # and the position at which they begin. Always empty while `online` is.
-        self._fresh: list[bytes] = []
-        self._fresh_start = 0
-        self._most = 0  # the length at which the backlog is trimmed next
+        self._pending: list[bytes] = []
+        self._pending_start = 0
+        self._trim_threshold = 0  # the length at which the backlog is trimmed next
         # The last run of requests that change no data, as positions. They are at the end of the
-        # history if `_filling_end` is its offset.
-        self._filling_start = 0
-        self._filling_end = -1
+        # history if `_control_end` is its offset.
+        self._control_start = 0
+        self._control_end = -1
         engine.command_log.backlogs.append(self.measure)
 
     def follow_log(self) -> None:
@@ -69,38 +69,38 @@ class Feed:
         if backlog is None:
             return
         if self.online:
-            if not self._fresh:
-                self._fresh_start = backlog.end
+            if not self._pending:
+                self._pending_start = backlog.end
                 session = self.online[0].session
                 if session.wake is not None:
                     session.wake()  # make the hub run its barriers, and so flush()
-            self._fresh.append(wire)
+            self._pending.append(wire)
         backlog.append(wire)
-        if backlog.end - backlog.start > self._most:
+        if backlog.end - backlog.start > self._trim_threshold:
             self.trim()
 
-    def fill(self, wire: bytes) -> None:
+    def append_control(self, wire: bytes) -> None:
         """Append requests that change no data (PING, REPLCONF GETACK)."""
         start = self._history.offset
         self.append(wire)
-        if start != self._filling_end:
-            self._filling_start = start
-        self._filling_end = self._history.offset
+        if start != self._control_end:
+            self._control_start = start
+        self._control_end = self._history.offset
 
     @property
     def written(self) -> int:
         """The offset after the last request that changed data."""
         offset = self._history.offset
-        return self._filling_start if offset == self._filling_end else offset
+        return self._control_start if offset == self._control_end else offset
 
     def flush(self) -> None:
         """Queue new data for the replicas that are ONLINE. A barrier of the hub."""
-        fresh = self._fresh
-        if not fresh:
+        pending = self._pending
+        if not pending:
             return
-        data = fresh[0] if len(fresh) == 1 else b"".join(fresh)
-        self._fresh = []
-        start = self._fresh_start
+        data = pending[0] if len(pending) == 1 else b"".join(pending)
+        self._pending = []
+        start = self._pending_start
         end = start + len(data)
         for replica in self.online:
             if replica.position == start:
@@ -118,10 +118,10 @@ class Feed:
             lagging = [
                 replica.position
                 for replica in self.replicas.values()
-                if AWAITING <= replica.state <= CATCHING_UP
+                if WAIT_BGSAVE_END <= replica.state <= CATCHING_UP
             ]
             backlog.trim(min(lagging, default=backlog.end))
-            self._most = max(len(backlog), backlog.size) + SLACK
+            self._trim_threshold = max(len(backlog), backlog.size) + TRIM_SLACK_BYTES
 
     def measure(self) -> tuple[int, int]:
         """Return the memory of the backlog in bytes: within its size, and beyond it."""
@@ -137,9 +137,9 @@ class Feed:
         replica.push(data)
 
     @property
-    def portion(self) -> int:
+    def chunk_size(self) -> int:
         """How many bytes may be queued for a lagging replica at once."""
-        return min(PORTION, self.limit // 2)
+        return min(CHUNK_BYTES, self.limit // 2)
 
     def begin(self, replica: Replica) -> None:
         """Start the stream of a replica that has all data up to its position."""
@@ -156,7 +156,7 @@ class Feed:
         if backlog is None or not backlog.holds(replica.position):
             replica.kill()  # the history has been replaced
             return
-        data = backlog.read(replica.position, self.portion)
+        data = backlog.read(replica.position, self.chunk_size)
         if data:
             replica.position += len(data)
             self.send(replica, data)
@@ -171,4 +171,4 @@ class Feed:
         if replica in self.online:
             self.online.remove(replica)
         if not self.online:
-            self._fresh = []
+            self._pending = []

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from sentrio.node.replication.child_stream import ChildStream
-from sentrio.node.replication.replica import Needs, Replica
+from sentrio.node.replication.replica import Replica, SnapshotOptions
 from sentrio.node.system.files import FileWriter
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class FullSync(ChildStream):
 
     __slots__ = (
         "streamed",
-        "needs",
+        "snapshot_options",
         "has_deadlines",
         "position",
         "path",
@@ -49,14 +49,14 @@ class FullSync(ChildStream):
         files: Files,
         snapshots: Snapshots,
         child: ForkChild,
-        needs: Needs,
+        snapshot_options: SnapshotOptions,
         has_deadlines: bool,
         position: int,
         mark: bytes,
     ) -> None:
         super().__init__(files)
         self.streamed = bool(mark)  # through a pipe, not by a file
-        self.needs = needs  # what it contains; the same for all replicas
+        self.snapshot_options = snapshot_options  # what it contains; the same for all replicas
         self.has_deadlines = has_deadlines  # fields of its hashes expire
         self.position = position  # offset of the history at the fork
         self.path = f"temp-repl-{os.getpid()}-{position}.rdb"  # the file, unless it is streamed
@@ -93,16 +93,16 @@ class FullSync(ChildStream):
         self._snapshots.write_content(
             write,
             self._child,
-            data=self.needs.data,
-            functions=self.needs.functions,
-            valkey=self.needs.valkey,
+            data=self.snapshot_options.data,
+            functions=self.snapshot_options.functions,
+            valkey=self.snapshot_options.valkey,
         )
 
     # In the parent.
 
     def suits(self, replica: Replica) -> bool:
         """Return whether a replica can use this snapshot."""
-        return self.needs.same(replica.needs, self.has_deadlines)
+        return self.snapshot_options.is_compatible(replica.snapshot_options, self.has_deadlines)
 
     def remove_file(self) -> None:
         """Remove the file. Replicas that are being sent it keep it open."""

@@ -18,10 +18,10 @@ The reply to PSYNC is one of these:
 - Any other error: the master is old and supports only SYNC. All data follow, without ID and offset.
   During a failover, this error means that the other server refuses to become the master.
 
-The caller passes each line that it receives to :meth:`Handshake.receive`, without the line ending,
-and sends what that returns, until ``outcome`` is set. The master sends empty lines to keep the
-connection alive. Behaviour follows ``syncWithMaster`` and ``slaveTryPartialResynchronization`` in
-replication.c of Redis.
+The caller passes each line that it receives to :meth:`ReplicaHandshake.receive`, without the line
+ending, and sends what that returns, until ``outcome`` is set. The master sends empty lines to keep
+the connection alive. Behaviour follows ``syncWithMaster`` and ``slaveTryPartialResynchronization``
+in replication.c of Redis.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ _HARMLESS: Final = (
     b"-MISCONF",  # a master whose disk fails may soon be replaced, and can still send its data
 )
 # Errors in reply to PSYNC that are no reason for SYNC, after which the master would get no offsets.
-_PASSING: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
+_TRANSIENT: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
 _IDENTITY: Final = "CLUSTER MYID"
 _CLAIM: Final = "REPLCONF history"
 
 
 @dataclass(frozen=True, slots=True)
-class Introduction:
+class ReplicaInfo:
     """What a replica tells its master about itself; empty fields are not sent.
 
     In a cluster, ``node_id`` is the ID that the master must have, and ``own_id`` the replica's.
@@ -73,7 +73,7 @@ class Continue:
 
 
 @dataclass(frozen=True, slots=True)
-class FullSync:
+class FullResync:
     """A full resync: all data follow, the first ``offset`` bytes of the history ``id``.
 
     After SYNC both are unknown: ``id`` is empty and ``offset`` -1.
@@ -84,7 +84,7 @@ class FullSync:
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class HandshakeFailure:
     """The connection is useless; ``text`` is the log line that says why."""
 
     text: str
@@ -95,10 +95,10 @@ class Behind:
     """The master has restarted without data that the replica has claimed."""
 
 
-Outcome = Continue | FullSync | Failure | Behind
+Outcome = Continue | FullResync | HandshakeFailure | Behind
 
 
-class Handshake:
+class ReplicaHandshake:
     """One handshake, on one connection.
 
     ``id`` and ``position`` are the replica's replication ID and offset; without an ID it requests a
@@ -107,38 +107,38 @@ class Handshake:
 
     __slots__ = (
         "outcome",
-        "asked",
+        "psync_sent",
         "is_approved",
         "is_denied",
-        "remarks",
-        "_about",
+        "log_lines",
+        "_info",
         "_id",
         "_position",
         "_failover",
-        "_waiting",
+        "_outstanding",
     )
 
     def __init__(
-        self, about: Introduction, id: bytes = b"", position: int = -1, failover: bool = False
+        self, info: ReplicaInfo, id: bytes = b"", position: int = -1, failover: bool = False
     ) -> None:
         # None until the handshake is over.
         self.outcome: Outcome | None = None
         # PSYNC has been sent.
-        self.asked = False
+        self.psync_sent = False
         # The master has judged the claim, and has found that it lacks nothing.
         self.is_approved = False
         self.is_denied = False  # the master wants a password, or another one
-        self.remarks: list[str] = []  # lines for the log; the caller takes them out
-        self._about = about
+        self.log_lines: list[str] = []  # lines for the log; the caller takes them out
+        self._info = info
         self._id = id
         self._position = position
         self._failover = failover
         # The requests whose replies are outstanding, in order.
-        self._waiting: list[str] = []
+        self._outstanding: list[str] = []
 
     def begin(self) -> bytes:
         """Return the first request."""
-        self._waiting = ["PING"]
+        self._outstanding = ["PING"]
         return encode_request([b"PING"])
 
     def receive(self, line: bytes) -> bytes:
@@ -146,126 +146,128 @@ class Handshake:
         assert self.outcome is None
         if not line:
             return b""
-        question = self._waiting.pop(0)
-        if line.startswith(b"-") and (question == "AUTH" or line.startswith(b"-NOAUTH")):
-            self.is_denied = question != "PING"
-        if question == "PSYNC":
-            return self._take_answer(line)
-        if question == "PING":
-            awaits_claims = self._about.claim is not None and line.startswith(b"-LOADING")
+        request = self._outstanding.pop(0)
+        if line.startswith(b"-") and (request == "AUTH" or line.startswith(b"-NOAUTH")):
+            self.is_denied = request != "PING"
+        if request == "PSYNC":
+            return self._handle_psync_reply(line)
+        if request == "PING":
+            awaits_claims = self._info.claim is not None and line.startswith(b"-LOADING")
             if not line.startswith((b"+", *_HARMLESS)) and not awaits_claims:
-                self.outcome = Failure(f"Error reply to PING from master: '{_show(line)}'")
+                self.outcome = HandshakeFailure(f"Error reply to PING from master: '{_show(line)}'")
                 return b""
-            self.remarks.append("Master replied to PING, replication can continue...")
-            return self._introduce()
+            self.log_lines.append("Master replied to PING, replication can continue...")
+            return self._send_replconf()
         if line.startswith(b"-"):
-            self._take_error(question, line)
-        elif question == _IDENTITY:
-            self._take_node_id(line)
-        elif question == _CLAIM:
+            self._handle_error(request, line)
+        elif request == _IDENTITY:
+            self._check_node_id(line)
+        elif request == _CLAIM:
             self.is_approved = True
-        if self._waiting or self.outcome is not None:
+        if self._outstanding or self.outcome is not None:
             return b""
-        claim = self._about.claim
-        if claim is None or question == _CLAIM:
-            return self._ask()
+        claim = self._info.claim
+        if claim is None or request == _CLAIM:
+            return self._send_psync()
         # Only now, since the claim would stop a node that is not this replica's master.
-        self._waiting.append(_CLAIM)
+        self._outstanding.append(_CLAIM)
         return encode_request([b"REPLCONF", b"history", claim.encode()])
 
-    def _take_error(self, question: str, line: bytes) -> None:
-        if question == "AUTH":
-            self.outcome = Failure(f"Unable to AUTH to MASTER: {_show(line)}")
-        elif question == _CLAIM and line.startswith(b"-BEHIND"):
+    def _handle_error(self, request: str, line: bytes) -> None:
+        if request == "AUTH":
+            self.outcome = HandshakeFailure(f"Unable to AUTH to MASTER: {_show(line)}")
+        elif request == _CLAIM and line.startswith(b"-BEHIND"):
             self.outcome = Behind()
-        elif question in (_IDENTITY, _CLAIM) and line.startswith(_PASSING):
-            self.outcome = _postpone(line)
-        elif question == _IDENTITY and b"cluster support disabled" in line:
-            self.outcome = Failure("The server at the master's address is not in cluster mode.")
+        elif request in (_IDENTITY, _CLAIM) and line.startswith(_TRANSIENT):
+            self.outcome = _transient_failure(line)
+        elif request == _IDENTITY and b"cluster support disabled" in line:
+            self.outcome = HandshakeFailure(
+                "The server at the master's address is not in cluster mode."
+            )
         else:
-            self.remarks.append(
-                f"(Non critical) Master does not understand {question}: {_show(line)}"
+            self.log_lines.append(
+                f"(Non critical) Master does not understand {request}: {_show(line)}"
             )
 
-    def _take_node_id(self, line: bytes) -> None:
+    def _check_node_id(self, line: bytes) -> None:
         if line.startswith(b"$"):
-            self._waiting.insert(0, _IDENTITY)  # the ID is on the next line
-        elif line != self._about.node_id:
-            self.outcome = Failure(
+            self._outstanding.insert(0, _IDENTITY)  # the ID is on the next line
+        elif line != self._info.node_id:
+            self.outcome = HandshakeFailure(
                 f"The node at the master's address is {_show(line)}, not "
-                f"{_show(self._about.node_id)}."
+                f"{_show(self._info.node_id)}."
             )
 
-    def _introduce(self) -> bytes:
-        about = self._about
+    def _send_replconf(self) -> bytes:
+        info = self._info
         requests: list[bytes] = []
-        if about.password:
-            user = [about.user] if about.user else []
-            requests.append(encode_request([b"AUTH", *user, about.password]))
-            self._waiting.append("AUTH")
-        requests.append(encode_request([b"REPLCONF", b"listening-port", b"%d" % about.port]))
-        self._waiting.append("REPLCONF listening-port")
-        if about.address:
-            requests.append(encode_request([b"REPLCONF", b"ip-address", about.address]))
-            self._waiting.append("REPLCONF ip-address")
+        if info.password:
+            user = [info.user] if info.user else []
+            requests.append(encode_request([b"AUTH", *user, info.password]))
+            self._outstanding.append("AUTH")
+        requests.append(encode_request([b"REPLCONF", b"listening-port", b"%d" % info.port]))
+        self._outstanding.append("REPLCONF listening-port")
+        if info.address:
+            requests.append(encode_request([b"REPLCONF", b"ip-address", info.address]))
+            self._outstanding.append("REPLCONF ip-address")
         requests.append(encode_request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]))
-        self._waiting.append("REPLCONF capa")
-        requests.append(encode_request([b"REPLCONF", b"version", about.version]))
-        self._waiting.append("REPLCONF version")
-        if about.own_id:
-            requests.append(encode_request([b"REPLCONF", b"set-cluster-node-id", about.own_id]))
-            self._waiting.append("REPLCONF set-cluster-node-id")
-        if about.node_id:
+        self._outstanding.append("REPLCONF capa")
+        requests.append(encode_request([b"REPLCONF", b"version", info.version]))
+        self._outstanding.append("REPLCONF version")
+        if info.own_id:
+            requests.append(encode_request([b"REPLCONF", b"set-cluster-node-id", info.own_id]))
+            self._outstanding.append("REPLCONF set-cluster-node-id")
+        if info.node_id:
             requests.append(encode_request([b"CLUSTER", b"MYID"]))
-            self._waiting.append(_IDENTITY)
+            self._outstanding.append(_IDENTITY)
         return b"".join(requests)
 
-    def _ask(self) -> bytes:
-        self.asked = True
-        self._waiting.append("PSYNC")
-        further = [b"FAILOVER"] if self._failover else []
+    def _send_psync(self) -> bytes:
+        self.psync_sent = True
+        self._outstanding.append("PSYNC")
+        extra = [b"FAILOVER"] if self._failover else []
         if self._id:
-            self.remarks.append(
+            self.log_lines.append(
                 "Trying a partial resynchronization "
                 f"(request {_show(self._id)}:{self._position + 1})."
             )
-            return encode_request([b"PSYNC", self._id, b"%d" % (self._position + 1), *further])
-        self.remarks.append("Partial resynchronization not possible (no cached master)")
-        return encode_request([b"PSYNC", b"?", b"-1", *further])
+            return encode_request([b"PSYNC", self._id, b"%d" % (self._position + 1), *extra])
+        self.log_lines.append("Partial resynchronization not possible (no cached master)")
+        return encode_request([b"PSYNC", b"?", b"-1", *extra])
 
-    def _take_answer(self, line: bytes) -> bytes:
+    def _handle_psync_reply(self, line: bytes) -> bytes:
         words = line.split(b" ")
         if words[0] == b"+FULLRESYNC":
             if len(words) != 3 or not _is_id(words[1]) or not words[2].isdigit():
-                self.outcome = Failure("Master replied with wrong +FULLRESYNC syntax.")
+                self.outcome = HandshakeFailure("Master replied with wrong +FULLRESYNC syntax.")
                 return b""
-            self.remarks.append(f"Full resync from master: {_show(words[1])}:{_show(words[2])}")
-            self.outcome = FullSync(words[1].lower(), int(words[2]))
+            self.log_lines.append(f"Full resync from master: {_show(words[1])}:{_show(words[2])}")
+            self.outcome = FullResync(words[1].lower(), int(words[2]))
         elif words[0] == b"+CONTINUE":
             if not self._id or (len(words) > 1 and not _is_id(words[1])):
-                self.outcome = Failure("Master replied with wrong +CONTINUE syntax.")
+                self.outcome = HandshakeFailure("Master replied with wrong +CONTINUE syntax.")
                 return b""
-            self.remarks.append("Successful partial resynchronization with master.")
+            self.log_lines.append("Successful partial resynchronization with master.")
             self.outcome = Continue(words[1].lower() if len(words) > 1 else self._id)
-        elif line.startswith(_PASSING):
-            self.outcome = _postpone(line)
+        elif line.startswith(_TRANSIENT):
+            self.outcome = _transient_failure(line)
         else:
-            self.remarks.append(
+            self.log_lines.append(
                 f"Unexpected reply to PSYNC from master: {_show(line)}"
                 if not line.startswith(b"-ERR")
                 else f"Master does not support PSYNC or is in error state (reply: {_show(line)})"
             )
             if self._failover:
-                self.outcome = Failure("The failover target refused to become the master.")
+                self.outcome = HandshakeFailure("The failover target refused to become the master.")
                 return b""
-            self.remarks.append("Retrying with SYNC...")
-            self.outcome = FullSync(b"", -1)
+            self.log_lines.append("Retrying with SYNC...")
+            self.outcome = FullResync(b"", -1)
             return encode_request([b"SYNC"])
         return b""
 
 
-def _postpone(line: bytes) -> Failure:
-    return Failure(
+def _transient_failure(line: bytes) -> HandshakeFailure:
+    return HandshakeFailure(
         f"Master is currently unable to PSYNC but should be in the future: {_show(line)}"
     )
 

@@ -48,25 +48,25 @@ class History:
     __slots__ = (
         "id",
         "second_id",
-        "second_end",
+        "second_offset",
         "backlog",
         "loaded",
         "lacks_data",
         "failures",
         "_former",
         "_offset",
-        "_draw_id",
+        "_generate_id",
     )
 
-    def __init__(self, draw_id: Callable[[], bytes]) -> None:
-        self._draw_id = draw_id
+    def __init__(self, generate_id: Callable[[], bytes]) -> None:
+        self._generate_id = generate_id
         # The history that the data belongs to (``master_replid``). While there is a backlog, the
         # data is exactly its first `offset` bytes; without one, changes are not counted.
-        self.id = draw_id()
+        self.id = generate_id()
         # The previous history (``master_replid2``), and the offset up to which it equals the
         # current one. NO_ID and -1: there is none.
         self.second_id = NO_ID
-        self.second_end = -1
+        self.second_offset = -1
         # None while no replica may need it, as on a master that never had one. Nothing is streamed
         # then, so that the offset does not change.
         self.backlog: Backlog | None = None
@@ -103,7 +103,7 @@ class History:
         Without a backlog changes have not been counted, so a new history begins.
         """
         if self.backlog is None:
-            self.begin_anew()
+            self.start_new_history()
             self.open_backlog(size)
 
     def open_backlog(self, size: int) -> Backlog:
@@ -121,23 +121,23 @@ class History:
         if self.backlog is not None:
             self._offset = self.backlog.end
             self.backlog = None
-            self.begin_anew()
+            self.start_new_history()
 
-    def begin_anew(self) -> None:
+    def start_new_history(self) -> None:
         """Begin a new history, which no other server shares."""
-        self._change_id(self._draw_id())
+        self._change_id(self._generate_id())
         self.forget_second()
 
     def forget_second(self) -> None:
         """Forget the previous history, so that no replica can continue from it."""
         self.second_id = NO_ID
-        self.second_end = -1
+        self.second_offset = -1
 
     def fork(self) -> None:
         """On promotion: begin a new history that continues this one (``shiftReplicationId``)."""
         self.second_id = self.id
-        self.second_end = self.offset
-        self._change_id(self._draw_id())
+        self.second_offset = self.offset
+        self._change_id(self._generate_id())
 
     def join(self, id: bytes, offset: int) -> None:
         """Adopt a master's history after a full resync: the data is its first ``offset`` bytes."""
@@ -151,7 +151,7 @@ class History:
         """Adopt the ID by which the master now knows this history (``+CONTINUE <id>``)."""
         if id != self.id:
             self.second_id = self.id
-            self.second_end = self.offset
+            self.second_offset = self.offset
             self._change_id(id)
 
     def _change_id(self, id: bytes) -> None:
@@ -174,6 +174,6 @@ class History:
 
         ``position`` is the offset in the replica's PSYNC minus one.
         """
-        if id != self.id and (id != self.second_id or position > self.second_end):
+        if id != self.id and (id != self.second_id or position > self.second_offset):
             return False
         return self.backlog is not None and self.backlog.holds(position)

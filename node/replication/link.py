@@ -8,8 +8,8 @@ A link has one of these states, which ROLE reports:
   second.
 - ``connecting``, ``handshake``: an attempt is in progress (:mod:`.handshake`).
 - ``sync``: a full resync is in progress (:mod:`.transfer`).
-- ``connected``: the hub reads the stream (:mod:`.inflow`), and a session of its own executes it.
-  Its bytes are passed on unchanged to this server's backlog and replicas.
+- ``connected``: the hub reads the stream (:mod:`.master_reader`), and a session of its own executes
+  it. Its bytes are passed on unchanged to this server's backlog and replicas.
 
 The offset is always that of the last request that was executed completely; a transaction counts
 once all of it has been executed. So the link may break at any byte, and a partial resync continues
@@ -21,8 +21,8 @@ each time, since a command that this server does not know may soon arrive again.
 
 A resync is refused if the master has restarted without this replica's data (:mod:`.safeguard`).
 
-The replica acknowledges its offset once a second, and on request (:mod:`.report`). If the master
-sends nothing for ``repl-timeout`` seconds, the connection is closed.
+The replica acknowledges its offset once a second, and on request (:mod:`.ack_sender`). If the
+master sends nothing for ``repl-timeout`` seconds, the connection is closed.
 
 Behaviour follows ``replicationCron``, ``syncWithMaster``, ``replicationHandleMasterDisconnection``
 and ``processMultibulkBuffer`` in Redis 7.2.
@@ -43,19 +43,19 @@ from sentrio.node.client.lines import LineReader
 from sentrio.node.engine.information import Fields
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof import OFF
-from sentrio.node.replication.execution import RESYNC, Execution, choose_reaction
+from sentrio.node.replication.ack_sender import AckSender
+from sentrio.node.replication.executor import RESYNC, StreamExecutor, propagation_error_behavior
 from sentrio.node.replication.failover import DENIED, REJECTED, UNWRITABLE
 from sentrio.node.replication.handshake import (
     Continue,
-    Failure,
-    FullSync,
-    Handshake,
-    Introduction,
+    FullResync,
+    HandshakeFailure,
     Outcome,
+    ReplicaHandshake,
+    ReplicaInfo,
 )
 from sentrio.node.replication.history import Position
-from sentrio.node.replication.inflow import READ_SIZE, Halted, Inflow
-from sentrio.node.replication.report import Report
+from sentrio.node.replication.master_reader import READ_BYTES, Halted, MasterReader
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.transfer import Transfer, TransferError
 from sentrio.node.server.hub import format_address
@@ -90,16 +90,16 @@ CONNECTED: Final = "connected"
 
 # From the start of one attempt to the start of the next: initially, and at most. Redis always uses
 # the latter.
-FIRST_RETRY_SECONDS: Final = 0.1
-RETRY_SECONDS: Final = 1.0
+MIN_RETRY_DELAY_SECONDS: Final = 0.1
+MAX_RETRY_DELAY_SECONDS: Final = 1.0
 # From a failed command to the full resync that it demands: initially, and at most. After as long as
-# CALM_SECONDS without such a failure, the pause is short again.
-FIRST_REST_SECONDS: Final = 1.0
-REST_SECONDS: Final = 300.0
-CALM_SECONDS: Final = 3600.0
-PAUSE_SECONDS: Final = 0.01  # between two checks whether a pause is over
+# RESYNC_DELAY_RESET_SECONDS without such a failure, the pause is short again.
+MIN_RESYNC_DELAY_SECONDS: Final = 1.0
+MAX_RESYNC_DELAY_SECONDS: Final = 300.0
+RESYNC_DELAY_RESET_SECONDS: Final = 3600.0
+PAUSE_POLL_SECONDS: Final = 0.01  # between two checks whether a pause is over
 # Precision to which the master's timeout is measured.
-SILENCE_STEP_NS: Final = 100_000_000
+TIMEOUT_RESOLUTION_NS: Final = 100_000_000
 MAX_LINE_BYTES: Final = 64 * 1024  # bytes of a reply during the handshake
 
 
@@ -107,7 +107,7 @@ class LinkLost(Exception):
     """The connection has failed; the text says why."""
 
 
-class Unwritable(LinkLost):
+class WriteFailed(LinkLost):
     """The connection has failed while writing."""
 
 
@@ -128,7 +128,7 @@ class MasterLink:
         history: History,
         master_side: MasterSide,
         failover: Failover,
-        log_file: AppendOnlyFile,
+        aof: AppendOnlyFile,
         loader: Loading,
         child: ForkChild,
         safeguard: Safeguard,
@@ -156,7 +156,7 @@ class MasterLink:
         self._history = history
         self._master_side = master_side
         self._failover = failover
-        self._log_file = log_file
+        self._aof = aof
         self._loader = loader
         self._child = child
         # The stream's selected database at the current offset, while `session` is None.
@@ -165,26 +165,26 @@ class MasterLink:
         # The full resync that the current connection began with, if any.
         self._transfer: Transfer | None = None
         # Set and reset together with `session`.
-        self._execution: Execution | None = None
-        self._inflow: Inflow | None = None
+        self._executor: StreamExecutor | None = None
+        self._reader: MasterReader | None = None
         self._scheduling = Scheduling()
-        self._report = Report(self, history, log_file)
+        self._ack_sender = AckSender(self, history, aof)
         # Set when the task should check whether an attempt is due.
         self._wake = trio.Event()
         self._scope = trio.CancelScope()  # covers the whole current connection
-        self._watch = trio.CancelScope()  # its deadline is the master's timeout
+        self._timeout_scope = trio.CancelScope()  # its deadline is the master's timeout
         self._retry_at = -inf  # earliest start of the next attempt, in trio's time
         # Delay between the next attempt and the one after it.
-        self._retry_after = FIRST_RETRY_SECONDS
+        self._retry_after = MIN_RETRY_DELAY_SECONDS
         # Delay between the next failed command that demands a full resync and the resync, and when
         # the last one failed, in trio's time.
-        self._rest = FIRST_REST_SECONDS
+        self._resync_delay = MIN_RESYNC_DELAY_SECONDS
         self._failed_at = -inf
-        self._heard_ns = 0  # monotonic time at which data last arrived
-        # Data extends the deadline of `_watch` only after this time: every 100 ms, because doing so
-        # for each portion would cost too much.
-        self._patient_ns = 0
-        self._stirred = trio.Event()  # set when the inflow has stopped by itself
+        self._last_read_ns = 0  # monotonic time at which data last arrived
+        # Data extends the deadline of `_timeout_scope` only after this time: every 100 ms, because
+        # doing so for each portion would cost too much.
+        self._next_timeout_reset_ns = 0
+        self._reader_halted = trio.Event()  # set when the inflow has stopped by itself
 
     # Queries.
 
@@ -207,7 +207,7 @@ class MasterLink:
     def silence_ms(self) -> int:
         """Milliseconds since the master last sent data, or since the link broke."""
         if self.connected:
-            return (self._clock.monotonic_ns() - self._heard_ns) // 1_000_000
+            return (self._clock.monotonic_ns() - self._last_read_ns) // 1_000_000
         return int((self._clock.wall() - self.down_since) * 1000)
 
     def fields(self) -> Fields:
@@ -215,10 +215,10 @@ class MasterLink:
         config = self._config
         offset = self._history.offset if self.session or self.resumable else 1
         read = offset
-        if self._execution is not None:
-            read += self._execution.unfinished
+        if self._executor is not None:
+            read += self._executor.unfinished
         now_ns = self._clock.monotonic_ns()
-        silence = (now_ns - self._heard_ns) // 1_000_000_000
+        silence = (now_ns - self._last_read_ns) // 1_000_000_000
         fields: Fields = [
             ("master_host", self.host),
             ("master_port", self.port),
@@ -270,7 +270,7 @@ class MasterLink:
         self.port = port
         self.node_id = node_id
         self.state = CONNECT
-        self._hurry()
+        self._reconnect_now()
 
     def resume(self, selected: int) -> None:
         """Allow a partial resync from the offset of the data that were loaded at start.
@@ -292,33 +292,33 @@ class MasterLink:
         self.state = NONE
         self.down_since = 0
         self._history.failures = 0
-        self.restart_log_file()
+        self.restart_aof()
 
     def acknowledge(self) -> None:
         """Send the offset to the master, once the data received so far have been executed."""
-        if self._inflow is not None and self._inflow.busy:
-            self._inflow.asked = True
+        if self._reader is not None and self._reader.is_executing:
+            self._reader.ack_requested = True
         else:
-            self._report.ask()
+            self._ack_sender.send_soon()
 
     def tick(self, now_ns: int) -> None:
         """Make tasks check whether the next attempt or acknowledgement is due."""
         if self.state == CONNECT:
             self._wake.set()
         elif self.state != NONE:
-            self._report.tick(now_ns)
+            self._ack_sender.tick(now_ns)
 
-    def _lose(self) -> None:
+    def _handle_loss(self) -> None:
         """Reconnect at once, since a working link has broken."""
         self._end()
         self.state = CONNECT
-        self._hurry()
+        self._reconnect_now()
         self._log.notice(f"Reconnecting to MASTER {self.host}:{self.port}")
 
-    def _hurry(self) -> None:
+    def _reconnect_now(self) -> None:
         """Start an attempt at once, and reset the delay between attempts."""
         self._retry_at = -inf
-        self._retry_after = FIRST_RETRY_SECONDS
+        self._retry_after = MIN_RETRY_DELAY_SECONDS
         self._wake.set()
 
     def _end(self) -> None:
@@ -328,10 +328,10 @@ class MasterLink:
         if session is not None:
             self._selected = session.db.index
             self.session = None
-            self._execution = None
-            if self._inflow is not None:
-                self._inflow.end()
-                self._inflow = None
+            self._executor = None
+            if self._reader is not None:
+                self._reader.end()
+                self._reader = None
             self.down_since = int(self._clock.wall())
             self.safeguard.note_disconnection()
             session.killed = True
@@ -362,7 +362,7 @@ class MasterLink:
         scope = self._scope
         log.notice(f"Connecting to MASTER {host}:{port}")
         self._retry_at = trio.current_time() + self._retry_after
-        self._retry_after = min(2 * self._retry_after, RETRY_SECONDS)
+        self._retry_after = min(2 * self._retry_after, MAX_RETRY_DELAY_SECONDS)
         self.state = CONNECTING
         log.notice("MASTER <-> REPLICA sync started")
         try:
@@ -378,15 +378,15 @@ class MasterLink:
             log.warning(f"Error condition on socket for SYNC: {describe_failure(error)}")
             self._fail(scope)
             return
-        rest = 0.0
+        delay = 0.0
         try:
-            with trio.CancelScope(deadline=self._deadline()) as self._watch:
-                await self._converse(stream)
-            if self._watch.cancelled_caught:
+            with trio.CancelScope(deadline=self._deadline()) as self._timeout_scope:
+                await self._serve_connection(stream)
+            if self._timeout_scope.cancelled_caught:
                 log.warning(self._describe_timeout())
         except Diverged as error:
-            rest = self._choose_rest()
-            log.warning(f"{error} Full resync in {rest:.0f} s.")
+            delay = self._next_resync_delay()
+            log.warning(f"{error} Full resync in {delay:.0f} s.")
         except LinkLost as error:
             log.warning(str(error))
         except TransferError:
@@ -401,29 +401,33 @@ class MasterLink:
         finally:
             await trio.aclose_forcefully(stream)
             self._transfer = None
-            self._fail(scope, rest)
+            self._fail(scope, delay)
 
-    def _choose_rest(self) -> float:
+    def _next_resync_delay(self) -> float:
         """Return how many seconds to wait after a failed command, and double them for the next."""
         now = trio.current_time()
-        rest = self._rest if now - self._failed_at < CALM_SECONDS else FIRST_REST_SECONDS
+        delay = (
+            self._resync_delay
+            if now - self._failed_at < RESYNC_DELAY_RESET_SECONDS
+            else MIN_RESYNC_DELAY_SECONDS
+        )
         self._failed_at = now
-        self._rest = min(2 * rest, REST_SECONDS)
-        return rest
+        self._resync_delay = min(2 * delay, MAX_RESYNC_DELAY_SECONDS)
+        return delay
 
-    def _fail(self, scope: trio.CancelScope, rest: float = 0.0) -> None:
+    def _fail(self, scope: trio.CancelScope, delay: float = 0.0) -> None:
         """Prepare the next attempt, unless the connection was closed on purpose.
 
-        After a failed command it starts in ``rest`` seconds.
+        After a failed command it starts in ``delay`` seconds.
         """
         if scope is not self._scope or scope.cancel_called:
             return
         if trio.current_effective_deadline() == -inf:
             return  # the server is shutting down
         if self.session is not None:
-            self._lose()
-            if rest:
-                self._retry_at = trio.current_time() + rest
+            self._handle_loss()
+            if delay:
+                self._retry_at = trio.current_time() + delay
             return
         if self.state == SYNC:
             self._log.notice(f"Reconnecting to MASTER {self.host}:{self.port} after failure")
@@ -436,7 +440,7 @@ class MasterLink:
 
     def restart_timeout(self) -> None:
         """Restart the master's timeout."""
-        self._watch.deadline = self._deadline()
+        self._timeout_scope.deadline = self._deadline()
 
     def _deadline(self) -> float:
         return trio.current_time() + self._config.integer("repl-timeout")
@@ -451,7 +455,7 @@ class MasterLink:
             )
         return "Timeout connecting to the MASTER..."
 
-    async def _receive(self, stream: trio.abc.Stream, size: int = READ_SIZE) -> bytes:
+    async def _receive(self, stream: trio.abc.Stream, size: int = READ_BYTES) -> bytes:
         """Return the next data from the master. Raises LinkLost."""
         try:
             data = bytes(await stream.receive_some(size))
@@ -461,15 +465,15 @@ class MasterLink:
             raise LinkLost(self._describe_loss(text or str(error))) from None
         if not data:
             raise LinkLost(self._describe_loss("connection lost"))
-        await _leave_if_unwanted()
-        self._hear(len(data))
+        await _exit_if_cancelled()
+        self._on_receive(len(data))
         return data
 
-    def _hear(self, size: int) -> None:
+    def _on_receive(self, size: int) -> None:
         """Record that the master has sent ``size`` bytes."""
-        now_ns = self._heard_ns = self._clock.monotonic_ns()
-        if now_ns >= self._patient_ns:
-            self._patient_ns = now_ns + SILENCE_STEP_NS
+        now_ns = self._last_read_ns = self._clock.monotonic_ns()
+        if now_ns >= self._next_timeout_reset_ns:
+            self._next_timeout_reset_ns = now_ns + TIMEOUT_RESOLUTION_NS
             self.restart_timeout()
         if self.state in (SYNC, CONNECTED):
             self.input_bytes += size
@@ -481,24 +485,24 @@ class MasterLink:
             return f"I/O error trying to sync with MASTER: {reason}"
         return f"Failed to read response from the server: {reason}"
 
-    async def _converse(self, stream: trio.abc.Stream) -> None:
+    async def _serve_connection(self, stream: trio.abc.Stream) -> None:
         """Serve one connection until it breaks. Raises LinkLost, ResyncRefused, TransferError."""
-        await _leave_if_unwanted()
+        await _exit_if_cancelled()
         self.state = HANDSHAKE
         self._log.notice("Non blocking connect for SYNC fired the event.")
-        outcome, rest = await self._shake_hands(stream)
+        outcome, rest = await self._handshake(stream)
         failure: LinkLost | TransferError | None = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._report.run, stream)
+            nursery.start_soon(self._ack_sender.run, stream)
             try:
-                await self._follow(stream, outcome, rest)
+                await self._synchronize(stream, outcome, rest)
             except (LinkLost, TransferError) as error:
                 failure = error
             nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
 
-    async def _shake_hands(self, stream: trio.abc.Stream) -> tuple[Outcome, bytes]:
+    async def _handshake(self, stream: trio.abc.Stream) -> tuple[Outcome, bytes]:
         """Perform the handshake; return its outcome, and the data received after it.
 
         Raises LinkLost and ResyncRefused. During a failover the master was asked to take over, and
@@ -506,21 +510,21 @@ class MasterLink:
         """
         history = self._history
         failover = self._failover
-        about = self._introduce()
-        if self._history.failures and choose_reaction(self._config) == RESYNC:
+        info = self._replica_info()
+        if self._history.failures and propagation_error_behavior(self._config) == RESYNC:
             self._forget_history()
         if self.resumable:
             history.open_backlog(self._config.integer("repl-backlog-size"))
-            handshake = Handshake(about, history.id, history.offset, failover.in_progress)
+            handshake = ReplicaHandshake(info, history.id, history.offset, failover.in_progress)
         else:
-            handshake = Handshake(about, failover=failover.in_progress)
+            handshake = ReplicaHandshake(info, failover=failover.in_progress)
         try:
-            rest = await self._ask(stream, handshake)
+            rest = await self._exchange(stream, handshake)
         except LinkLost as error:
             if failover.in_progress and handshake.is_denied:
                 failover.abort(DENIED)
-            elif failover.in_progress and handshake.asked:
-                failover.abort(UNWRITABLE if isinstance(error, Unwritable) else REJECTED)
+            elif failover.in_progress and handshake.psync_sent:
+                failover.abort(UNWRITABLE if isinstance(error, WriteFailed) else REJECTED)
             raise
         outcome = handshake.outcome
         assert outcome is not None
@@ -530,7 +534,7 @@ class MasterLink:
             failover.succeed()
         return outcome, rest
 
-    async def _ask(self, stream: trio.abc.Stream, handshake: Handshake) -> bytes:
+    async def _exchange(self, stream: trio.abc.Stream, handshake: ReplicaHandshake) -> bytes:
         """Exchange requests and replies until the handshake has an outcome.
 
         Returns the data received after it. Raises LinkLost.
@@ -545,24 +549,24 @@ class MasterLink:
             if line is None:
                 reader.feed(await self._receive(stream))
                 continue
-            answer = handshake.receive(line)
-            for remark in handshake.remarks:
-                self._log.notice(remark)
-            handshake.remarks = []
-            if answer:
-                await self._send(stream, answer)
+            send_now = handshake.receive(line)
+            for log_line in handshake.log_lines:
+                self._log.notice(log_line)
+            handshake.log_lines = []
+            if send_now:
+                await self._send(stream, send_now)
             if handshake.outcome is not None:
-                if isinstance(handshake.outcome, Failure):
+                if isinstance(handshake.outcome, HandshakeFailure):
                     raise LinkLost(handshake.outcome.text)
                 return reader.unread
 
-    def _introduce(self) -> Introduction:
+    def _replica_info(self) -> ReplicaInfo:
         config = self._config
         port = config.integer("port")
         if config.boolean("tls-replication") and config.integer("tls-port"):
             port = config.integer("tls-port")
         port = config.integer("replica-announce-port") or port
-        return Introduction(
+        return ReplicaInfo(
             port,
             READABLE_VERSION,
             config.raw_bytes("replica-announce-ip"),
@@ -577,14 +581,14 @@ class MasterLink:
         try:
             await stream.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            raise Unwritable("Failed to write to the master: connection lost") from None
-        await _leave_if_unwanted()
+            raise WriteFailed("Failed to write to the master: connection lost") from None
+        await _exit_if_cancelled()
 
-    async def _follow(self, stream: trio.abc.Stream, outcome: Outcome, rest: bytes) -> None:
+    async def _synchronize(self, stream: trio.abc.Stream, outcome: Outcome, rest: bytes) -> None:
         """Synchronize as agreed in the handshake, then execute the stream until the link breaks."""
         log = self._log
-        if isinstance(outcome, FullSync):
-            rest = await self._fetch_all(stream, outcome, rest)
+        if isinstance(outcome, FullResync):
+            rest = await self._full_resync(stream, outcome, rest)
             log.notice("MASTER <-> REPLICA sync: Finished with success")
         else:
             assert isinstance(outcome, Continue)
@@ -592,15 +596,17 @@ class MasterLink:
             log.notice("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.")
         self._history.lacks_data = False
         session = self._open_session(stream)
-        execution = self._execution = Execution(
-            self._engine, session, self._log_file.end, self._count_failure
+        executor = self._executor = StreamExecutor(
+            self._engine, session, self._aof.end, self._count_failure
         )
-        if isinstance(outcome, FullSync):
-            self._report.greet()
-            self.restart_log_file()
-        await self._take_in(stream, execution, rest)
+        if isinstance(outcome, FullResync):
+            self._ack_sender.send_first_ack()
+            self.restart_aof()
+        await self._apply_stream(stream, executor, rest)
 
-    async def _take_in(self, stream: trio.abc.Stream, execution: Execution, rest: bytes) -> None:
+    async def _apply_stream(
+        self, stream: trio.abc.Stream, executor: StreamExecutor, rest: bytes
+    ) -> None:
         """Execute the stream until the link breaks; ``rest`` is what has already been received.
 
         Ends only by an exception, which is LinkLost unless there is a bug.
@@ -608,37 +614,39 @@ class MasterLink:
         sock = self._server.tls.to_masters.share_socket(stream)
         if sock is not None:
             limit_retransmit_interval(sock)
-        inflow = self._inflow = Inflow(
+        reader = self._reader = MasterReader(
             self._server.hub,
-            execution,
+            executor,
             self._scheduling,
             sock,
-            self._hear,
-            self._pass_on,
-            on_halt=self._stir,
-            on_getack=self._report.answer,
+            self._on_receive,
+            self._feed_replicas,
+            on_halt=self._on_reader_halt,
+            on_getack=self._ack_sender.send_now,
         )
         try:
             while True:
-                while inflow.must_wait:
-                    self._watch.deadline = inf  # nothing is read, so the master is not silent
+                while reader.must_wait:
+                    self._timeout_scope.deadline = (
+                        inf  # nothing is read, so the master is not silent
+                    )
                     await wait_for_script(self._engine)
-                    if inflow.must_wait:
-                        await trio.sleep(PAUSE_SECONDS)
+                    if reader.must_wait:
+                        await trio.sleep(PAUSE_POLL_SECONDS)
                     self.restart_timeout()
-                if self.session is not execution.session:
+                if self.session is not executor.session:
                     raise LinkLost("Connection with master closed")
                 if rest:
-                    inflow.take(rest)
+                    reader.take(rest)
                     rest = b""
                 if sock is None:
-                    rest = await self._receive(stream, inflow.read_size)
+                    rest = await self._receive(stream, reader.read_size)
                 else:
-                    self._stirred = trio.Event()
-                    inflow.begin()
-                    await self._stirred.wait()
-                    if inflow.failure is not None:
-                        raise inflow.failure
+                    self._reader_halted = trio.Event()
+                    reader.begin()
+                    await self._reader_halted.wait()
+                    if reader.failure is not None:
+                        raise reader.failure
         except Halted:
             raise Diverged("A command of the master has failed.") from None
         except StreamError as error:
@@ -648,14 +656,14 @@ class MasterLink:
         except OSError as error:
             raise LinkLost(self._describe_loss(error.strerror or str(error))) from None
         finally:
-            inflow.end()
+            reader.end()
             if sock is not None:
                 # A forked child may have a copy of the descriptor, so close() is not enough.
                 with contextlib.suppress(OSError):
                     sock.shutdown(socket.SHUT_RDWR)
                 sock.close()
 
-    def _pass_on(self, wire: bytes) -> None:
+    def _feed_replicas(self, wire: bytes) -> None:
         """Append executed bytes of the stream to the history."""
         self._master_side.feed(wire)
         dirty = self._engine.keyspace.dirty
@@ -663,19 +671,21 @@ class MasterLink:
             self._dirty = dirty
             self.safeguard.offset = self._history.offset
 
-    def _stir(self) -> None:
-        self._stirred.set()
+    def _on_reader_halt(self) -> None:
+        self._reader_halted.set()
 
-    def restart_log_file(self) -> None:
+    def restart_aof(self) -> None:
         """Restart the append-only file, which a full resync has stopped."""
-        if self._config.boolean("appendonly") and self._log_file.state == OFF:
+        if self._config.boolean("appendonly") and self._aof.state == OFF:
             self._log.notice("MASTER <-> REPLICA sync: Starting AOF with a successful sync")
-            self._log_file.start()
+            self._aof.start()
 
-    async def _fetch_all(self, stream: trio.abc.Stream, outcome: FullSync, rest: bytes) -> bytes:
+    async def _full_resync(
+        self, stream: trio.abc.Stream, outcome: FullResync, rest: bytes
+    ) -> bytes:
         """Perform a full resync; return the part of the stream received after the snapshot."""
         self.state = SYNC
-        self._report.silent = not outcome.id
+        self._ack_sender.is_pre_psync = not outcome.id
 
         async def receive() -> bytes:
             return await self._receive(stream)
@@ -686,7 +696,7 @@ class MasterLink:
             self._master_side,
             self._loader,
             self._child,
-            self._log_file,
+            self._aof,
             outcome,
             receive,
             self._abandon_data,
@@ -716,7 +726,7 @@ class MasterLink:
     def _continue(self, id: bytes) -> None:
         """Continue at the current offset after a partial resync, under a new ID if there is one."""
         history = self._history
-        self._report.silent = False
+        self._ack_sender.is_pre_psync = False
         # A former master does not know where its last change was.
         safeguard = self.safeguard
         safeguard.protect(Position(id, safeguard.offset if safeguard.id else history.offset))
@@ -737,14 +747,14 @@ class MasterLink:
         if sock is not None:
             session.socket.fd = sock.fileno()
             session.socket.local_address = format_address(sock.getsockname())
-        session.close = self._lose
+        session.close = self._handle_loss
         self._dirty = engine.keyspace.dirty
         self.state = CONNECTED
         self.down_since = 0
         return session
 
 
-async def _leave_if_unwanted() -> None:
+async def _exit_if_cancelled() -> None:
     """Exit the task if its connection was closed after it was woken, but before it ran.
 
     The server may be a master by now, so the data received must not be used.

@@ -36,12 +36,12 @@ from sentrio.node.replication.acknowledgements import Acknowledgements
 from sentrio.node.replication.claim import parse_claim
 from sentrio.node.replication.feed import UNLIMITED, Feed
 from sentrio.node.replication.replica import (
-    AWAITING,
     CATCHING_UP,
     ONLINE,
     STATE_NAMES,
     UNKNOWN,
-    WAITING,
+    WAIT_BGSAVE_END,
+    WAIT_BGSAVE_START,
     Replica,
 )
 from sentrio.node.replication.synchronizer import Synchronizer
@@ -64,12 +64,12 @@ if TYPE_CHECKING:
 GROUP: Final = Group("server")
 
 SECOND_NS: Final = 1_000_000_000
-LONGEST_ADDRESS: Final = 255  # bytes
+MAX_ADDRESS_BYTES: Final = 255  # bytes
 NODE_ID_LENGTH: Final = 40
 FIRST_VALKEY: Final = 9  # the first version of Valkey in which fields of hashes expire
 
 PING: Final = encode_request([b"PING"])
-SIGN_OF_LIFE: Final = b"\n"  # keeps the connection alive while a snapshot is made
+KEEPALIVE: Final = b"\n"  # keeps the connection alive while a snapshot is made
 
 NO_LINK: Final = b"NOMASTERLINK Can't SYNC while not connected with my master"
 PENDING_OUTPUT: Final = b"ERR SYNC and PSYNC are invalid with pending output"
@@ -88,7 +88,7 @@ class MasterSide(Component):
         server: Server,
         role: Role,
         history: History,
-        log_file: AppendOnlyFile,
+        aof: AppendOnlyFile,
         child: ForkChild,
         snapshots: Snapshots,
         pause: Pause,
@@ -107,11 +107,11 @@ class MasterSide(Component):
         self._feed = Feed(self.engine, role, history)
         self._synchronizer = Synchronizer(server, role, history, self._feed, child, snapshots)
         # A component of its own, to be installed beside this one.
-        self.acknowledgements = Acknowledgements(server, role, history, self._feed, log_file)
+        self.acknowledgements = Acknowledgements(server, role, history, self._feed, aof)
         # Counters since CONFIG RESETSTAT.
         self.full_syncs = 0
         self.partial_syncs = 0
-        self.partial_refusals = 0
+        self.failed_partial_syncs = 0
         # By session ID: all clients that have sent REPLCONF, PSYNC or SYNC. Those whose PSYNC or
         # SYNC was accepted are in the feed as well.
         self._known: dict[int, Replica] = {}
@@ -122,7 +122,7 @@ class MasterSide(Component):
         self._seconds = 0  # number of its runs; decides when to send PING
         # Monotonic time since which there has been no replica, for repl-backlog-ttl. Meaningless
         # while there is one.
-        self._alone_since = self.engine.clock.monotonic_ns()
+        self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
         self._hub.barriers.add(BARRIER_REPLICAS, self._feed.flush)
         self._config.on_change(("repl-backlog-size", "client-output-buffer-limit"), self.configure)
         self.configure()
@@ -156,13 +156,13 @@ class MasterSide(Component):
         self._feed.output_bytes = 0
         self.full_syncs = 0
         self.partial_syncs = 0
-        self.partial_refusals = 0
+        self.failed_partial_syncs = 0
 
     def role_changed(self) -> None:
         """Adapt to a change of the role, which changes the source of the stream."""
         self._feed.follow_log()
         self.acknowledgements.configure()
-        self._alone_since = self.engine.clock.monotonic_ns()
+        self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
 
     def feed(self, wire: bytes) -> None:
         """Pass the stream of this server's master on to its own replicas."""
@@ -171,7 +171,7 @@ class MasterSide(Component):
     def request_takeover(self, replica: Replica) -> None:
         """Ask a replica in a cluster to start an election at once. The others ignore that."""
         words = [b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", replica.node_id]
-        self._feed.fill(encode_request(words))
+        self._feed.append_control(encode_request(words))
         self._feed.flush()  # the server may end before the hub's next batch
 
     async def run(self) -> None:
@@ -202,7 +202,7 @@ class MasterSide(Component):
         while args.remaining():
             option = args.take_keyword()
             if option == b"ack":
-                self._hear(ctx, argv)
+                self._handle_ack(ctx, argv)
                 return NO_REPLY
             if option == b"getack":
                 if ctx.from_master:
@@ -216,7 +216,7 @@ class MasterSide(Component):
         if option == b"listening-port":
             self._replica_of(ctx).port = integer(value)
         elif option == b"ip-address":
-            if len(value) > LONGEST_ADDRESS:
+            if len(value) > MAX_ADDRESS_BYTES:
                 raise ReplyError(
                     b"ERR REPLCONF ip-address provided by replica instance is too long: %d bytes"
                     % len(value)
@@ -226,18 +226,20 @@ class MasterSide(Component):
             replica = self._replica_of(ctx)
             capability = value.lower()
             if capability == b"eof":
-                replica.takes_mark = True
+                replica.capa_eof = True
             elif capability == b"psync2":
-                replica.takes_id = True
+                replica.capa_psync2 = True
         elif option == b"rdb-only":
             self._replica_of(ctx).snapshot_only = bounded_integer(value, 0, 1) == 1
         elif option == b"rdb-filter-only":
-            self._restrict(self._replica_of(ctx), value)
+            self._set_rdb_filter(self._replica_of(ctx), value)
         elif option == b"version":
             # Valkey announces its version, and reads its own form of RDB files since 9. Redis
             # announces none. Sentrio reads both forms, and announces a version for Valkey's sake.
             major = parse_integer(value.partition(b".")[0])
-            self._replica_of(ctx).needs.valkey = major is not None and major >= FIRST_VALKEY
+            self._replica_of(ctx).snapshot_options.valkey = (
+                major is not None and major >= FIRST_VALKEY
+            )
         elif option == b"set-cluster-node-id":
             if not self._role.clustered:
                 raise ReplyError(b"ERR This instance has cluster support disabled")
@@ -246,25 +248,25 @@ class MasterSide(Component):
             claim = parse_claim(value)
             if claim is None:
                 raise ReplyError(b"ERR REPLCONF history needs <replication ID>:<offset>:<0 or 1>")
-            self._restart.judge(self._replica_of(ctx).name, claim)
+            self._restart.check_claim(self._replica_of(ctx).name, claim)
         else:
             raise ReplyError(b"ERR Unrecognized REPLCONF option: %b" % cut_at_nul(written))
 
     @staticmethod
-    def _restrict(replica: Replica, value: bytes) -> None:
+    def _set_rdb_filter(replica: Replica, value: bytes) -> None:
         """Set what the snapshot contains. Raises ReplyError."""
         words = split_words(value)
         if words is None:
             raise ReplyError(b"ERR Missing rdb-filter-only values")
-        needs = replica.needs
-        needs.data = False
-        needs.functions = False
+        snapshot_options = replica.snapshot_options
+        snapshot_options.data = False
+        snapshot_options.functions = False
         for word in words:
             if word.lower() != b"functions":
                 raise ReplyError(b"ERR Unsupported rdb-filter-only option: %b" % word)
-            needs.functions = True
+            snapshot_options.functions = True
 
-    def _hear(self, session: Session, argv: list[bytes]) -> None:
+    def _handle_ack(self, session: Session, argv: list[bytes]) -> None:
         """Process REPLCONF ACK."""
         replica = self._feed.replicas.get(session.id)
         if replica is None:
@@ -276,9 +278,9 @@ class MasterSide(Component):
         logged = parse_integer(argv[4]) if len(argv) > 4 and argv[3].lower() == b"fack" else None
         replica.has_diverged = b"FAILED" in argv[3::2]
         if replica.offset < 0:
-            self._expect_outages(replica)
-        self._synchronizer.hear(replica)
-        self.acknowledgements.hear(replica, offset, -1 if logged is None else logged)
+            self._tune_for_outages(replica)
+        self._synchronizer.on_ack(replica)
+        self.acknowledgements.on_ack(replica, offset, -1 if logged is None else logged)
 
     @GROUP.command(
         "psync",
@@ -308,7 +310,7 @@ class MasterSide(Component):
             self._continue(replica, offset - 1)
         else:
             if not argv[1].startswith(b"?"):
-                self.partial_refusals += 1
+                self.failed_partial_syncs += 1
             self._synchronize(replica)
         return NO_REPLY
 
@@ -326,7 +328,7 @@ class MasterSide(Component):
         self._check_request(ctx)
         replica = self._replica_of(ctx)
         self._log.notice(f"Replica {replica.name} asks for synchronization")
-        replica.old = True
+        replica.is_pre_psync = True
         self._synchronize(replica)
         return NO_REPLY
 
@@ -353,7 +355,7 @@ class MasterSide(Component):
             raise ReplyError(PENDING_OUTPUT)
         replica = self._replica_of(ctx)
         self._restart.admit(replica.name)
-        if replica.needs.filtered and not replica.takes_mark:
+        if replica.snapshot_options.filtered and not replica.capa_eof:
             raise ReplyError(NEEDS_MARK)
 
     def _can_continue(self, replica: Replica, id: bytes, position: int) -> bool:
@@ -373,10 +375,10 @@ class MasterSide(Component):
                     f"asked for '{id.decode(errors='backslashreplace')}', my replication IDs are "
                     f"'{history.id.decode()}' and '{history.second_id.decode()}')"
                 )
-        elif wanted != history.id and position > history.second_end:
+        elif wanted != history.id and position > history.second_offset:
             log.notice(
                 "Partial resynchronization not accepted: Requested offset for second ID was "
-                f"{position + 1}, but I can reply up to {history.second_end + 1}"
+                f"{position + 1}, but I can reply up to {history.second_offset + 1}"
             )
         else:
             log.notice(
@@ -390,7 +392,7 @@ class MasterSide(Component):
                 )
         return False
 
-    def _enter(self, replica: Replica) -> None:
+    def _register(self, replica: Replica) -> None:
         """Make the client a replica, which receives no replies from now on."""
         session = replica.session
         session.client_class = CLASS_REPLICA
@@ -406,7 +408,7 @@ class MasterSide(Component):
                     socket.IPPROTO_TCP, socket.TCP_NODELAY, 0
                 )
 
-    def _expect_outages(self, replica: Replica) -> None:
+    def _tune_for_outages(self, replica: Replica) -> None:
         """Make the connection recover quickly after a network outage.
 
         Called only once the replica has loaded its data: until then it may read nothing for a long
@@ -420,8 +422,8 @@ class MasterSide(Component):
         """Start a partial resync."""
         history = self._history
         self.partial_syncs += 1
-        self._enter(replica)
-        answer = b"+CONTINUE %b\r\n" % history.id if replica.takes_id else b"+CONTINUE\r\n"
+        self._register(replica)
+        answer = b"+CONTINUE %b\r\n" % history.id if replica.capa_psync2 else b"+CONTINUE\r\n"
         replica.session.out.append(answer)
         self._log.notice(
             f"Partial resynchronization request from {replica.name} accepted. Sending "
@@ -429,7 +431,7 @@ class MasterSide(Component):
         )
         replica.position = position
         replica.offset = position
-        self._expect_outages(replica)
+        self._tune_for_outages(replica)
         self._feed.begin(replica)
 
     def _synchronize(self, replica: Replica) -> None:
@@ -437,7 +439,7 @@ class MasterSide(Component):
         log = self._log
         history = self._history
         self.full_syncs += 1
-        self._enter(replica)
+        self._register(replica)
         if history.backlog is None:
             history.serve(self._config.integer("repl-backlog-size"))
             self._feed.follow_log()
@@ -459,12 +461,12 @@ class MasterSide(Component):
         replica.state = UNKNOWN
         session.on_drained = None
         if not self._feed.replicas:
-            self._alone_since = self.engine.clock.monotonic_ns()
+            self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
 
     def disconnect_all(self) -> None:
         """Disconnect all replicas, which must resync since the history has changed."""
         for replica in self.replicas:
-            replica.cut()
+            replica.disconnect()
 
     # Periodic work.
 
@@ -477,7 +479,7 @@ class MasterSide(Component):
             self._check_lag(replica)
         if now_ns - self._second_ns >= SECOND_NS:
             self._second_ns = now_ns
-            self._attend(now_ns)
+            self._run_cron(now_ns)
 
     def idle_time(self) -> float:
         synchronizing = any(replica.state != ONLINE for replica in self.replicas)
@@ -488,7 +490,7 @@ class MasterSide(Component):
 
         The hub applies them to data that is queued for a connection.
         """
-        if not AWAITING <= replica.state <= CATCHING_UP:
+        if not WAIT_BGSAVE_END <= replica.state <= CATCHING_UP:
             return
         session = replica.session
         kept = self._history.offset - replica.position
@@ -504,35 +506,37 @@ class MasterSide(Component):
                 f"Client id={session.id} addr={session.socket.address.decode(errors='replace')} "
                 f"omem={kept} scheduled to be closed ASAP for overcoming of output buffer limits."
             )
-            replica.cut()
+            replica.disconnect()
             self._feed.trim()
 
-    def _attend(self, now_ns: int) -> None:
+    def _run_cron(self, now_ns: int) -> None:
         """Do the periodic work of each second: PINGs, timeouts, and freeing the backlog."""
         config = self._config
         feed = self._feed
         self._seconds += 1
         pause = self._pause
         # The offset must not change while replicas catch up with it.
-        standing = pause.holds(BY_FAILOVER) or pause.holds(BY_SHUTDOWN)
-        if feed.replicas and not self._role.is_replica and not standing:
+        is_frozen = pause.holds(BY_FAILOVER) or pause.holds(BY_SHUTDOWN)
+        if feed.replicas and not self._role.is_replica and not is_frozen:
             if self._seconds % config.integer("repl-ping-replica-period") == 0:
-                feed.fill(PING)
+                feed.append_control(PING)
         limit = config.integer("repl-timeout") * 1000
         now = self.engine.keyspace.now
         for replica in self.replicas:
             streamed = replica.sync is not None and replica.sync.streamed
             if replica.streaming:
-                if not replica.old and now - replica.session.last_read_ms > limit:
+                if not replica.is_pre_psync and now - replica.session.last_read_ms > limit:
                     self._log.warning(
                         f"Disconnecting timedout replica (streaming sync): {replica.name}"
                     )
-                    replica.cut()
-            elif replica.state == WAITING or (replica.state == AWAITING and not streamed):
-                replica.push(SIGN_OF_LIFE)
+                    replica.disconnect()
+            elif replica.state == WAIT_BGSAVE_START or (
+                replica.state == WAIT_BGSAVE_END and not streamed
+            ):
+                replica.push(KEEPALIVE)
             elif replica.unsent and now - replica.session.active > limit:
                 self._log.warning(f"Disconnecting timedout replica (full sync): {replica.name}")
-                replica.cut()
+                replica.disconnect()
         self._drop_backlog(now_ns)
 
     def _drop_backlog(self, now_ns: int) -> None:
@@ -541,7 +545,7 @@ class MasterSide(Component):
         history = self._history
         if self._feed.replicas or not seconds or history.backlog is None:
             return
-        if not self._role.is_replica and now_ns - self._alone_since > seconds * SECOND_NS:
+        if not self._role.is_replica and now_ns - self._no_replicas_since_ns > seconds * SECOND_NS:
             history.drop_backlog()
             self._feed.follow_log()
             self._log.notice(

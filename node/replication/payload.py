@@ -12,7 +12,7 @@ from typing import Final
 
 MARK_LENGTH: Final = 40
 # Bytes; no valid header is that long.
-HEADER_LIMIT: Final = 128
+MAX_HEADER_BYTES: Final = 128
 
 
 class PayloadError(Exception):
@@ -56,8 +56,8 @@ class Payload:
         data = data.lstrip(b"\r\n")
         line, found, rest = data.partition(b"\n")
         if not found:
-            if len(data) > HEADER_LIMIT:
-                raise PayloadError(_bad_protocol(data[:HEADER_LIMIT]))
+            if len(data) > MAX_HEADER_BYTES:
+                raise PayloadError(_bad_protocol(data[:MAX_HEADER_BYTES]))
             self._held = data
             return b""
         self._held = b""

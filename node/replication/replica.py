@@ -11,10 +11,10 @@ if TYPE_CHECKING:
 
 # States of a replica, in order. A partial resync goes straight to CATCHING_UP.
 UNKNOWN: Final = 0  # has not sent PSYNC or SYNC: an ordinary client so far
-WAITING: Final = 1  # for a snapshot to be started
-AWAITING: Final = 2  # its snapshot is being written to a file, or streamed to it
-RECEIVING: Final = 3  # is sent the snapshot's file
-SILENT: Final = 4  # has a streamed snapshot; its first REPLCONF ACK starts the stream
+WAIT_BGSAVE_START: Final = 1  # for a snapshot to be started
+WAIT_BGSAVE_END: Final = 2  # its snapshot is being written to a file, or streamed to it
+SEND_BULK: Final = 3  # is sent the snapshot's file
+WAIT_FIRST_ACK: Final = 4  # has a streamed snapshot; its first REPLCONF ACK starts the stream
 CATCHING_UP: Final = 5  # is sent the backlog
 ONLINE: Final = 6  # is sent new data with each batch
 STATE_NAMES: Final = (
@@ -23,7 +23,7 @@ STATE_NAMES: Final = (
 )
 
 
-class Needs:
+class SnapshotOptions:
     """What a replica wants a snapshot to contain (``REPLCONF rdb-filter-only``), and its form.
 
     ``valkey`` is the form of hashes with fields that expire. Redis and Valkey read only their own;
@@ -37,7 +37,7 @@ class Needs:
         self.functions = True
         self.valkey = False
 
-    def same(self, other: Needs, has_deadlines: bool) -> bool:
+    def is_compatible(self, other: SnapshotOptions, has_deadlines: bool) -> bool:
         """Return whether one snapshot suits both, given whether such fields are in it."""
         if has_deadlines and self.valkey != other.valkey:
             return False
@@ -62,11 +62,11 @@ class Replica:
         "port",
         "address",
         "node_id",
-        "takes_mark",
-        "takes_id",
-        "old",
+        "capa_eof",
+        "capa_psync2",
+        "is_pre_psync",
         "snapshot_only",
-        "needs",
+        "snapshot_options",
         "since",
         "sync",
         "loaded",
@@ -91,11 +91,11 @@ class Replica:
         self.port = 0
         self.address = ""
         self.node_id = b""  # in a cluster
-        self.takes_mark = False  # capa eof: accepts a snapshot that ends with a mark
-        self.takes_id = False  # capa psync2: accepts a new replication ID in +CONTINUE
-        self.old = False  # has sent SYNC: neither receives nor acknowledges offsets
+        self.capa_eof = False  # capa eof: accepts a snapshot that ends with a mark
+        self.capa_psync2 = False  # capa psync2: accepts a new replication ID in +CONTINUE
+        self.is_pre_psync = False  # has sent SYNC: neither receives nor acknowledges offsets
         self.snapshot_only = False  # rdb-only: is disconnected after the snapshot
-        self.needs = Needs()
+        self.snapshot_options = SnapshotOptions()
         self.since = 0  # when it asked for a full resync, Unix milliseconds
         self.sync: FullSync | None = None  # the snapshot that it gets; set only in AWAITING
         # In AWAITING: it has sent an ACK, and so has loaded the snapshot that is still being
@@ -129,7 +129,7 @@ class Replica:
     @property
     def streaming(self) -> bool:
         """Return whether it has all data, and receives the stream or is about to."""
-        return self.state >= SILENT
+        return self.state >= WAIT_FIRST_ACK
 
     @property
     def unsent(self) -> int:
@@ -150,13 +150,13 @@ class Replica:
         if session.wake is not None:
             session.wake()
 
-    def cut(self) -> None:
+    def disconnect(self) -> None:
         """Disconnect it at once."""
         session = self.session
         if session.close is not None:
             session.close()
 
-    def dismiss(self) -> None:
+    def close_after_flush(self) -> None:
         """Disconnect it once its output buffer is empty."""
         session = self.session
         session.closing = True

@@ -64,7 +64,7 @@ class ReplicaRestrictions(Component):
         self._observing = False  # whether `observe` is, as on a writable replica
         # Volatile keys that clients of a writable replica have changed: (database, key), in the
         # order in which they are checked for expiry.
-        self._own: OrderedDict[tuple[int, bytes], None] = OrderedDict()
+        self._local_expires: OrderedDict[tuple[int, bytes], None] = OrderedDict()
         self._config.on_change(("replica-read-only", "replica-serve-stale-data"), self.update)
         role.on_change.append(self.update)
         self.update()
@@ -87,7 +87,7 @@ class ReplicaRestrictions(Component):
             self.engine.observers.commands.remove(self.observe)
         self._observing = writable
         if not replica:
-            self._own.clear()  # a master expires all keys
+            self._local_expires.clear()  # a master expires all keys
         log = self._log
         if replica:
             log.role = ROLE_REPLICA
@@ -138,27 +138,27 @@ class ReplicaRestrictions(Component):
             return  # the command had invalid arguments
         for at in positions:
             if db.deadline(argv[at]) is not None:
-                self._own[(db.index, argv[at])] = None
+                self._local_expires[(db.index, argv[at])] = None
 
     def sections(self) -> Sequence[Section]:
         return (Section("Stats", self._collect),)
 
     def _collect(self) -> Fields:
-        return [("slave_expires_tracked_keys", len(self._own))]
+        return [("slave_expires_tracked_keys", len(self._local_expires))]
 
     def tick(self, now_ns: int) -> None:
         """Expire some of the keys that clients have written (``expireSlaveKeys``)."""
-        own = self._own
+        local_expires = self._local_expires
         if self._link.state == SYNC:
-            own.clear()  # the master's data replace all keys
+            local_expires.clear()  # the master's data replace all keys
         keyspace = self.engine.keyspace
-        for _ in range(min(len(own), KEYS_PER_TICK)):
-            name, _ = own.popitem(last=False)
+        for _ in range(min(len(local_expires), KEYS_PER_TICK)):
+            name, _ = local_expires.popitem(last=False)
             db = keyspace.databases[name[0]]
             if db.is_expired(name[1]):
                 db.expire(name[1])
             elif db.deadline(name[1]) is not None:
-                own[name] = None
+                local_expires[name] = None
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS

@@ -61,7 +61,7 @@ class Replication(Component):
         child: ForkChild,
         snapshots: Snapshots,
         loading: Loading,
-        log_file: AppendOnlyFile,
+        aof: AppendOnlyFile,
         pause: Pause,
         pubsub: PubSub,
     ) -> None:
@@ -69,7 +69,7 @@ class Replication(Component):
         self._server = server
         self._config = server.config
         self._log = server.log
-        self._log_file = log_file
+        self._aof = aof
         self.role = role
         self.history = history  # shared by all parts below
         supervision = Supervision(server, role, pubsub)
@@ -77,14 +77,14 @@ class Replication(Component):
         self.restart = restart = Restart(server, role, history, supervision, self)
         # Serves this server's replicas, on a master and on a replica.
         self.master_side = master_side = MasterSide(
-            server, role, history, log_file, child, snapshots, pause, restart, self
+            server, role, history, aof, child, snapshots, pause, restart, self
         )
         # FAILOVER on a master.
         self.failover = failover = Failover(server, role, history, master_side, pause, self)
         safeguard = Safeguard(supervision, server.clock, server.log)
         # Idle on a master.
         self.link = MasterLink(
-            server, history, master_side, failover, log_file, loading, child, safeguard
+            server, history, master_side, failover, aof, loading, child, safeguard
         )
         # Components that are to be installed beside this one.
         self.parts: Sequence[Component] = (
@@ -97,15 +97,15 @@ class Replication(Component):
             restart,
         )
         role.on_change.insert(0, master_side.role_changed)
-        snapshots.replication_aux_sources.append(self._describe_lineage)
-        loading.on_header.append(self._take_lineage)
-        log_file.on_position.append(self._take_position)
-        log_file.writer.on_progress.append(self._attend_log)
+        snapshots.replication_aux_sources.append(self._snapshot_aux_fields)
+        loading.on_header.append(self._restore_from_aux)
+        aof.on_position.append(self._restore_position)
+        aof.writer.on_progress.append(self._on_aof_progress)
 
-    def _attend_log(self) -> None:
+    def _on_aof_progress(self) -> None:
         """React to progress of the append-only file's syncs, or to its end."""
         self.master_side.acknowledgements.check()
-        if self._log_file.writer.policy == EVERY_SECOND:
+        if self._aof.writer.policy == EVERY_SECOND:
             self.link.acknowledge()  # a client of the master may be blocked in WAITAOF
 
     def groups(self) -> Sequence[Group]:
@@ -140,7 +140,7 @@ class Replication(Component):
             self.link.resumable = False
             self.history.lacks_data = True
 
-    def _describe_lineage(self) -> dict[bytes, bytes]:
+    def _snapshot_aux_fields(self) -> dict[bytes, bytes]:
         """Return the auxiliary fields that name the history and offset of a snapshot's data.
 
         Without a backlog, changes are not counted, and no replica can continue from the snapshot.
@@ -152,16 +152,16 @@ class Replication(Component):
             return {b"repl-offset": b"%d" % self.history.offset} if self.history.offset else {}
         # 0 on a master, whose stream begins with SELECT.
         selected = self.link.stream_db if self.is_replica else 0
-        lineage = {
+        aux = {
             b"repl-stream-db": b"%d" % selected,
             b"repl-id": self.history.id,
             b"repl-offset": b"%d" % self.history.offset,
         }
         if self.history.failures:
-            lineage[FAILURES] = b"%d" % self.history.failures
-        return lineage
+            aux[FAILURES] = b"%d" % self.history.failures
+        return aux
 
-    def _take_lineage(self, aux: dict[bytes, bytes]) -> None:
+    def _restore_from_aux(self, aux: dict[bytes, bytes]) -> None:
         """Adopt the history that the snapshot loaded at start belongs to, if it names one.
 
         A replica requests a partial resync from there. A master begins a new history that continues
@@ -173,9 +173,9 @@ class Replication(Component):
             return
         history = self.history
         if len(known) != ID_LENGTH:
-            self._take_position(history.id, int(offset), 0)
+            self._restore_position(history.id, int(offset), 0)
             return
-        self._take_position(known, int(offset), read_failures(aux))
+        self._restore_position(known, int(offset), read_failures(aux))
         history.join(known, int(offset))
         size = self._config.integer("repl-backlog-size")
         if self.is_replica:
@@ -186,7 +186,7 @@ class Replication(Component):
         history.open_backlog(size)
         self.master_side.role_changed()
 
-    def _take_position(self, id: bytes, offset: int, failures: int) -> None:
+    def _restore_position(self, id: bytes, offset: int, failures: int) -> None:
         """Note the position of the data that were loaded at start, and count on from its offset."""
         history = self.history
         history.loaded = Position(id, offset)
@@ -205,7 +205,7 @@ class Replication(Component):
         if self.engine.suspension.defer_if_active(self.follow, host, port, node_id):
             return
         if not node_id or node_id != self.link.node_id:
-            self.link.safeguard.consent()
+            self.link.safeguard.allow_resync()
         if not self.is_replica:
             self._log.notice(
                 "Before turning into a replica, using my own master parameters to synthesize a "
@@ -245,7 +245,7 @@ class Replication(Component):
         history.fork()
         self._log.notice(
             f"Setting secondary replication ID to {history.second_id.decode()}, valid up to "
-            f"offset: {history.second_end + 1}. New replication ID is {history.id.decode()}"
+            f"offset: {history.second_offset + 1}. New replication ID is {history.id.decode()}"
         )
         # The replicas learn the new ID when they reconnect.
         self.master_side.disconnect_all()
@@ -254,7 +254,7 @@ class Replication(Component):
     def change_id(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG CHANGE-REPL-ID: begin a new history, for tests."""
         self._log.notice("Changing replication IDs after receiving change-repl-id")
-        self.history.begin_anew()
+        self.history.start_new_history()
         return OK
 
     def _unblock_all(self, host: str, port: int) -> None:
@@ -278,7 +278,7 @@ class Replication(Component):
         complexity="O(1)",
         summary="Returns the server's role in replication, and its master or replicas.",
     )
-    def tell_role(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def role_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the role and its details.
 
         A master: ``master``, offset, replicas. A replica: ``slave``, the master's host and port,
@@ -325,7 +325,7 @@ class Replication(Component):
         link = self.link
         if self.is_replica and (link.host, link.port) == (host, port):
             if not link.connected:
-                link.safeguard.consent()
+                link.safeguard.allow_resync()
             self._log.notice(
                 "REPLICAOF would result into synchronization with the master we are already "
                 "connected with. No operation performed."
@@ -403,7 +403,7 @@ class Replication(Component):
             ("master_replid", history.id.decode()),
             ("master_replid2", history.second_id.decode()),
             ("master_repl_offset", history.offset),
-            ("second_repl_offset", history.second_end + 1 if history.second_end >= 0 else -1),
+            ("second_repl_offset", history.second_offset + 1 if history.second_offset >= 0 else -1),
             ("repl_backlog_active", int(backlog is not None)),
             ("repl_backlog_size", self._config.integer("repl-backlog-size")),
             ("repl_backlog_first_byte_offset", 0 if backlog is None else backlog.start + 1),
@@ -417,5 +417,5 @@ class Replication(Component):
             ("total_net_repl_output_bytes", master_side.output_bytes),
             ("sync_full", master_side.full_syncs),
             ("sync_partial_ok", master_side.partial_syncs),
-            ("sync_partial_err", master_side.partial_refusals),
+            ("sync_partial_err", master_side.failed_partial_syncs),
         ]

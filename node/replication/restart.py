@@ -89,7 +89,7 @@ class Restart(Component):
 
     # Claims.
 
-    def judge(self, replica: str, claim: Claim) -> None:
+    def check_claim(self, replica: str, claim: Claim) -> None:
         """Raise ReplyError unless this server's data may replace those of the named replica."""
         if self._server.loading:
             raise ReplyError(WITHHELD.text)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.replication.claim import Claim
-from sentrio.node.replication.handshake import Behind, FullSync, Handshake
+from sentrio.node.replication.handshake import Behind, FullResync, ReplicaHandshake
 from sentrio.node.replication.history import Position
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class Safeguard:
         self.id = b""
         self.is_refusing = False
 
-    def consent(self) -> None:
+    def allow_resync(self) -> None:
         """Accept the next resync, whatever it replaces."""
         self._is_automatic = False
         self.is_refusing = False
@@ -75,18 +75,18 @@ class Safeguard:
             return Claim(Position(self.id, self.offset), self._is_recent)
         return None
 
-    def accepts(self, handshake: Handshake) -> bool:
+    def accepts(self, handshake: ReplicaHandshake) -> bool:
         """Return whether to go on after a handshake that has succeeded or ended in `Behind`."""
         outcome = handshake.outcome
         lacks = isinstance(outcome, Behind) or (
-            isinstance(outcome, FullSync) and not handshake.is_approved and self._is_loss(outcome)
+            isinstance(outcome, FullResync) and not handshake.is_approved and self._is_loss(outcome)
         )
         if not lacks or not self._is_automatic:
             self.is_refusing = False
             return not isinstance(outcome, Behind)
         position = Position(self.id, self.offset)
         fault = f"The master has restarted or been replaced, and lacks the data up to {position}."
-        if isinstance(outcome, FullSync):
+        if isinstance(outcome, FullResync):
             if not self._supervision.is_active:
                 self._log.warning(
                     f"{fault} They are replaced by the master's, since neither sentinels nor a "
@@ -103,7 +103,7 @@ class Safeguard:
         self.is_refusing = True
         return False
 
-    def _is_loss(self, offer: FullSync) -> bool:
+    def _is_loss(self, offer: FullResync) -> bool:
         """Return whether the snapshot of a master that has not judged the claim lacks changes.
 
         A replica that has been away for long cannot tell: a master that has restarted meanwhile

@@ -60,26 +60,26 @@ class Shutdown(Component):
         self._pause = pause
         self._request: ShutdownRequest | None = None  # the postponed shutdown; None: there is none
         self._end_ns = 0  # when it takes place at the latest, monotonic
-        self._has_asked = False  # a replica has been asked to take over
+        self._failover_requested = False  # a replica has been asked to take over
         self._server.shutdown_delays.append(self)
         self._server.shutdown_hooks.insert(0, self.report)
-        self._master_side.acknowledgements.heard.append(self._check)
+        self._master_side.acknowledgements.ack_listeners.append(self._check)
 
     @property
     def _is_ready(self) -> bool:
         acknowledgements = self._master_side.acknowledgements
-        return all(map(acknowledgements.has_everything, self._master_side.replicas))
+        return all(map(acknowledgements.is_caught_up, self._master_side.replicas))
 
     def begin(self, request: ShutdownRequest) -> bool:
         """Postpone the shutdown if a replica lacks data; return whether it is postponed."""
         seconds = self._config.integer("shutdown-timeout")
-        self._has_asked = False
+        self._failover_requested = False
         if request.now or not seconds:
-            self._ask_successor(request)
+            self._request_failover(request)
             return False
         if self._is_ready and not self._find_candidates(request):
             return False
-        self._master_side.acknowledgements.ask()
+        self._master_side.acknowledgements.request_acks()
         self._pause.begin(PAUSE_WRITE, FOREVER, BY_SHUTDOWN)
         self._log.notice("Waiting for replicas before shutting down.")
         self._request = request
@@ -91,18 +91,18 @@ class Shutdown(Component):
         """SHUTDOWN ABORT: return False if no shutdown is postponed."""
         if self._request is None:
             return False
-        self._stay()
+        self._cancel()
         self._log.notice("Shutdown manually aborted.")
         return True
 
-    def _stay(self) -> None:
+    def _cancel(self) -> None:
         self._request = None
         self._server.shutdown_postponed = False
         blocking = self.engine.blocking
         for wait in list(blocking.waits):
             if wait.command.name == b"shutdown":
                 blocking.end(wait, Error(SHUTDOWN_FAILED))
-        if self._has_asked and not self._role.is_replica:
+        if self._failover_requested and not self._role.is_replica:
             # The replica may still win, and would lack further writes.
             until = self.engine.keyspace.now + ELECTION_NS // 1_000_000
             self._pause.begin(PAUSE_WRITE, until, BY_FAILOVER)
@@ -122,18 +122,18 @@ class Shutdown(Component):
         request = self._request
         if request is None:
             return
-        if self._has_asked and self._role.is_replica and self._pause.holds(BY_SHUTDOWN):
+        if self._failover_requested and self._role.is_replica and self._pause.holds(BY_SHUTDOWN):
             self._pause.end(BY_SHUTDOWN)
             return  # the paused clients are redirected before the next tick
-        self._ask_successor(request)
-        is_done = self._role.is_replica if self._has_asked else self._is_ready
+        self._request_failover(request)
+        is_done = self._role.is_replica if self._failover_requested else self._is_ready
         if is_done or self.engine.clock.monotonic_ns() >= self._end_ns:
             try:
                 self._server.finish_shutdown(request)
             except ShutdownTooEarly:
                 return  # the next tick tries again
             except ShutdownRefused:
-                self._stay()
+                self._cancel()
 
     def _find_candidates(self, request: ShutdownRequest) -> list[Replica]:
         """Return the replicas that could take over once they have all data.
@@ -147,21 +147,21 @@ class Shutdown(Component):
             return []
         return [replica for replica in replicas if not replica.has_diverged]
 
-    def _ask_successor(self, request: ShutdownRequest) -> None:
+    def _request_failover(self, request: ShutdownRequest) -> None:
         """Ask a replica that has all data to take over, unless one has been asked."""
-        if self._has_asked:
+        if self._failover_requested:
             return
-        has_everything = self._master_side.acknowledgements.has_everything
-        for replica in filter(has_everything, self._find_candidates(request)):
+        is_caught_up = self._master_side.acknowledgements.is_caught_up
+        for replica in filter(is_caught_up, self._find_candidates(request)):
             self._log.notice(f"Perform auto failover to replica {replica.name} on shutdown.")
             self._master_side.request_takeover(replica)
-            self._has_asked = True
+            self._failover_requested = True
             self._end_ns = self.engine.clock.monotonic_ns() + ELECTION_NS
             return
 
     def report(self, request: ShutdownRequest) -> None:
         """Log which replicas lack data."""
-        if request.failover and not self._has_asked and not self._role.is_replica:
+        if request.failover and not self._failover_requested and not self._role.is_replica:
             self._log.warning("Unable to find a replica to perform the auto failover on shutdown.")
         replicas = self._master_side.replicas
         if not replicas:
@@ -169,7 +169,7 @@ class Shutdown(Component):
         lagging = [
             replica
             for replica in replicas
-            if not self._master_side.acknowledgements.has_everything(replica)
+            if not self._master_side.acknowledgements.is_caught_up(replica)
         ]
         now = self.engine.keyspace.now
         for replica in lagging:

@@ -15,8 +15,8 @@ from typing import Final
 from sentrio.node.protocol.resp import take_requests, wire_size
 from sentrio.node.protocol.words import split_words
 
-_LONGEST_LINE: Final = 64 * 1024
-_LARGEST: Final = 1 << 40
+_MAX_LINE_BYTES: Final = 64 * 1024
+_MAX_BULK_BYTES: Final = 1 << 40
 
 
 class StreamError(Exception):
@@ -63,7 +63,7 @@ class StreamParser:
         self._ends = None
         self._wanted = 0
         requests: list[list[bytes]] = []
-        used = take_requests(data, _LARGEST, requests)
+        used = take_requests(data, _MAX_BULK_BYTES, requests)
         if used < len(data) and _take_request(data, used)[1] >= 0:
             requests, self._ends = self._parse_exactly(data)
             used = self._ends[-1]
@@ -71,8 +71,8 @@ class StreamParser:
         if used < len(data):
             self._rest = [data[used:]]
             self._rest_size = len(data) - used
-            if self._rest_size > _LONGEST_LINE:
-                self._wanted = _least_size(self._rest[0])
+            if self._rest_size > _MAX_LINE_BYTES:
+                self._wanted = _min_request_size(self._rest[0])
         return requests
 
     def end_of(self, count: int, requests: list[list[bytes]]) -> int:
@@ -110,7 +110,7 @@ def _take_request(data: bytes, at: int) -> tuple[list[bytes], int]:
     if data[at] != 42:  # *
         end = data.find(b"\n", at)
         if end < 0:
-            if len(data) - at > _LONGEST_LINE:
+            if len(data) - at > _MAX_LINE_BYTES:
                 raise StreamError("too big inline request")
             return [], -1
         argv = split_words(data[at:end].removesuffix(b"\r"))
@@ -139,7 +139,7 @@ def _take_number(data: bytes, at: int, kind: bytes) -> tuple[int, int]:
     """
     end = data.find(b"\r\n", at)
     if end < 0:
-        if len(data) - at > _LONGEST_LINE:
+        if len(data) - at > _MAX_LINE_BYTES:
             raise StreamError("too big count string")
         return 0, -1
     if data[at : at + 1] != kind:
@@ -150,7 +150,7 @@ def _take_number(data: bytes, at: int, kind: bytes) -> tuple[int, int]:
         raise StreamError("invalid length") from None
 
 
-def _least_size(data: bytes) -> int:
+def _min_request_size(data: bytes) -> int:
     """Return the least length of an incomplete request, according to the headers received."""
     if data[:1] != b"*":
         return 0

@@ -16,7 +16,14 @@ from sentrio.node.persistence.dataset import has_expiring_fields
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.full_sync import FullSync
-from sentrio.node.replication.replica import AWAITING, RECEIVING, SILENT, UNKNOWN, WAITING, Replica
+from sentrio.node.replication.replica import (
+    SEND_BULK,
+    UNKNOWN,
+    WAIT_BGSAVE_END,
+    WAIT_BGSAVE_START,
+    WAIT_FIRST_ACK,
+    Replica,
+)
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.child import ForkChild
@@ -56,7 +63,7 @@ class Synchronizer:
     def admit(self, replica: Replica) -> None:
         """Accept a replica that needs a full resync."""
         log = self._log
-        replica.state = WAITING
+        replica.state = WAIT_BGSAVE_START
         replica.since = self._engine.keyspace.now
         sync = self._sync
         if sync is not None and not sync.ended:
@@ -78,7 +85,7 @@ class Synchronizer:
             )
         elif (
             self._config.boolean("repl-diskless-sync")
-            and replica.takes_mark
+            and replica.capa_eof
             and self._config.integer("repl-diskless-sync-delay")
         ):
             log.notice("Delay next BGSAVE for diskless SYNC")
@@ -113,15 +120,23 @@ class Synchronizer:
 
     def _find_waiting(self) -> list[Replica]:
         """Return the first replica in state WAITING, and those that need the same snapshot."""
-        waiting = [replica for replica in self._feed.replicas.values() if replica.state == WAITING]
+        waiting = [
+            replica
+            for replica in self._feed.replicas.values()
+            if replica.state == WAIT_BGSAVE_START
+        ]
         expiring = has_expiring_fields(self._engine.keyspace)
-        return [replica for replica in waiting if replica.needs.same(waiting[0].needs, expiring)]
+        return [
+            replica
+            for replica in waiting
+            if replica.snapshot_options.is_compatible(waiting[0].snapshot_options, expiring)
+        ]
 
     def _start(self, replicas: list[Replica]) -> None:
         """Fork a child that makes a snapshot for these replicas, which all need the same one."""
         streamed = (
-            self._config.boolean("repl-diskless-sync") or replicas[0].needs.filtered
-        ) and all(replica.takes_mark for replica in replicas)
+            self._config.boolean("repl-diskless-sync") or replicas[0].snapshot_options.filtered
+        ) and all(replica.capa_eof for replica in replicas)
         self._log.notice(
             "Starting BGSAVE for SYNC with target: " + ("replicas sockets" if streamed else "disk")
         )
@@ -133,7 +148,7 @@ class Synchronizer:
             self._files,
             self._snapshots,
             self._child,
-            replicas[0].needs,
+            replicas[0].snapshot_options,
             has_expiring_fields(self._engine.keyspace),
             self._history.offset,
             mark,
@@ -148,7 +163,7 @@ class Synchronizer:
             sync.abandon()
             for replica in replicas:
                 replica.push(encode_error(NO_SNAPSHOT))
-                replica.dismiss()
+                replica.close_after_flush()
                 replica.state = UNKNOWN
             return
         sync.forked()
@@ -165,14 +180,14 @@ class Synchronizer:
 
     def _await(self, replica: Replica, sync: FullSync) -> None:
         """Attach a replica to a snapshot. Its stream will begin at the snapshot's position."""
-        replica.state = AWAITING
+        replica.state = WAIT_BGSAVE_END
         replica.position = sync.position
         replica.sync = sync
         replica.loaded = False
         sync.replicas.append(replica)
         if sync.streamed:
-            replica.session.on_drained = sync.make_room
-        if not replica.old:
+            replica.session.on_drained = sync.notify_drained
+        if not replica.is_pre_psync:
             self._feed.send(replica, b"+FULLRESYNC %b %d\r\n" % (self._history.id, sync.position))
 
     async def run(self) -> None:
@@ -229,7 +244,7 @@ class Synchronizer:
             replica.session.on_drained = None
             if not sync.succeeded:
                 self._log.warning("SYNC failed. BGSAVE child returned an error")
-                replica.cut()
+                replica.disconnect()
             elif not sync.streamed:
                 self._begin_file(replica, sync.path)
             elif replica.snapshot_only:
@@ -242,7 +257,7 @@ class Synchronizer:
                     f"Streamed RDB transfer with replica {replica.name} succeeded (socket). "
                     "Waiting for REPLCONF ACK from slave to enable streaming"
                 )
-                replica.state = SILENT
+                replica.state = WAIT_FIRST_ACK
                 replica.session.last_read_ms = self._engine.keyspace.now
         if not sync.streamed:
             sync.remove_file()
@@ -252,15 +267,15 @@ class Synchronizer:
         self._log.notice(
             f"RDB transfer completed, rdb only replica ({replica.name}) should be disconnected asap"
         )
-        replica.dismiss()
+        replica.close_after_flush()
 
-    def hear(self, replica: Replica) -> None:
+    def on_ack(self, replica: Replica) -> None:
         """Process an ACK, which shows that the replica has loaded its streamed snapshot."""
-        if replica.state == AWAITING and replica.sync is not None and replica.sync.streamed:
+        if replica.state == WAIT_BGSAVE_END and replica.sync is not None and replica.sync.streamed:
             # The replica has the whole snapshot, so the child has exited or is about to.
             replica.loaded = True
             self._child.tick(self._engine.ended_ns)
-        if replica.state == SILENT:
+        if replica.state == WAIT_FIRST_ACK:
             self._succeed(replica)
 
     def _succeed(self, replica: Replica) -> None:
@@ -285,20 +300,20 @@ class Synchronizer:
             replica.file_left = self._files.size_of(replica.file)
         except OSError as error:
             self._log.warning(f"SYNC failed. Can't open/stat DB after BGSAVE: {error.strerror}")
-            replica.cut()
+            replica.disconnect()
             return
-        replica.state = RECEIVING
+        replica.state = SEND_BULK
         replica.session.active = self._engine.keyspace.now
         replica.session.on_drained = lambda: self._send_file(replica)
         self._feed.send(replica, b"$%d\r\n" % replica.file_left)
 
     def _send_file(self, replica: Replica) -> None:
         """Send more of the file. Called when the replica's output buffer is empty."""
-        if replica.state != RECEIVING:
+        if replica.state != SEND_BULK:
             return
         if replica.file_left:
             try:
-                data = self._files.read(replica.file, self._feed.portion)
+                data = self._files.read(replica.file, self._feed.chunk_size)
             except OSError as error:
                 self._log.warning(f"Read error sending DB to replica: {error.strerror}")
                 replica.kill()

@@ -36,12 +36,12 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.loading import Loading
-    from sentrio.node.replication.handshake import FullSync
+    from sentrio.node.replication.handshake import FullResync
     from sentrio.node.replication.history import History
     from sentrio.node.replication.master_side import MasterSide
     from sentrio.node.server.server import Server
 
-SYNC_PORTION: Final = 8 << 20
+FSYNC_INTERVAL_BYTES: Final = 8 << 20
 """Bytes between two syncs of the file (REPL_MAX_WRITTEN_BEFORE_FSYNC)."""
 
 DRAIN_BUDGET: Final = 1000  # values freed between two checkpoints
@@ -73,11 +73,11 @@ class Transfer:
         "_master_side",
         "_loader",
         "_child",
-        "_log_file",
+        "_aof",
         "_outcome",
         "_receive",
         "_leave",
-        "_half",
+        "_is_incomplete",
     )
 
     def __init__(
@@ -87,8 +87,8 @@ class Transfer:
         master_side: MasterSide,
         loader: Loading,
         child: ForkChild,
-        log_file: AppendOnlyFile,
-        outcome: FullSync,
+        aof: AppendOnlyFile,
+        outcome: FullResync,
         receive: Callable[[], Awaitable[bytes]],
         leave: Callable[[], None],
     ) -> None:
@@ -108,12 +108,12 @@ class Transfer:
         self._master_side = master_side
         self._loader = loader
         self._child = child
-        self._log_file = log_file
+        self._aof = aof
         self._outcome = outcome
         self._receive = receive
         self._leave = leave
         # The old data has been deleted, and the new data is incomplete.
-        self._half = False
+        self._is_incomplete = False
 
     async def run(self, data: bytes) -> None:
         """Fetch and load the snapshot; ``data`` is what has already been received.
@@ -124,9 +124,9 @@ class Transfer:
         payload = self.payload
         log = self._log
         try:
-            found = payload.feed(data) if data else b""
+            chunk = payload.feed(data) if data else b""
             while not payload.begun:
-                found = payload.feed(await self._receive())
+                chunk = payload.feed(await self._receive())
             direct = self._loads_directly()
             target = "parser" if direct else "disk"
             if payload.streamed:
@@ -140,18 +140,18 @@ class Transfer:
                     + target
                 )
             if not direct:
-                await self._load_by_file(found)
+                await self._load_by_file(chunk)
             elif self._config.text("repl-diskless-load") == "swapdb":
-                await self._load_aside(found)
+                await self._load_and_swap(chunk)
             else:
-                await self._load_in_place(found)
+                await self._load_in_place(chunk)
         except PayloadError as error:
             log.warning(str(error))
             raise TransferError from None
         finally:
-            if self._half:
+            if self._is_incomplete:
                 self._flush()
-                self._half = False
+                self._is_incomplete = False
         self.rest = payload.rest
 
     def _loads_directly(self) -> bool:
@@ -163,13 +163,13 @@ class Transfer:
 
     # By a file.
 
-    async def _load_by_file(self, found: bytes) -> None:
+    async def _load_by_file(self, chunk: bytes) -> None:
         log = self._log
         files = self._files
         name = self._config.text("dbfilename")
-        aside = f"temp-{int(self._server.clock.wall())}.{os.getpid()}.rdb"
+        temp_name = f"temp-{int(self._server.clock.wall())}.{os.getpid()}.rdb"
         try:
-            sink = FileWriter(files, aside, SYNC_PORTION)
+            sink = FileWriter(files, temp_name, FSYNC_INTERVAL_BYTES)
         except OSError as error:
             log.warning(
                 "Opening the temp file needed for MASTER <-> REPLICA synchronization: "
@@ -177,7 +177,7 @@ class Transfer:
             )
             raise TransferError from None
         try:
-            await self._fill(sink, found)
+            await self._fill(sink, chunk)
             if self._child.kind == KIND_SNAPSHOT:
                 log.notice(
                     "Replica is about to load the RDB file received from the master, but there is "
@@ -186,7 +186,7 @@ class Transfer:
                 )
                 self._child.kill()
             try:
-                files.rename(aside, name)
+                files.rename(temp_name, name)
                 files.sync_folder(self._config.text("dir"))
             except OSError as error:
                 log.warning(
@@ -197,9 +197,9 @@ class Transfer:
         except BaseException:
             sink.abandon()
             with contextlib.suppress(OSError):
-                files.remove(aside)
+                files.remove(temp_name)
             raise
-        await self._make_way()
+        await self._flush_old_data()
         await self._load_file(name)
         if self._config.boolean("rdb-del-sync-files") and not self._persists():
             log.notice(
@@ -209,16 +209,16 @@ class Transfer:
             with contextlib.suppress(OSError):
                 files.remove(name)
 
-    async def _fill(self, sink: FileWriter, found: bytes) -> None:
+    async def _fill(self, sink: FileWriter, chunk: bytes) -> None:
         """Write the snapshot to the file. Raises TransferError and PayloadError."""
         payload = self.payload
         try:
             while True:
-                if found:
-                    sink.write(found)
+                if chunk:
+                    sink.write(chunk)
                 if payload.complete:
                     break
-                found = payload.feed(await self._receive())
+                chunk = payload.feed(await self._receive())
             sink.finish()
         except OSError as error:
             self._log.warning(
@@ -257,18 +257,18 @@ class Transfer:
 
     # From the socket.
 
-    async def _load_in_place(self, found: bytes) -> None:
+    async def _load_in_place(self, chunk: bytes) -> None:
         loader = self._loader
-        await self._make_way()
+        await self._flush_old_data()
         reader, inserter = loader.open_reader(keep_expired=True)
         loader.enter()
         try:
-            await self._load_stream(reader, inserter, found)
+            await self._load_stream(reader, inserter, chunk)
             self._finish(reader, inserter)
         finally:
             loader.leave()
 
-    async def _load_aside(self, found: bytes) -> None:
+    async def _load_and_swap(self, chunk: bytes) -> None:
         """Load the snapshot into a second keyspace, which then replaces the old one."""
         loader = self._loader
         keyspace = self._keyspace
@@ -281,14 +281,14 @@ class Transfer:
         try:
             log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
             try:
-                await self._load_stream(reader, inserter, found)
+                await self._load_stream(reader, inserter, chunk)
             except BaseException:
                 log.notice("MASTER <-> REPLICA sync: Discarding temporary DB in background")
                 keyspace.discard_all(fresh)
                 raise
             await wait_for_script(self._server.engine)
             self._leave()
-            self._stop_log_file()
+            self._stop_aof()
             self._master_side.disconnect_all()
             log.notice("MASTER <-> REPLICA sync: Swapping active DB with loaded DB")
             keyspace.replace_all(fresh)
@@ -300,7 +300,7 @@ class Transfer:
             # Clients may be blocked on keys that exist now.
             self._server.engine.propagation.settle_background()
 
-    async def _load_stream(self, reader: RdbReader, inserter: RecordInserter, found: bytes) -> None:
+    async def _load_stream(self, reader: RdbReader, inserter: RecordInserter, chunk: bytes) -> None:
         """Load the snapshot as it arrives. Raises TransferError and PayloadError."""
         loader = self._loader
         payload = self.payload
@@ -309,13 +309,13 @@ class Transfer:
         self.loading = True
         try:
             while True:
-                inserter.insert(loader.feed(reader, inserter, found))
+                inserter.insert(loader.feed(reader, inserter, chunk))
                 await loader.report_progress(payload.received)
                 if payload.complete:
                     break
                 # While this waits for data, the master's silence does count as a timeout.
                 self.loading = False
-                found = payload.feed(await self._receive())
+                chunk = payload.feed(await self._receive())
                 self.loading = True
             check_end(reader)
             if reader.rest:
@@ -335,21 +335,21 @@ class Transfer:
 
     # Common to all ways.
 
-    def _stop_log_file(self) -> None:
-        if self._log_file.state != OFF:
-            self._log_file.stop()
+    def _stop_aof(self) -> None:
+        if self._aof.state != OFF:
+            self._aof.stop()
 
-    async def _make_way(self) -> None:
+    async def _flush_old_data(self) -> None:
         """Delete the old data, and disconnect the replicas that were fed from them."""
         keyspace = self._keyspace
         await wait_for_script(self._server.engine)
         self._leave()
-        self._stop_log_file()
+        self._stop_aof()
         self._master_side.disconnect_all()
         self._history.drop_backlog()
         self._log.notice("MASTER <-> REPLICA sync: Flushing old data")
         self.loading = True
-        self._half = True
+        self._is_incomplete = True
         self._loader.enter()  # no request may see the empty databases, or begin a script on them
         try:
             self._flush()
@@ -368,7 +368,7 @@ class Transfer:
     def _finish(self, reader: RdbReader, inserter: RecordInserter) -> None:
         """Adopt the master's history, since all data has been loaded."""
         self._loader.finish_file(reader, inserter)
-        self._half = False
+        self._is_incomplete = False
         selected = reader.aux.get(b"repl-stream-db", b"")
         if selected.isdigit() and int(selected) < len(self._keyspace.databases):
             self.stream_db = int(selected)
@@ -378,5 +378,5 @@ class Transfer:
         if outcome.id:
             history.join(outcome.id, outcome.offset)
         else:
-            history.begin_anew()
+            history.start_new_history()
         history.open_backlog(self._config.integer("repl-backlog-size"))

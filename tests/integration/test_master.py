@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.replication.handshake import Continue, FullSync
+from sentrio.node.replication.handshake import Continue, FullResync
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.background import Background
 from tests.conftest import StartServer, require_oracle, require_program
@@ -273,7 +273,7 @@ def test_the_stream_by_the_byte(start_node: StartServer) -> None:
         client("SET", "before", "1")
         link = Link(node.address)
         outcome = link.handshake.outcome
-        assert isinstance(outcome, FullSync)
+        assert isinstance(outcome, FullResync)
         assert outcome.offset == 0
         link.fetch()
         expected = b""
@@ -384,7 +384,7 @@ def test_a_replica_that_reads_nothing_is_dropped(
     replica = follow(start_oracle, node)
     with Client(node) as master, Client(replica) as other:
         idle = Link(node.address)
-        assert isinstance(idle.handshake.outcome, FullSync)
+        assert isinstance(idle.handshake.outcome, FullResync)
         idle.fetch()
         idle.sock.sendall(encode_request([b"REPLCONF", b"ACK", b"0"]))
         wait_until(lambda: len(master_replicas(master)) == 2)
@@ -408,7 +408,7 @@ def test_a_replica_that_is_too_slow_for_the_snapshot_is_dropped(start_node: Star
         for n in range(200):
             master("SET", f"key:{n}", os.urandom(50_000))
         slow = Link(node.address)  # does not read the snapshot
-        assert isinstance(slow.handshake.outcome, FullSync)
+        assert isinstance(slow.handshake.outcome, FullResync)
         for n in range(200):
             master("SET", f"other:{n}", b"x" * 50_000)
         wait_until(lambda: info(master)["connected_slaves"] == "0")

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.replication.handshake import Continue, FullSync, Handshake, Introduction
+from sentrio.node.replication.handshake import Continue, FullResync, ReplicaHandshake, ReplicaInfo
 from sentrio.node.replication.payload import Payload
 from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
@@ -21,7 +21,7 @@ class Link:
     def __init__(self, address: tuple[str, int], id: bytes = b"", position: int = -1) -> None:
         self.sock = socket.create_connection(address, timeout=scale_timeout(20))
         self.data = b""
-        handshake = self.handshake = Handshake(Introduction(7001, b"7.2.4"), id, position)
+        handshake = self.handshake = ReplicaHandshake(ReplicaInfo(7001, b"7.2.4"), id, position)
         self.sock.sendall(handshake.begin())
         while handshake.outcome is None:
             self.sock.sendall(handshake.receive(self._line()))
@@ -73,7 +73,7 @@ def test_a_full_and_a_partial_synchronization(start_oracle: StartServer, diskles
         client("SET", "before", "1" * 1000)
         link = Link(oracle.address)
         outcome = link.handshake.outcome
-        assert isinstance(outcome, FullSync)
+        assert isinstance(outcome, FullResync)
         snapshot = link.fetch()
         assert snapshot.startswith(b"REDIS0")
         assert b"before" in snapshot
@@ -90,5 +90,5 @@ def test_a_full_and_a_partial_synchronization(start_oracle: StartServer, diskles
         again.sock.close()
 
         elsewhere = Link(oracle.address, b"f" * 40, position)
-        assert isinstance(elsewhere.handshake.outcome, FullSync)
+        assert isinstance(elsewhere.handshake.outcome, FullResync)
         elsewhere.sock.close()

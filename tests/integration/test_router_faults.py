@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.router.dispatcher import FRESH_NS
+from sentrio.cluster.router.dispatcher import MAX_TOPOLOGY_AGE_NS
 from sentrio.testing import Cluster, ClusterNode, RouterProcess, free_port, scale_timeout
 from tests.clusters import OURS, count_blocked, make_cluster, run_tool
 from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
@@ -171,7 +171,7 @@ def test_an_idle_router_asks_a_new_master_too() -> None:
         client.send_all([b"SET", b"%d" % number, b""] for number in range(1000))
         move_slots(cluster[0], cluster[1])
         cluster.wait_for_agreement()
-        time.sleep(FRESH_NS / 1e9)  # for which the router may rely on what it knows
+        time.sleep(MAX_TOPOLOGY_AGE_NS / 1e9)  # for which the router may rely on what it knows
         assert client("DBSIZE") == 1000
         assert client("FLUSHALL") == OK
         assert [call(node, "DBSIZE") for node in cluster.nodes] == [0, 0]

@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.router.router import FEW_IDENTITIES
+from sentrio.cluster.router.router import MIN_POOL_LIMIT
 from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
 from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle
@@ -549,9 +549,9 @@ def test_connections_of_former_logins_are_closed(cluster: Cluster, process: Rout
 
     before = count_connections()
     with Client(process) as client:
-        for number in range(10 * FEW_IDENTITIES):
+        for number in range(10 * MIN_POOL_LIMIT):
             assert client("AUTH", "default", f"password {number}") == OK
         cluster.wait_until(
-            lambda: count_connections() <= before + FEW_IDENTITIES, "fewer connections"
+            lambda: count_connections() <= before + MIN_POOL_LIMIT, "fewer connections"
         )
         assert client("MSET", "a", 1, "b", 2) == OK

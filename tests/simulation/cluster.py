@@ -25,7 +25,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.machine.state import MASTER, REPLICA, ClusterNode, slot_bits
-from sentrio.cluster.mode.contacts import ENDPOINT_IP
+from sentrio.cluster.mode.endpoints import ENDPOINT_IP
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.bus_world import BusWorld

@@ -16,10 +16,10 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof import ON
 from sentrio.node.protocol.resp import Reply, encode_request
-from sentrio.node.replication.acknowledgements import Acknowledgements, Aim
+from sentrio.node.replication.ack_sender import AckSender
+from sentrio.node.replication.acknowledgements import Acknowledgements, WaitCondition
 from sentrio.node.replication.failover import WAITING, Failover
 from sentrio.node.replication.history import History
-from sentrio.node.replication.report import Report
 from sentrio.node.replication.safeguard import Safeguard
 from sentrio.node.services.clients.pause import Pause
 from sentrio.sentinel.machine import selection
@@ -80,21 +80,21 @@ def test_nothing_breaks(world: str) -> None:
 def _keep_id(history: History) -> None:
     """Promote a replica without a new history."""
     history.second_id = history.id
-    history.second_end = history.offset
+    history.second_offset = history.offset
 
 
-def _count_sent(acknowledgements: Acknowledgements, aim: Aim) -> int:
+def _count_sent(acknowledgements: Acknowledgements, aim: WaitCondition) -> int:
     """Count the replicas that the data were sent to."""
     replicas = acknowledgements._feed.replicas.values()
     return sum(replica.streaming and replica.position >= aim.position for replica in replicas)
 
 
-def _trust_the_log(acknowledgements: Acknowledgements, aim: Aim) -> bool:
+def _trust_the_log(acknowledgements: Acknowledgements, aim: WaitCondition) -> bool:
     """Consider a write that is in the log as being on disk."""
-    return acknowledgements._log_file.state == ON
+    return acknowledgements._aof.state == ON
 
 
-def _tell_all(report: Report) -> bytes:
+def _tell_all(report: AckSender) -> bytes:
     """Report that the log has everything that is in memory."""
     position = b"%d" % report._link.position
     return encode_request([b"REPLCONF", b"ACK", position, b"FACK", position])
@@ -150,8 +150,8 @@ def run_until_broken(world: str) -> None:
     [
         ("replication", History, "fork", _keep_id),
         ("replication", Acknowledgements, "_count", _count_sent),
-        ("replication", Acknowledgements, "_has_logged", _trust_the_log),
-        ("replication", Report, "compose", _tell_all),
+        ("replication", Acknowledgements, "_is_fsynced_locally", _trust_the_log),
+        ("replication", AckSender, "encode_ack", _tell_all),
         ("replication", Failover, "_check", _hand_over_at_once),
         ("sentinel", Election, "vote", _vote_for_all),
         ("sentinel", selection, "_rank", _rank_by_id),

@@ -16,7 +16,7 @@ from sentrio.node.keyspace.database import LOADING_DATA
 from sentrio.node.persistence.aof_replay import AofReplay
 from sentrio.node.persistence.key_writer import KeyWriter
 from sentrio.node.protocol.resp import RequestParser, encode_request
-from sentrio.node.replication.execution import Execution
+from sentrio.node.replication.executor import StreamExecutor
 from sentrio.node.replication.replication import Replication
 from sentrio.node.structures.collection import Value
 from sentrio.node.types.hash.value import Hash
@@ -83,7 +83,7 @@ def replay_stream(reader: LocalServer, wire: bytes) -> None:
     find_component(reader.engine.components, Replication).role.set(is_replica=True)
     session = reader.engine.open_session()
     session.from_master = True
-    Execution(reader.engine, session, lambda _: None, lambda: None).apply(wire)
+    StreamExecutor(reader.engine, session, lambda _: None, lambda: None).apply(wire)
     assert not reader.engine.statistics.unexpected
 
 

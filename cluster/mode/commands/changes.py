@@ -1,6 +1,6 @@
 """CLUSTER subcommands that change the cluster, and ASKING, READONLY and READWRITE.
 
-Subcommands that change nothing are in :mod:`.inquiries`. Without cluster mode, all of them reply
+Subcommands that change nothing are in :mod:`.queries`. Without cluster mode, all of them reply
 that cluster support is disabled. Behaviour and texts follow ``clusterCommand`` in cluster.c of
 Redis 7.2.
 """
@@ -13,7 +13,7 @@ from typing import Final
 from sentrio.cluster.machine.slot_moves import RESTARTED
 from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.mode.restrictions import restrict_commands
-from sentrio.cluster.mode.slot_contents import PORTION
+from sentrio.cluster.mode.slot_contents import BATCH_KEYS
 from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -322,7 +322,7 @@ class ClusterCommands(ClusterFamily):
             state.migrating.pop(slot, None)
             state.importing.pop(slot, None)
         elif action == b"node" and len(argv) == 5:
-            self._give_slot(slot, argv[4])
+            self._set_slot_owner(slot, argv[4])
         else:
             raise ReplyError(
                 b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
@@ -348,7 +348,7 @@ class ClusterCommands(ClusterFamily):
         if self._mode.machine.failures.may_lack_data:
             raise ReplyError(b"TRYAGAIN " + RESTARTED.format("source").encode())
 
-    def _begin_import(self, slot: int, name: bytes, at_once: bool) -> bool:
+    def _begin_import(self, slot: int, name: bytes, cannot_block: bool) -> bool:
         """Import a slot, or return False while outdated keys of it are still being deleted."""
         cluster = self._mode
         state = cluster.state
@@ -358,15 +358,15 @@ class ClusterCommands(ClusterFamily):
         if node.is_replica:
             raise ReplyError(b"ERR Target node is not a master")
         if state.stale_slots >> slot & 1:
-            if not at_once and cluster.count_keys(slot) > PORTION:
+            if not cannot_block and cluster.count_keys(slot) > BATCH_KEYS:
                 cluster.delete_keys(1 << slot)
                 return False
-            cluster.contents.delete_at_once([slot])
+            cluster.contents.delete_now([slot])
             state.stale_slots &= ~(1 << slot)
         state.importing[slot] = node
         return True
 
-    def _give_slot(self, slot: int, name: bytes) -> None:
+    def _set_slot_owner(self, slot: int, name: bytes) -> None:
         cluster = self._mode
         state = cluster.state
         node = self._find(name)
@@ -374,8 +374,8 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"ERR Target node is not a master")
         machine = cluster.machine
         if slot in state.importing and node is state.myself:
-            if obstacle := machine.slot_moves.import_refusal_reason():
-                raise ReplyError(b"TRYAGAIN " + obstacle.encode())
+            if reason := machine.slot_moves.import_refusal_reason():
+                raise ReplyError(b"TRYAGAIN " + reason.encode())
         elif state.owners[slot] is state.myself and node is not state.myself:
             self._require_data()
             if cluster.count_keys(slot):

@@ -29,7 +29,7 @@ GROUP: Final = Group("cluster")
 
 KEYS: Final = b"key-count"
 # The other figures, in the order of the reply, with the words that enable them.
-FIGURES: Final = (
+METRICS: Final = (
     (b"memory-bytes", "mem"),
     (b"cpu-usec", "cpu"),
     (b"network-bytes-in", "net"),
@@ -48,7 +48,7 @@ class SlotStatsCommand(ClusterFamily):
         node: NodeComponents,
     ) -> None:
         super().__init__(engine, cluster)
-        self._figures: list[bytes] = [KEYS]  # what replies contain
+        self._metrics: list[bytes] = [KEYS]  # what replies contain
         self._stats: SlotStats | None = None  # None while neither time nor bytes are measured
         if cluster is None:
             return
@@ -64,9 +64,9 @@ class SlotStatsCommand(ClusterFamily):
 
     def _configure(self) -> None:
         words = self.engine.config.values("cluster-slot-stats-enabled")
-        self._figures = [KEYS]
-        self._figures += [name for name, word in FIGURES if word in words or "yes" in words]
-        wanted = len(self._figures) > 1 and self._figures != [KEYS, b"memory-bytes"]
+        self._metrics = [KEYS]
+        self._metrics += [name for name, word in METRICS if word in words or "yes" in words]
+        wanted = len(self._metrics) > 1 and self._metrics != [KEYS, b"memory-bytes"]
         if wanted == (self._stats is not None):
             return
         log = self.engine.command_log
@@ -104,7 +104,7 @@ class SlotStatsCommand(ClusterFamily):
         "ORDERBY orderby=<metric:string [LIMIT limit:integer] [ASC | DESC]>>",
         tips=("nondeterministic_output", "request_policy:all_shards"),
     )
-    def tell_stats(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def slot_stats(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return an array of slots, each with a map of its figures."""
         myself = self._mode.machine.myself
         ranges = (myself.master or myself).slot_ranges.pairs
@@ -120,37 +120,37 @@ class SlotStatsCommand(ClusterFamily):
         if kind != b"orderby":
             raise subcommand_error(argv)
         metric = argv[3].lower()
-        if metric not in self._figures:
+        if metric not in self._metrics:
             raise ReplyError(b"ERR Unrecognized sort metric for ORDERBY.")
         limit, ascending = _parse_order(argv)
         values = self._measure(metric, slots)
         order = sorted(range(len(slots)), key=values.__getitem__, reverse=not ascending)
         return self._describe([slots[at] for at in order[:limit]], ctx.protocol)
 
-    def _measure(self, figure: bytes, slots: list[int]) -> list[int]:
+    def _measure(self, metric: bytes, slots: list[int]) -> list[int]:
         """Return one figure of each slot."""
         stats = self._stats
-        if figure == KEYS or figure == b"memory-bytes":
+        if metric == KEYS or metric == b"memory-bytes":
             values = [0] * len(slots)
             for db in self.engine.keyspace.databases:
                 if db.count:
                     index = slot_index(db)
-                    find = index.count if figure == KEYS else index.weigh
+                    find = index.count if metric == KEYS else index.allocated_size
                     values = [value + find(slot) for value, slot in zip(values, slots, strict=True)]
             return values
         assert stats is not None
-        if figure == b"cpu-usec":
+        if metric == b"cpu-usec":
             return [stats.time[slot] // 1000 for slot in slots]
-        found = stats.received if figure == b"network-bytes-in" else stats.sent
+        found = stats.received if metric == b"network-bytes-in" else stats.sent
         return [found[slot] for slot in slots]
 
     def _describe(self, slots: list[int], protocol: int) -> Reply:
         """Return the reply for these slots, encoded at once, since there may be thousands."""
-        figures = self._figures
-        head = b"*%d" % (2 * len(figures)) if protocol == 2 else b"%%%%%d" % len(figures)
-        names = [b"$%d\r\n%b\r\n:%%d\r\n" % (len(name), name) for name in figures]
+        metrics = self._metrics
+        head = b"*%d" % (2 * len(metrics)) if protocol == 2 else b"%%%%%d" % len(metrics)
+        names = [b"$%d\r\n%b\r\n:%%d\r\n" % (len(name), name) for name in metrics]
         row = b"*2\r\n:%d\r\n" + head + b"\r\n" + b"".join(names)
-        columns = [self._measure(name, slots) for name in figures]
+        columns = [self._measure(name, slots) for name in metrics]
         rows = [row % values for values in zip(slots, *columns, strict=True)]
         return Encoded(b"*%d\r\n%b" % (len(slots), b"".join(rows)))
 

@@ -15,7 +15,7 @@ import trio
 
 from sentrio.cluster.machine.slots import key_slot, pattern_slot, slot_tag
 from sentrio.cluster.mode.commands.family import ClusterFamily, expand_ranges, parse_slot
-from sentrio.cluster.mode.slot_contents import PORTION
+from sentrio.cluster.mode.slot_contents import BATCH_KEYS
 from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer, subcommand_error
 from sentrio.node.engine.command import Command, Group, key
@@ -38,7 +38,7 @@ GROUP: Final = Group("cluster")
 
 STALE: Final = "stale"
 TYPES: Final = (b"string", b"list", b"set", b"zset", b"hash", b"stream")
-NEW_WALK: Final = b"0"  # the first cursor, and the last
+ZERO_CURSOR: Final = b"0"  # the first cursor, and the last
 
 
 class SlotCommands(ClusterFamily):
@@ -96,13 +96,13 @@ class SlotCommands(ClusterFamily):
         """
         cluster = self._mode
         slot = integer(argv[2])
-        most = integer(argv[3])
-        if not 0 <= slot < SLOTS or most < 0:
+        limit = integer(argv[3])
+        if not 0 <= slot < SLOTS or limit < 0:
             raise ReplyError(b"ERR Invalid slot or number of keys")
         if slot in cluster.concealed:
             return []
-        keys = slot_index(ctx.db).keys(slot, most)
-        is_last = not keys and most and not ctx.db.index and not ctx.deny_blocking
+        keys = slot_index(ctx.db).keys(slot, limit)
+        is_last = not keys and limit and not ctx.db.index and not ctx.deny_blocking
         if is_last and self._others is not None and self._others.move(ctx, slot):
             assert ctx.running is not None
             self.engine.blocking.postpone(ctx, ctx.running, argv)
@@ -134,21 +134,21 @@ class SlotCommands(ClusterFamily):
         matching = pattern_slot(options.pattern)
         cursor = argv[1]
         at = key_slot(cursor)
-        place = 0 if cursor == NEW_WALK else _parse_cursor(cursor, slot_index(ctx.db))
-        if cursor == NEW_WALK:
+        position = 0 if cursor == ZERO_CURSOR else _parse_cursor(cursor, slot_index(ctx.db))
+        if cursor == ZERO_CURSOR:
             at = -1
         elif chosen is not None and chosen != at:
             raise ReplyError(b"ERR Cursor slot mismatch with SLOT argument")
         if matching is not None and matching != at:
             # All keys that match are in another slot: before, after, or in none that is wanted.
             is_over = matching < at or (chosen is not None and chosen != matching)
-            return [NEW_WALK if is_over else _begin(matching), []]
+            return [ZERO_CURSOR if is_over else _first_cursor(matching), []]
         if at < 0:
-            return [_begin(chosen or 0), []]
-        alone = chosen is not None or matching is not None
-        last = at if alone else self._find_last(at)
-        following = NEW_WALK if alone or last == SLOTS - 1 else _begin(last + 1)
-        found, cursor = self._walk(slot_index(ctx.db), at, last, place, options.count)
+            return [_first_cursor(chosen or 0), []]
+        single_slot = chosen is not None or matching is not None
+        last = at if single_slot else self._find_last(at)
+        following = ZERO_CURSOR if single_slot or last == SLOTS - 1 else _first_cursor(last + 1)
+        found, cursor = self._scan_slots(slot_index(ctx.db), at, last, position, options.count)
         return [cursor or following, choose_keys(ctx.db, found, options)]
 
     def _find_last(self, slot: int) -> int:
@@ -162,26 +162,26 @@ class SlotCommands(ClusterFamily):
                     return last
         return slot  # it is being imported
 
-    def _walk(
-        self, index: SlotIndex, slot: int, last: int, place: int, count: int
+    def _scan_slots(
+        self, index: SlotIndex, slot: int, last: int, position: int, count: int
     ) -> tuple[list[bytes], bytes]:
         """Return up to ``count`` keys of slots up to ``last``, and the cursor to continue from.
 
         It is empty after the last key. ``place`` is where to begin in the first slot.
         """
         found: list[bytes] = []
-        place = place or index.count(slot)
+        position = position or index.count(slot)
         while len(found) < count:
-            keys, place = index.scan(slot, place, count - len(found))
+            keys, position = index.scan(slot, position, count - len(found))
             found += keys
-            if not place:
+            if not position:
                 slot = index.next_used(slot + 1, last + 1)
                 if slot > last:
                     return found, b""
-                place = index.count(slot)
-        if not index.mark:
-            index.mark = b"%012x" % self.engine.keyspace.random.getrandbits(48)
-        return found, b"%b-{%b}-%d" % (index.mark, slot_tag(slot), place)
+                position = index.count(slot)
+        if not index.scan_id:
+            index.scan_id = b"%012x" % self.engine.keyspace.random.getrandbits(48)
+        return found, b"%b-{%b}-%d" % (index.scan_id, slot_tag(slot), position)
 
     # Emptying a slot.
 
@@ -209,16 +209,16 @@ class SlotCommands(ClusterFamily):
             raise ReplyError(SYNTAX_ERROR)
         if slot in cluster.concealed:
             return OK  # the keys that it gets are still those of its owner
-        if ctx.deny_blocking or self._nursery is None or contents.count([slot]) <= PORTION:
-            contents.delete_at_once([slot], announce=True)
+        if ctx.deny_blocking or self._nursery is None or contents.count([slot]) <= BATCH_KEYS:
+            contents.delete_now([slot], announce=True)
             ctx.propagate_nothing()  # the deletions are logged, which every replica understands
             return OK
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
         wait.unblockable = False
-        if not contents.emptied:
+        if not contents.flushing_slots:
             self.engine.guards.add(STAGE_MIGRATION, self.guard)
-        contents.emptied.append(slot)
-        self._nursery.start_soon(self._empty, slot, wait)
+        contents.flushing_slots.append(slot)
+        self._nursery.start_soon(self._flush_in_background, slot, wait)
         return NO_REPLY
 
     @GROUP.command(
@@ -253,7 +253,7 @@ class SlotCommands(ClusterFamily):
                 raise ReplyError(b"ERR the slot %d is served by this node" % slot)
             if slot in cluster.concealed or slot in cluster.state.importing:
                 raise ReplyError(b"ERR the slot %d is being imported by this node" % slot)
-        cluster.contents.delete_at_once(sorted(slots))
+        cluster.contents.delete_now(sorted(slots))
         ctx.propagate_nothing()  # the deletions are logged, which every replica understands
         return OK
 
@@ -266,8 +266,8 @@ class SlotCommands(ClusterFamily):
             positions = command.key_positions(argv)
         except ValueError:
             return False  # the handler will reject its arguments
-        emptied = self._mode.contents.emptied
-        return any(key_slot(argv[at]) in emptied for at in positions)
+        flushing_slots = self._mode.contents.flushing_slots
+        return any(key_slot(argv[at]) in flushing_slots for at in positions)
 
     async def run(self) -> None:
         """Run the tasks that empty slots."""
@@ -280,13 +280,13 @@ class SlotCommands(ClusterFamily):
             finally:
                 self._nursery = None
 
-    async def _empty(self, slot: int, wait: Wait) -> None:
+    async def _flush_in_background(self, slot: int, wait: Wait) -> None:
         """Delete the keys of a slot, reply to the client, and resume postponed requests."""
         myself = self._mode.machine.myself
         contents = self._mode.contents
         await contents.delete(1 << slot, lambda _: myself.is_master, announce=True)
-        contents.emptied.remove(slot)
-        if not contents.emptied:
+        contents.flushing_slots.remove(slot)
+        if not contents.flushing_slots:
             self.engine.guards.remove(self.guard)
         if wait.session.blocked is wait:
             self.engine.blocking.finish(wait, OK)
@@ -308,7 +308,7 @@ def _take_slot(argv: list[bytes]) -> tuple[list[bytes], int | None]:
     return words + args.take_rest(), slot
 
 
-def _begin(slot: int) -> bytes:
+def _first_cursor(slot: int) -> bytes:
     """Return the cursor at the beginning of a slot."""
     return b"0-{%b}-0" % slot_tag(slot)
 
@@ -316,7 +316,7 @@ def _begin(slot: int) -> bytes:
 def _parse_cursor(cursor: bytes, index: SlotIndex) -> int:
     """Return the place in the slot from which to continue, or 0 for its beginning."""
     parts = cursor.split(b"-")
-    place = parse_integer(parts[2]) if len(parts) == 3 else None
-    if place is None:
+    position = parse_integer(parts[2]) if len(parts) == 3 else None
+    if position is None:
         raise ReplyError(b"ERR Invalid cursor")
-    return place if parts[0] == index.mark else 0
+    return position if parts[0] == index.scan_id else 0

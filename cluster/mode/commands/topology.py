@@ -15,25 +15,25 @@ from typing import Final, TypeAlias
 
 from sentrio.cluster.machine.slots import SlotRanges
 from sentrio.cluster.machine.state import FAIL, HANDSHAKE, MASTER, REPLICA, ClusterNode, State
-from sentrio.cluster.mode.contacts import (
+from sentrio.cluster.mode.endpoints import (
     ENDPOINT_HOSTNAME,
     ENDPOINT_IP,
-    choose_endpoint,
-    find_contact,
+    choose_host,
+    find_endpoint,
 )
 from sentrio.node.protocol.client_addresses import Subnet
 from sentrio.node.protocol.resp import CachedReply, Encoded, Map, Reply, encode
 
-Place: TypeAlias = tuple[str, int, str, str, int]
+NodeEndpoint: TypeAlias = tuple[str, int, str, str, int]
 """A node's name, the kind of endpoint that clients get, its IP address, host name and port."""
 
-Holder: TypeAlias = tuple[SlotRanges, list[Place]]
+SlotOwners: TypeAlias = tuple[SlotRanges, list[NodeEndpoint]]
 """Slots, and the nodes that serve them: the master first."""
 
-Member: TypeAlias = tuple[Place, int, bool, int, bytes]
+ShardMember: TypeAlias = tuple[NodeEndpoint, int, bool, int, bytes]
 """A node of a shard: its place, TLS port, whether it is a master, its offset and its health."""
 
-MOST_AUDIENCES: Final = 16
+MAX_CACHED_AUDIENCES: Final = 16
 """For how many audiences replies are kept."""
 
 
@@ -67,35 +67,35 @@ class TopologyEncoder:
     def _replies_for(self, audience: Subnet | None) -> _Replies:
         if audience is None:
             return self._uniform
-        kept = self._by_audience
-        replies = kept.get(audience.text)
+        cache = self._by_audience
+        replies = cache.get(audience.text)
         if replies is None:
-            if len(kept) >= MOST_AUDIENCES:
-                del kept[next(iter(kept))]
-            replies = kept[audience.text] = _Replies()
+            if len(cache) >= MAX_CACHED_AUDIENCES:
+                del cache[next(iter(cache))]
+            replies = cache[audience.text] = _Replies()
         return replies
 
-    def tell_slots(
+    def slots_reply(
         self, endpoint: int, protocol: int, tls: bool = False, audience: Subnet | None = None
     ) -> Encoded:
         """Return for each range, in order: first slot, last slot, master, replicas.
 
         ``tls``: name the ports for clients with TLS.
         """
-        holders: list[Holder] = []
+        owners: list[SlotOwners] = []
         for node in self._state.nodes.values():
             if node.slot_count and node.flags & MASTER:
-                places = [_locate(node, endpoint, tls, audience)]
+                endpoints = [_locate(node, endpoint, tls, audience)]
                 if node.replicas:
-                    places += [
+                    endpoints += [
                         _locate(other, endpoint, tls, audience)
                         for other in node.replicas
                         if self._serves(other)
                     ]
-                holders.append((node.slot_ranges, places))
-        return self._replies_for(audience).slots[tls].get(holders, protocol)
+                owners.append((node.slot_ranges, endpoints))
+        return self._replies_for(audience).slots[tls].get(owners, protocol)
 
-    def tell_shards(self, endpoint: int, protocol: int, audience: Subnet | None = None) -> Encoded:
+    def shards_reply(self, endpoint: int, protocol: int, audience: Subnet | None = None) -> Encoded:
         """Return the slots and nodes of each shard."""
         replies = self._replies_for(audience)
         # Offsets change with every write, so each shard's part is kept separately.
@@ -105,13 +105,13 @@ class TopologyEncoder:
         state = self._state
         for node in state.nodes.values():
             if not node.flags & HANDSHAKE and (not node.flags & REPLICA or node.master is None):
-                kept = replies.each_shard[node.name] = before.get(node.name) or CachedReply(
+                cache = replies.each_shard[node.name] = before.get(node.name) or CachedReply(
                     _encode_shard
                 )
                 members = [
                     self._describe(member, endpoint, audience) for member in state.shard_of(node)
                 ]
-                shards.append(kept.get((node.slot_ranges, members), protocol).wire)
+                shards.append(cache.get((node.slot_ranges, members), protocol).wire)
         return replies.shards.get(shards, protocol)
 
     def _offset_of(self, node: ClusterNode) -> int:
@@ -121,70 +121,70 @@ class TopologyEncoder:
         """Return whether a replica is reachable and has loaded its data."""
         return not replica.flags & FAIL and self._offset_of(replica) != 0
 
-    def _describe(self, node: ClusterNode, endpoint: int, audience: Subnet | None) -> Member:
+    def _describe(self, node: ClusterNode, endpoint: int, audience: Subnet | None) -> ShardMember:
         offset = self._offset_of(node)
         health = b"online"
         if node.flags & FAIL:
             health = b"fail"
         elif node.flags & REPLICA and offset == 0:
             health = b"loading"
-        contact = find_contact(node, endpoint, audience)
+        resolved = find_endpoint(node, endpoint, audience)
         # A port that the node does not have is not announced either.
-        port = contact.port if node.port else 0
-        tls_port = contact.tls_port if node.tls_port else 0
-        place = (node.name, contact.kind, contact.ip, node.hostname, port)
-        return (place, tls_port, node.flags & MASTER != 0, offset, health)
+        port = resolved.port if node.port else 0
+        tls_port = resolved.tls_port if node.tls_port else 0
+        address = (node.name, resolved.kind, resolved.ip, node.hostname, port)
+        return (address, tls_port, node.flags & MASTER != 0, offset, health)
 
 
-def _locate(node: ClusterNode, endpoint: int, tls: bool, audience: Subnet | None) -> Place:
+def _locate(node: ClusterNode, endpoint: int, tls: bool, audience: Subnet | None) -> NodeEndpoint:
     if audience is None:
         return (node.name, endpoint, node.ip, node.hostname, node.client_port(tls))
-    contact = find_contact(node, endpoint, audience)
-    return (node.name, contact.kind, contact.ip, node.hostname, contact.port_for(tls))
+    resolved = find_endpoint(node, endpoint, audience)
+    return (node.name, resolved.kind, resolved.ip, node.hostname, resolved.port_for(tls))
 
 
-def _encode_slots(holders: list[Holder], protocol: int) -> bytes:
+def _encode_slots(owners: list[SlotOwners], protocol: int) -> bytes:
     found: list[tuple[int, bytes]] = []
-    for ranges, places in holders:
-        count = 2 + len(places)
-        nodes = b"".join([encode(_describe_place(place), protocol) for place in places])
+    for ranges, endpoints in owners:
+        count = 2 + len(endpoints)
+        nodes = b"".join([encode(_describe_endpoint(address), protocol) for address in endpoints])
         for first, last in ranges.pairs:
             found.append((first, b"*%d\r\n:%d\r\n:%d\r\n%b" % (count, first, last, nodes)))
     found.sort()
     return _encode_array([entry for _, entry in found], protocol)
 
 
-def _describe_place(place: Place) -> Reply:
+def _describe_endpoint(address: NodeEndpoint) -> Reply:
     """Return the host and port for clients, the node's name, and its other hosts."""
-    name, endpoint, ip, hostname, port = place
-    further: list[Reply] = []
+    name, endpoint, ip, hostname, port = address
+    extra: list[Reply] = []
     if endpoint != ENDPOINT_IP:  # included even if it is unknown
-        further += [b"ip", ip.encode()]
+        extra += [b"ip", ip.encode()]
     if endpoint != ENDPOINT_HOSTNAME and hostname:
-        further += [b"hostname", hostname.encode()]
-    host = choose_endpoint(endpoint, ip, hostname)
-    return [None if host is None else host.encode(), port, name.encode(), Map(further)]
+        extra += [b"hostname", hostname.encode()]
+    host = choose_host(endpoint, ip, hostname)
+    return [None if host is None else host.encode(), port, name.encode(), Map(extra)]
 
 
 def _encode_array(items: list[bytes], protocol: int) -> bytes:
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
-def _encode_shard(snapshot: tuple[SlotRanges, list[Member]], protocol: int) -> bytes:
+def _encode_shard(snapshot: tuple[SlotRanges, list[ShardMember]], protocol: int) -> bytes:
     ranges, members = snapshot
     nodes = [_describe_member(member) for member in members]
     return encode(Map([b"slots", Encoded(ranges.wire), b"nodes", nodes]), protocol)
 
 
-def _describe_member(member: Member) -> Reply:
-    place, tls_port, is_master, offset, health = member
-    name, endpoint, ip, hostname, port = place
+def _describe_member(member: ShardMember) -> Reply:
+    address, tls_port, is_master, offset, health = member
+    name, endpoint, ip, hostname, port = address
     items: list[Reply] = [b"id", name.encode()]
     if port:
         items += [b"port", port]
     if tls_port:
         items += [b"tls-port", tls_port]
-    host = choose_endpoint(endpoint, ip, hostname) or ""
+    host = choose_host(endpoint, ip, hostname) or ""
     items += [b"ip", ip.encode(), b"endpoint", host.encode()]
     if hostname:
         items += [b"hostname", hostname.encode()]

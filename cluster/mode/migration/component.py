@@ -40,7 +40,7 @@ from sentrio.node.persistence.child import KIND_SLOTS, ChildExit, ForkChild
 from sentrio.node.protocol.resp import Error, encode_request
 from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.replication.feed import UNLIMITED
-from sentrio.node.replication.replica import AWAITING, ONLINE, Replica
+from sentrio.node.replication.replica import ONLINE, WAIT_BGSAVE_END, Replica
 from sentrio.node.server.barriers import BARRIER_SLOT_MIGRATION
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.files import explain
@@ -50,11 +50,11 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 # How often to look whether the child has exited once it has written everything.
-EXIT_SECONDS: Final = 0.001
+EXIT_POLL_SECONDS: Final = 0.001
 # How long clients are served before a fork. After a checkpoint, trio may run the hub last.
-RESPITE_SECONDS: Final = 0.001
+FORK_DELAY_SECONDS: Final = 0.001
 # Bytes of changes that are queued at once for a target that has just got its snapshot.
-PORTION: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 
 
 class Export:
@@ -122,7 +122,7 @@ class SlotMigration(Component, MigrationDriver):
         finally:
             self._nursery = None
 
-    def _begin(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    def _spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
         """Start a task, unless the server is stopping.
 
         It ends all connections then, and with them the moves.
@@ -165,10 +165,10 @@ class SlotMigration(Component, MigrationDriver):
             export.stream.remove(export.replica)
         self._moves.lost(move, self._cluster.now())
         self._cluster.settle()
-        self._note_urgency()
+        self._update_priority()
 
     def connect(self, move: SlotMove, target: ClusterNode) -> None:
-        self._begin(self._connect, move, target)
+        self._spawn(self._connect, move, target)
 
     async def _connect(self, move: SlotMove, target: ClusterNode) -> None:
         """Ask the target to import the slots. Then let the hub serve the connection."""
@@ -200,9 +200,9 @@ class SlotMigration(Component, MigrationDriver):
         session.reply_mode = REPLY_NEVER
         self._hub.prefer(session, True)
         self._senders[session.id] = move
-        self._note_urgency()
+        self._update_priority()
         replica = Replica(session)
-        replica.state = AWAITING
+        replica.state = WAIT_BGSAVE_END
         log = SlotLog(self.engine, self._redirector, move.slots, lambda: _wake(session))
         stream = SlotSnapshot(self._server, self._child, move.slots)
         self._exports[move] = Export(move, replica, log, stream)
@@ -223,10 +223,10 @@ class SlotMigration(Component, MigrationDriver):
                 del self._senders[number]
                 session = self.engine.sessions.get(number)
                 if session is not None:
-                    Replica(session).dismiss()
-        self._note_urgency()
+                    Replica(session).close_after_flush()
+        self._update_priority()
 
-    def _note_urgency(self) -> None:
+    def _update_priority(self) -> None:
         """Let the tasks of moves, and the messages that end a pause, wait for no clients."""
         if self._senders or self._pause.slots:
             self._hub.urgent.add(self)
@@ -247,12 +247,12 @@ class SlotMigration(Component, MigrationDriver):
     # The source: the keys, and their changes.
 
     def begin_snapshot(self, move: SlotMove) -> None:
-        self._begin(self._start_soon, self._exports[move])
+        self._spawn(self._start_soon, self._exports[move])
 
     async def _start_soon(self, export: Export) -> None:
         """Count the keys, and fork. Both take a while, so clients are served in between."""
         export.keys = self._cluster.contents.count(list(iterate_slots(export.move.slots)))
-        await trio.sleep(RESPITE_SECONDS)
+        await trio.sleep(FORK_DELAY_SECONDS)
         await wait_for_script(self.engine)
         if export.move in self._exports:
             self._waiting.append(export.move)
@@ -282,9 +282,9 @@ class SlotMigration(Component, MigrationDriver):
             return
         stream.forked()
         stream.replicas.append(export.replica)
-        export.replica.session.on_drained = stream.make_room
+        export.replica.session.on_drained = stream.notify_drained
         self._moves.snapshot_begun(move)
-        self._begin(self._relay, export)
+        self._spawn(self._relay, export)
 
     async def _relay(self, export: Export) -> None:
         """Send what the child writes, then let the changes follow."""
@@ -303,7 +303,7 @@ class SlotMigration(Component, MigrationDriver):
             self._child.kill()
         while not export.ended:
             self._child.tick(self.engine.ended_ns)
-            await trio.sleep(EXIT_SECONDS)
+            await trio.sleep(EXIT_POLL_SECONDS)
         if move.has_ended:
             return
         if export.succeeded:
@@ -341,7 +341,7 @@ class SlotMigration(Component, MigrationDriver):
     def _send_held(self, export: Export) -> None:
         """Queue more of the changes. Called when the output buffer is empty."""
         size = 0
-        while export.held and size < PORTION:
+        while export.held and size < CHUNK_BYTES:
             data = export.held.pop(0)
             size += len(data)
             export.replica.push(data)
@@ -351,11 +351,11 @@ class SlotMigration(Component, MigrationDriver):
 
     def is_caught_up(self, move: SlotMove) -> bool:
         export = self._exports[move]
-        most = self._config.integer("slot-migration-max-failover-repl-bytes")
+        limit = self._config.integer("slot-migration-max-failover-repl-bytes")
         if export.held or self._is_changing(move.slots):
             return False
         self._flush(export)
-        return most < 0 or export.held_size + export.replica.unsent <= most
+        return limit < 0 or export.held_size + export.replica.unsent <= limit
 
     def _is_changing(self, slots: int) -> bool:
         """Return whether a FLUSHSLOT or a MIGRATE that has begun will delete keys of the slots.
@@ -363,11 +363,11 @@ class SlotMigration(Component, MigrationDriver):
         A pause stops only requests that have not begun.
         """
         busy = [key_slot(key) for key in self._migrate.migrating_keys()]
-        return any(slots >> slot & 1 for slot in busy + self._cluster.contents.emptied)
+        return any(slots >> slot & 1 for slot in busy + self._cluster.contents.flushing_slots)
 
     def pause(self, slots: int) -> None:
         self._pause.set(slots)
-        self._note_urgency()
+        self._update_priority()
 
     def copied_on_write(self, move: SlotMove) -> int:
         """Return how many bytes of memory the move's child has copied."""
@@ -392,7 +392,7 @@ class SlotMigration(Component, MigrationDriver):
         session.reply_mode = REPLY_ERRORS_OBSERVED
         self._hub.prefer(session, True)
         self._senders[session.id] = move
-        self._note_urgency()
+        self._update_priority()
         self.requests.answer(move.source, move.slots, move.name.encode())
 
     def _fail_import(self, session: Session, error: Error) -> None:
@@ -417,7 +417,7 @@ class SlotMigration(Component, MigrationDriver):
         return not left
 
     def prepare(self, move: SlotMove) -> None:
-        self._begin(self._prepare, move)
+        self._spawn(self._prepare, move)
 
     async def _prepare(self, move: SlotMove) -> None:
         try:
@@ -450,7 +450,7 @@ class SlotMigration(Component, MigrationDriver):
         self.engine.command_log.append([(0, argv)])
 
     def discard(self, move: SlotMove) -> None:
-        self._begin(self._discard, move)
+        self._spawn(self._discard, move)
 
     async def _discard(self, move: SlotMove) -> None:
         concealed = self._cluster.concealed

@@ -17,8 +17,8 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.protocol.slots import find_ranges
 
-PATIENCE: Final = 5.0  # seconds from the source's consent to its connection
-SILENT: Final = Error(b"ERR The source node has agreed, but not connected. See its log.")
+SOURCE_TIMEOUT_SECONDS: Final = 5.0  # seconds from the source's consent to its connection
+SOURCE_TIMED_OUT: Final = Error(b"ERR The source node has agreed, but not connected. See its log.")
 
 
 class ImportRequest:
@@ -77,9 +77,9 @@ class ImportRequests:
             self._end(request, Error(b"ERR " + str(error).encode()))
             return
         await trio.aclose_forcefully(stream)
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(SOURCE_TIMEOUT_SECONDS):
             await request.answered.wait()
-        self._end(request, SILENT)
+        self._end(request, SOURCE_TIMED_OUT)
 
     def _end(self, request: ImportRequest, reply: Reply) -> None:
         if request in self._pending:

@@ -52,7 +52,7 @@ class OtherDatabases:
         port = target.client_port(self._config.boolean("tls-cluster"))
         login = find_login(self._config)
         options = [b"AUTH2" if len(login) == 2 else b"AUTH", *login] if login else []
-        for db, keys in self._cluster.contents.portions([slot]):
+        for db, keys in self._cluster.contents.batches([slot]):
             if any(map(self._migration.is_key_migrating, keys)):
                 return True  # a client is moving them
             words = [b"MIGRATE", target.ip.encode(), b"%d" % port, b"", b"%d" % db.index]

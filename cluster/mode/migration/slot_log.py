@@ -16,7 +16,7 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.protocol.resp import encode_request, take_requests
 
-LARGEST: Final = 1 << 40  # no argument in the log is too large
+MAX_BULK_BYTES: Final = 1 << 40  # no argument in the log is too large
 FLUSHES: Final = frozenset((b"flushall", b"flushdb"))
 
 
@@ -32,7 +32,7 @@ class SlotLog:
         "_redirector",
         "_slots",
         "_wake",
-        "_fresh",
+        "_unparsed",
         "_db",
         "_sent_db",
     )
@@ -45,7 +45,7 @@ class SlotLog:
         self._redirector = redirector
         self._slots = slot_bitmap(slots)
         self._wake = wake
-        self._fresh: list[bytes] = []  # what the log has passed on since the last take()
+        self._unparsed: list[bytes] = []  # what the log has passed on since the last take()
         self._db = b""  # the database that the log has selected
         self._sent_db = b""  # the one that the changes taken so far have selected
 
@@ -59,17 +59,17 @@ class SlotLog:
 
     def append(self, wire: bytes) -> None:
         """Take requests from the command log."""
-        if not self._fresh:
+        if not self._unparsed:
             self._wake()
-        self._fresh.append(wire)
+        self._unparsed.append(wire)
 
     def take(self) -> bytes:
         """Return the changes since the last call, as requests."""
-        if not self._fresh:
+        if not self._unparsed:
             return b""
         requests: list[list[bytes]] = []
-        take_requests(b"".join(self._fresh), LARGEST, requests)
-        self._fresh = []
+        take_requests(b"".join(self._unparsed), MAX_BULK_BYTES, requests)
+        self._unparsed = []
         parts: list[bytes] = []
         for argv in requests:
             command = self._engine.table.find_logged(argv)

@@ -15,7 +15,7 @@ from sentrio.node.replication.child_stream import ChildStream
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-PORTION: Final = 256
+BATCH_KEYS: Final = 256
 """Keys between two reports of progress."""
 
 
@@ -46,8 +46,8 @@ class SlotSnapshot(ChildStream):
                 if entries and not selected:
                     writer.request(encode_request([b"SELECT", b"%d" % db.index]))
                     selected = True
-                for start in range(0, len(entries), PORTION):
-                    portion = entries[start : start + PORTION]
+                for start in range(0, len(entries), BATCH_KEYS):
+                    portion = entries[start : start + BATCH_KEYS]
                     writer.slot(db, portion)
                     written += len(portion)
                     progress.report(written)

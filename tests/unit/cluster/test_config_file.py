@@ -20,7 +20,13 @@ from sentrio.cluster.machine.state import (
     random_name,
     slot_bits,
 )
-from sentrio.cluster.mode.config_file import ConfigFile, Corrupt, Locked, format_state, parse_state
+from sentrio.cluster.mode.config_file import (
+    ClusterConfigFile,
+    Corrupt,
+    Locked,
+    format_state,
+    parse_state,
+)
 from sentrio.node.protocol.client_addresses import UNIFORM, parse_addresses
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.testing import scale_timeout
@@ -151,22 +157,22 @@ def test_damage(damage: tuple[str, str], why: str) -> None:
 
 def test_the_file_has_one_user(tmp_path: Path) -> None:
     path = str(tmp_path / "nodes.conf")
-    first = ConfigFile(path, SYSTEM_FILES)
+    first = ClusterConfigFile(path, SYSTEM_FILES)
     assert first.open() == b""
     with pytest.raises(Locked):
-        ConfigFile(path, SYSTEM_FILES).open()
+        ClusterConfigFile(path, SYSTEM_FILES).open()
     first.save(b"content", 1)
     # The new file is locked, too.
     with pytest.raises(Locked):
-        ConfigFile(path, SYSTEM_FILES).open()
+        ClusterConfigFile(path, SYSTEM_FILES).open()
     first.close()
-    second = ConfigFile(path, SYSTEM_FILES)
+    second = ClusterConfigFile(path, SYSTEM_FILES)
     assert second.open() == b"content"
     second.close()
 
 
 def test_an_older_content_does_not_replace_a_newer_one(tmp_path: Path) -> None:
-    file = ConfigFile(str(tmp_path / "nodes.conf"), SYSTEM_FILES)
+    file = ClusterConfigFile(str(tmp_path / "nodes.conf"), SYSTEM_FILES)
     file.open()
     file.save(b"newer", 2)
     file.save(b"older", 1)
@@ -190,7 +196,7 @@ class RenamingFiles(Files):
 def test_a_save_that_was_overtaken_waits_for_the_name_of_the_newer_one(tmp_path: Path) -> None:
     # The thread that installed the newer one may not have synced the folder yet.
     files = RenamingFiles()
-    file = ConfigFile(str(tmp_path / "nodes.conf"), files)
+    file = ClusterConfigFile(str(tmp_path / "nodes.conf"), files)
     file.open()
     file.save(b"newer", 2)
     file.save(b"older", 1)
@@ -207,11 +213,11 @@ class FailingFiles(Files):
 
 def test_a_failed_save_leaves_the_old_file(tmp_path: Path) -> None:
     path = tmp_path / "nodes.conf"
-    file = ConfigFile(str(path), SYSTEM_FILES)
+    file = ClusterConfigFile(str(path), SYSTEM_FILES)
     file.open()
     file.save(b"old", 1)
     file.close()
-    failing = ConfigFile(str(path), FailingFiles())
+    failing = ClusterConfigFile(str(path), FailingFiles())
     failing.open()
     with pytest.raises(OSError, match="Input/output"):
         failing.save(b"new", 2)
@@ -229,7 +235,7 @@ def test_what_a_power_cut_has_left_is_taken_out_of_the_file(tmp_path: Path, left
     else:
         interrupt_write(path, b"new\n")
     warnings: list[str] = []
-    file = ConfigFile(str(path), SYSTEM_FILES, warnings.append)
+    file = ClusterConfigFile(str(path), SYSTEM_FILES, warnings.append)
     assert file.open() == b"old\n"
     assert path.read_bytes() == b"old\n"
     assert len(warnings) == 1
@@ -243,7 +249,7 @@ def read_again(path: Path) -> bytes:
     for suffix in ("", ".notes"):
         if Path(f"{path}{suffix}").exists():
             shutil.copy(f"{path}{suffix}", f"{copy}{suffix}")
-    file = ConfigFile(str(copy), SYSTEM_FILES)
+    file = ClusterConfigFile(str(copy), SYSTEM_FILES)
     content = file.open()
     file.close()
     for entry in path.parent.glob("copy*"):
@@ -254,7 +260,7 @@ def read_again(path: Path) -> bytes:
 def test_what_is_noted_waits_for_no_disk_and_is_there_after_a_crash(tmp_path: Path) -> None:
     files = CountingFiles()
     path = tmp_path / "nodes.conf"
-    file = ConfigFile(str(path), files)
+    file = ClusterConfigFile(str(path), files)
     file.open()
     file.save(b"one", 1)
     flushed = files.flushes
@@ -274,7 +280,7 @@ def test_what_is_noted_waits_for_no_disk_and_is_there_after_a_crash(tmp_path: Pa
 def test_notes_of_several_runs(tmp_path: Path) -> None:
     path = tmp_path / "nodes.conf"
     for run in range(4):
-        file = ConfigFile(str(path), SYSTEM_FILES)
+        file = ClusterConfigFile(str(path), SYSTEM_FILES)
         expected = f"{run - 1} 3".encode() if run else b""
         assert file.open() == expected
         if not run:
@@ -287,7 +293,7 @@ def test_notes_of_several_runs(tmp_path: Path) -> None:
 @pytest.mark.parametrize("damage", ["cut off", "other file", "no file", "other content", "junk"])
 def test_a_note_that_does_not_count(tmp_path: Path, damage: str) -> None:
     path = tmp_path / "nodes.conf"
-    file = ConfigFile(str(path), SYSTEM_FILES)
+    file = ClusterConfigFile(str(path), SYSTEM_FILES)
     file.open()
     file.save(b"flushed", 1)
     file.save(b"noted", 2, flush=False)
@@ -307,14 +313,14 @@ def test_a_note_that_does_not_count(tmp_path: Path, damage: str) -> None:
     else:
         path.unlink()
         expected = b""
-    file = ConfigFile(str(path), SYSTEM_FILES)
+    file = ClusterConfigFile(str(path), SYSTEM_FILES)
     assert file.open() == expected
     file.close()
 
 
 def test_the_note_before_counts_where_one_is_cut_off(tmp_path: Path) -> None:
     path = tmp_path / "nodes.conf"
-    file = ConfigFile(str(path), SYSTEM_FILES)
+    file = ClusterConfigFile(str(path), SYSTEM_FILES)
     file.open()
     file.save(b"flushed", 1)
     file.save(b"noted", 2, flush=False)
@@ -323,7 +329,7 @@ def test_the_note_before_counts_where_one_is_cut_off(tmp_path: Path) -> None:
     notes = tmp_path / "nodes.conf.notes"
     content = notes.read_bytes()
     notes.write_bytes(content.replace(b"next", b"ne\0\0"))
-    file = ConfigFile(str(path), SYSTEM_FILES)
+    file = ClusterConfigFile(str(path), SYSTEM_FILES)
     assert file.open() == b"noted"
     file.close()
 
@@ -346,7 +352,7 @@ class SlowFiles(Files):
 def test_who_waits_for_the_disk_holds_nobody_up(tmp_path: Path) -> None:
     files = SlowFiles()
     path = tmp_path / "nodes.conf"
-    file = ConfigFile(str(path), files)
+    file = ClusterConfigFile(str(path), files)
     file.open()
     thread = threading.Thread(target=file.save, args=(b"two", 2))
     thread.start()

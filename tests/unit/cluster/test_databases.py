@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.mode.slot_contents import PORTION
+from sentrio.cluster.mode.slot_contents import BATCH_KEYS
 from tests.inprocess import LocalClient
 from tests.unit.cluster.test_routing import AGAIN, MINE, OTHER, LocalNode, moved
 from tests.wire import NULL_ARRAY, NULL_BULK, OK, QUEUED, Error
@@ -119,12 +119,12 @@ def test_keys_of_an_imported_slot_stay_in_their_database(client: LocalClient) ->
 def test_slots_are_listed_and_deleted_in_all_databases(
     node: LocalNode, client: LocalClient
 ) -> None:
-    fill(client, PORTION + 1)
+    fill(client, BATCH_KEYS + 1)
     contents = node.cluster.contents
     assert contents.used() == 1 << SLOT
-    assert contents.count([SLOT, 0]) == 3 * (PORTION + 1)
-    found = [(db.index, key) for db, keys in contents.portions([0, SLOT]) for key in keys]
-    assert len(found) == len(set(found)) == 3 * (PORTION + 1)
+    assert contents.count([SLOT, 0]) == 3 * (BATCH_KEYS + 1)
+    found = [(db.index, key) for db, keys in contents.batches([0, SLOT]) for key in keys]
+    assert len(found) == len(set(found)) == 3 * (BATCH_KEYS + 1)
     turns = 0
 
     async def count_turns() -> None:
@@ -145,11 +145,11 @@ def test_slots_are_listed_and_deleted_in_all_databases(
 
 def test_a_listed_slot_may_change(node: LocalNode, client: LocalClient) -> None:
     """Keys that exist all the time are listed, whatever is deleted and added meanwhile."""
-    fill(client, 3 * PORTION)
-    lasting = {f"{{{MINE}}}{n}".encode() for n in range(0, 3 * PORTION, 7)}
+    fill(client, 3 * BATCH_KEYS)
+    lasting = {f"{{{MINE}}}{n}".encode() for n in range(0, 3 * BATCH_KEYS, 7)}
     found: set[bytes] = set()
     added = 0
-    for db, keys in node.cluster.contents.portions([SLOT]):
+    for db, keys in node.cluster.contents.batches([SLOT]):
         if db.index == 0:
             found.update(keys)
             for key in [*db.keys()][::3]:
@@ -164,7 +164,7 @@ def test_a_listed_slot_may_change(node: LocalNode, client: LocalClient) -> None:
 async def delete_lost_slots(node: LocalNode) -> None:
     """Run the task that deletes the keys of lost slots until it has nothing to do."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(node.cluster._delete_stranded)
+        nursery.start_soon(node.cluster._delete_lost_keys)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
 
@@ -177,7 +177,7 @@ def test_lost_slots_are_emptied_in_all_databases(node: LocalNode, client: LocalC
     assert node.keyspace.count == 0
 
 
-@pytest.mark.parametrize("count", [1, PORTION])
+@pytest.mark.parametrize("count", [1, BATCH_KEYS])
 def test_an_import_key_by_key_begins_without_outdated_keys(
     node: LocalNode, client: LocalClient, count: int
 ) -> None:

@@ -12,7 +12,7 @@ import trio.testing
 
 from sentrio.cluster.machine.slots import key_slot, slot_tag
 from sentrio.cluster.mode.commands.slots import SlotCommands
-from sentrio.cluster.mode.slot_contents import PORTION
+from sentrio.cluster.mode.slot_contents import BATCH_KEYS
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.guards import STAGE_MIGRATION
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
@@ -181,7 +181,7 @@ def test_a_large_slot_is_flushed_while_others_are_served(
     """Requests for its keys wait. So no client sees a part of them, and no new key is deleted."""
     component = find_component(node.engine.components, SlotCommands)
     # Before this test's next turn, each of two tasks may delete two portions.
-    size = 5 * PORTION
+    size = 5 * BATCH_KEYS
     client("MSET", *(word for n in range(size) for word in (f"{{{MINE}}}{n}", "1")))
     reader, writer, patient = node.connect(), node.connect(), node.connect()
 

@@ -17,8 +17,8 @@ from sentrio.cluster.machine.state import (
     State,
     random_name,
 )
-from sentrio.cluster.mode.commands.topology import MOST_AUDIENCES, TopologyEncoder
-from sentrio.cluster.mode.contacts import ENDPOINT_HOSTNAME, ENDPOINT_IP, ENDPOINT_UNKNOWN
+from sentrio.cluster.mode.commands.topology import MAX_CACHED_AUDIENCES, TopologyEncoder
+from sentrio.cluster.mode.endpoints import ENDPOINT_HOSTNAME, ENDPOINT_IP, ENDPOINT_UNKNOWN
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_network, parse_routes
 from sentrio.node.protocol.slots import SLOTS
 from tests.topologies import check_topology
@@ -131,22 +131,22 @@ def test_all_who_ask_get_the_same_bytes_while_nodes_gossip() -> None:
     world = Drawn(random.Random(1))
     for _ in range(5):
         world.move_slots()
-    first = world.topology.tell_slots(ENDPOINT_IP, 2)
+    first = world.topology.slots_reply(ENDPOINT_IP, 2)
     for node in world.state.nodes.values():
         node.ping_sent, node.pong_received, node.data_received = 1, 2, 3
         node.flags ^= PFAIL
         node.config_epoch += 1
     world.state.current_epoch += 1
-    assert world.topology.tell_slots(ENDPOINT_IP, 2) is first
+    assert world.topology.slots_reply(ENDPOINT_IP, 2) is first
 
 
 def test_each_audience_keeps_its_reply_and_many_audiences_take_no_more_room() -> None:
     world = Drawn(random.Random(1))
     world.move_slots()
     first, second = parse_network("10.0.0.0/8"), parse_network("0.0.0.0/0")
-    kept = world.topology.tell_slots(ENDPOINT_IP, 2, audience=first)
-    world.topology.tell_slots(ENDPOINT_IP, 2, audience=second)
-    assert world.topology.tell_slots(ENDPOINT_IP, 2, audience=first) is kept
-    for number in range(MOST_AUDIENCES):
-        world.topology.tell_slots(ENDPOINT_IP, 2, audience=parse_network(f"192.0.2.{number}"))
-    assert world.topology.tell_slots(ENDPOINT_IP, 2, audience=first) is not kept
+    kept = world.topology.slots_reply(ENDPOINT_IP, 2, audience=first)
+    world.topology.slots_reply(ENDPOINT_IP, 2, audience=second)
+    assert world.topology.slots_reply(ENDPOINT_IP, 2, audience=first) is kept
+    for number in range(MAX_CACHED_AUDIENCES):
+        world.topology.slots_reply(ENDPOINT_IP, 2, audience=parse_network(f"192.0.2.{number}"))
+    assert world.topology.slots_reply(ENDPOINT_IP, 2, audience=first) is not kept

@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.replication.backlog import BLOCK, Backlog
+from sentrio.node.replication.backlog import BLOCK_BYTES, Backlog
 
-sizes = st.integers(1, 3 * BLOCK)
+sizes = st.integers(1, 3 * BLOCK_BYTES)
 
 
 @given(
-    size=st.integers(1, 5 * BLOCK),
+    size=st.integers(1, 5 * BLOCK_BYTES),
     start=st.integers(0, 10**12),
     lengths=st.lists(st.one_of(st.integers(0, 200), sizes), max_size=30),
     seed=st.integers(0, 2**32),
@@ -30,7 +30,7 @@ def test_readers_get_the_stream(size: int, start: int, lengths: list[int], seed:
         stream += data
         assert backlog.end == start + len(stream)
         if rng.random() < 0.5:
-            part = backlog.read(position, rng.randrange(1, 3 * BLOCK))
+            part = backlog.read(position, rng.randrange(1, 3 * BLOCK_BYTES))
             assert stream[position - start :].startswith(part)
             position += len(part)
         if rng.random() < 0.3:
@@ -44,28 +44,28 @@ def test_readers_get_the_stream(size: int, start: int, lengths: list[int], seed:
         position += len(part)
     assert position == backlog.end
     backlog.trim(position)
-    assert len(backlog) <= size + 4 * BLOCK
+    assert len(backlog) <= size + 4 * BLOCK_BYTES
 
 
 def test_what_is_gone_is_not_read() -> None:
     backlog = Backlog(10)
     for _ in range(10):
-        backlog.append(b"x" * BLOCK)
+        backlog.append(b"x" * BLOCK_BYTES)
     backlog.trim(backlog.end)
-    assert backlog.start == 9 * BLOCK
+    assert backlog.start == 9 * BLOCK_BYTES
     assert not backlog.holds(backlog.start - 1)
     assert not backlog.holds(backlog.end + 1)
     with pytest.raises(ValueError, match="not in"):
         backlog.read(backlog.start - 1, 1)
-    assert backlog.memory < 2 * BLOCK + 1000
+    assert backlog.memory < 2 * BLOCK_BYTES + 1000
 
 
 def test_a_reader_that_lags_keeps_its_part() -> None:
     backlog = Backlog(10)
     for _ in range(10):
-        backlog.append(b"x" * BLOCK)
+        backlog.append(b"x" * BLOCK_BYTES)
     backlog.trim(5)
     assert backlog.holds(5)
-    backlog.resize(100 * BLOCK)
+    backlog.resize(100 * BLOCK_BYTES)
     backlog.trim(backlog.end)
     assert backlog.holds(5)

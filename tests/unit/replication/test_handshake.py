@@ -5,17 +5,23 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.protocol.resp import RequestParser
-from sentrio.node.replication.handshake import Continue, Failure, FullSync, Handshake, Introduction
+from sentrio.node.replication.handshake import (
+    Continue,
+    FullResync,
+    HandshakeFailure,
+    ReplicaHandshake,
+    ReplicaInfo,
+)
 
 ID = b"0123456789" * 4
-ABOUT = Introduction(port=7001, version=b"7.2.4")
+ABOUT = ReplicaInfo(port=7001, version=b"7.2.4")
 
 
 def requests(wire: bytes) -> list[list[bytes]]:
     return RequestParser(1000).feed(wire)
 
 
-def introduce(handshake: Handshake) -> bytes:
+def introduce(handshake: ReplicaHandshake) -> bytes:
     """Complete the handshake up to PSYNC, and return that request."""
     assert requests(handshake.begin()) == [[b"PING"]]
     sent = requests(handshake.receive(b"+PONG"))
@@ -27,8 +33,8 @@ def introduce(handshake: Handshake) -> bytes:
 
 
 def test_all_that_a_replica_tells() -> None:
-    handshake = Handshake(
-        Introduction(7001, b"7.2.4", address=b"10.0.0.1", user=b"replica", password=b"secret")
+    handshake = ReplicaHandshake(
+        ReplicaInfo(7001, b"7.2.4", address=b"10.0.0.1", user=b"replica", password=b"secret")
     )
     handshake.begin()
     assert requests(handshake.receive(b"+PONG")) == [
@@ -44,36 +50,36 @@ def test_all_that_a_replica_tells() -> None:
 
 
 def test_a_full_synchronization() -> None:
-    handshake = Handshake(ABOUT)
+    handshake = ReplicaHandshake(ABOUT)
     assert requests(introduce(handshake)) == [[b"PSYNC", b"?", b"-1"]]
     assert handshake.receive(b"") == b""  # the master is alive
     assert handshake.receive(b"+FULLRESYNC " + ID + b" 1234") == b""
-    assert handshake.outcome == FullSync(ID, 1234)
+    assert handshake.outcome == FullResync(ID, 1234)
 
 
 @pytest.mark.parametrize(
     ("line", "id"), [(b"+CONTINUE", ID), (b"+CONTINUE " + b"F" * 40, b"f" * 40)]
 )
 def test_going_on(line: bytes, id: bytes) -> None:
-    handshake = Handshake(ABOUT, ID, 99)
+    handshake = ReplicaHandshake(ABOUT, ID, 99)
     assert requests(introduce(handshake)) == [[b"PSYNC", ID, b"100"]]
     handshake.receive(line)
     assert handshake.outcome == Continue(id)
 
 
 def test_an_old_master() -> None:
-    handshake = Handshake(ABOUT)
+    handshake = ReplicaHandshake(ABOUT)
     handshake.begin()
     for _ in requests(handshake.receive(b"+PONG")):
         handshake.receive(b"-ERR unknown command 'REPLCONF'")
-    assert any("Non critical" in remark for remark in handshake.remarks)
+    assert any("Non critical" in log_line for log_line in handshake.log_lines)
     assert requests(handshake.receive(b"-ERR unknown command 'PSYNC'")) == [[b"SYNC"]]
-    assert handshake.outcome == FullSync(b"", -1)
+    assert handshake.outcome == FullResync(b"", -1)
 
 
 @pytest.mark.parametrize("line", [b"-NOAUTH Authentication required.", b"-NOPERM no", b"-MISCONF"])
 def test_ping_may_be_refused(line: bytes) -> None:
-    handshake = Handshake(ABOUT)
+    handshake = ReplicaHandshake(ABOUT)
     handshake.begin()
     assert handshake.receive(line)
     assert handshake.outcome is None
@@ -87,19 +93,19 @@ def test_ping_may_be_refused(line: bytes) -> None:
     ],
 )
 def test_a_master_that_does_not_want(line: bytes, text: str) -> None:
-    handshake = Handshake(ABOUT)
+    handshake = ReplicaHandshake(ABOUT)
     handshake.begin()
     assert handshake.receive(line) == b""
-    assert isinstance(handshake.outcome, Failure)
+    assert isinstance(handshake.outcome, HandshakeFailure)
     assert text in handshake.outcome.text
 
 
 def test_a_wrong_password() -> None:
-    handshake = Handshake(Introduction(1, b"7", password=b"wrong"))
+    handshake = ReplicaHandshake(ReplicaInfo(1, b"7", password=b"wrong"))
     handshake.begin()
     handshake.receive(b"+PONG")
     handshake.receive(b"-WRONGPASS invalid username-password pair or user is disabled.")
-    assert isinstance(handshake.outcome, Failure)
+    assert isinstance(handshake.outcome, HandshakeFailure)
     assert "Unable to AUTH to MASTER" in handshake.outcome.text
 
 
@@ -118,10 +124,10 @@ def test_a_wrong_password() -> None:
     ],
 )
 def test_answers_that_end_the_attempt(line: bytes) -> None:
-    handshake = Handshake(ABOUT)
+    handshake = ReplicaHandshake(ABOUT)
     introduce(handshake)
     assert handshake.receive(line) == b""
-    assert isinstance(handshake.outcome, Failure)
+    assert isinstance(handshake.outcome, HandshakeFailure)
 
 
 @pytest.mark.parametrize(
@@ -134,9 +140,9 @@ def test_answers_that_end_the_attempt(line: bytes) -> None:
     ],
 )
 def test_only_the_expected_node_is_asked_for_its_data(reply: list[bytes], goes_on: bool) -> None:
-    handshake = Handshake(Introduction(1, b"9.0.0", node_id=b"a" * 40))
+    handshake = ReplicaHandshake(ReplicaInfo(1, b"9.0.0", node_id=b"a" * 40))
     handshake.begin()
     for line in (b"+PONG", b"+OK", b"+OK", b"+OK", *reply):
         handshake.receive(line)
-    assert handshake.asked is goes_on
-    assert isinstance(handshake.outcome, Failure) is not goes_on
+    assert handshake.psync_sent is goes_on
+    assert isinstance(handshake.outcome, HandshakeFailure) is not goes_on

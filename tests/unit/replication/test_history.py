@@ -56,7 +56,7 @@ def test_a_promoted_replica_continues_its_masters_history() -> None:
     # A replica that has received more has data that this one lacks.
     assert not history.can_continue(b"a" * 40, 601)
     assert history.can_continue(history.id, 650)
-    history.begin_anew()
+    history.start_new_history()
     assert not history.can_continue(b"a" * 40, 600)
 
 
@@ -67,7 +67,7 @@ def test_a_master_with_a_new_id() -> None:
     history.rename(b"a" * 40)
     assert history.second_id == NO_ID
     history.rename(b"b" * 40)
-    assert (history.id, history.second_id, history.second_end) == (b"b" * 40, b"a" * 40, 500)
+    assert (history.id, history.second_id, history.second_offset) == (b"b" * 40, b"a" * 40, 500)
 
 
 def test_without_a_backlog_the_history_ends() -> None:

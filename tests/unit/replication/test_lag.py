@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.engine.component import find_component
-from sentrio.node.replication.replica import AWAITING, CATCHING_UP, Replica
+from sentrio.node.replication.replica import CATCHING_UP, WAIT_BGSAVE_END, Replica
 from sentrio.node.replication.replication import Replication
 from tests.inprocess import LocalServer
 
@@ -47,7 +47,7 @@ class Stage:
         return self.closed == 1
 
 
-@pytest.fixture(params=[AWAITING, CATCHING_UP])
+@pytest.fixture(params=[WAIT_BGSAVE_END, CATCHING_UP])
 def state(request: pytest.FixtureRequest) -> int:
     """Return a state in which the replica is sent a snapshot, or the backlog."""
     assert isinstance(request.param, int)

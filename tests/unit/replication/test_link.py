@@ -524,7 +524,7 @@ async def test_a_history_goes_on_under_another_name(
         await master.say(b"+CONTINUE %b\r\n%b" % (OTHER_ID, INCR))
         await wait_until(lambda: replica.counter == 1)
         history = replica.replication.history
-        assert (history.id, history.second_id, history.second_end) == (OTHER_ID, ID, 10)
+        assert (history.id, history.second_id, history.second_offset) == (OTHER_ID, ID, 10)
         assert f"Master replication ID changed to {OTHER_ID.decode()}" in replica.log
 
 
@@ -620,7 +620,7 @@ async def test_a_disk_that_fails(
     words = ("--replica-ignore-disk-write-errors", "yes") if ignored else ()
     async with running(network, *words) as replica:
         ended: list[int] = []
-        replica.replication._log_file.end = ended.append
+        replica.replication._aof.end = ended.append
         master = await network.accept()
         await synchronize(master, 1, 0)
         await wait_until(lambda: replica.link.connected)
@@ -634,8 +634,8 @@ async def test_a_disk_that_fails(
         assert ended == ([] if ignored else [1, 1])
         refusal = "Replica was unable to write command to disk."
         assert (refusal in replica.log) is not ignored
-        remark = "Replica is applying a command even though it is unable to write to disk."
-        assert replica.log.count(remark) == 1
+        log_line = "Replica is applying a command even though it is unable to write to disk."
+        assert replica.log.count(log_line) == 1
 
 
 @pytest.mark.parametrize(
@@ -652,7 +652,7 @@ async def test_a_command_that_fails_here_only(
 ) -> None:
     async with running(network, *how.split()) as replica:
         ended: list[int] = []
-        replica.replication._log_file.end = ended.append
+        replica.replication._aof.end = ended.append
         master = await network.accept()
         await synchronize(master, 1, 0)
         await wait_until(lambda: replica.link.connected)
@@ -679,7 +679,7 @@ async def test_no_sentinel_promotes_a_replica_whose_data_differ(
         assert tell() == (0, 7)
         await master.say(encode_request([b"NEWCOMMAND", b"counter", b"x"]))
         await wait_until(lambda: tell() == (1, 0))
-        assert b"repl-failed-commands" in replica.replication._describe_lineage()
+        assert b"repl-failed-commands" in replica.replication._snapshot_aux_fields()
         await master.close()
         master = await network.accept()
         await master.introduce()

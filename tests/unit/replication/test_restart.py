@@ -92,7 +92,7 @@ async def test_a_new_replication_id_is_no_restart(pair: Pair) -> None:
     async with pair.replica() as replica, pair.master() as master:
         await write(master, replica, b"old")
         history = master.replication.history
-        history.begin_anew()
+        history.start_new_history()
         master.call("CLIENT", "KILL", "TYPE", "replica")
         assert master.call("SET", "key", "new") == OK
         safeguard = replica.link.safeguard
@@ -152,7 +152,7 @@ async def test_a_master_turns_the_replica_of_another_one_away(
     async with pair.master() as master:
         master.call("SET", "key", "x")
         former = master.replication.history.id
-        master.replication.history.begin_anew()
+        master.replication.history.start_new_history()
         assert master.call("REPLCONF", "history", former + b":5:1") == OK
         assert master.call("REPLCONF", "history", ID + b":5:1") == Error(FOREIGN)
         assert master.call("GET", "key") == b"x"

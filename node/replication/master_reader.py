@@ -3,7 +3,7 @@
 The hub reads the master's socket along with the clients' sockets, so that clients get their turn
 between two portions of the stream. Meanwhile the link's task waits. It is woken when the connection
 breaks, and when a pause stops the stream. Without a socket that the hub can read, the task reads,
-and passes the data to :meth:`Inflow.take`.
+and passes the data to :meth:`MasterReader.take`.
 
 A busy master sends a small portion after every few writes. Waking up for each would cost several
 times what executing it costs. So while portions follow each other closely, the hub delays the next
@@ -22,25 +22,25 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
-from sentrio.node.replication.execution import Execution
+from sentrio.node.replication.executor import StreamExecutor
 from sentrio.node.server.hub import Hub
 from sentrio.node.system.scheduling import Scheduling
 
-READ_SIZE: Final = 16 * 1024
-LARGE_READ_SIZE: Final = 1024 * 1024
+READ_BYTES: Final = 16 * 1024
+LARGE_READ_BYTES: Final = 1024 * 1024
 # Portions that are at most this far apart follow each other closely.
-FLOW_NS: Final = 500_000
+MAX_BURST_GAP_NS: Final = 500_000
 # Reads are not delayed for this long after the master has requested an acknowledgement.
-ASKED_NS: Final = 100_000_000
+GETACK_WINDOW_NS: Final = 100_000_000
 # The process has ordinary priority for this long after a client's last request.
-SERVED_NS: Final = 100_000_000
+CLIENT_ACTIVITY_WINDOW_NS: Final = 100_000_000
 
 
 class Halted(Exception):
     """A command of the master has failed, and nothing after it may be executed."""
 
 
-class Inflow:
+class MasterReader:
     """The stream of one connection, on its way from the socket to the data.
 
     ``hear`` is called with the size of each portion received, and ``feed`` with the bytes by which
@@ -49,72 +49,72 @@ class Inflow:
     """
 
     __slots__ = (
-        "busy",
-        "asked",
+        "is_executing",
+        "ack_requested",
         "failure",
         "_on_halt",
         "_on_getack",
         "_hub",
         "_engine",
-        "_execution",
+        "_executor",
         "_scheduling",
         "_sock",
         "_receive",
-        "_hear",
+        "_on_receive",
         "_feed",
         "_listening",
         "_ended",
-        "_resting",
+        "_delaying",
         "_read_ns",
-        "_asked_ns",
+        "_getack_ns",
         "_client_reads",
-        "_served_ns",
+        "_client_read_ns",
     )
 
     def __init__(
         self,
         hub: Hub,
-        execution: Execution,
+        executor: StreamExecutor,
         scheduling: Scheduling,
         sock: socket.socket | None,
-        hear: Callable[[int], None],
+        on_receive: Callable[[int], None],
         feed: Callable[[bytes], None],
         on_halt: Callable[[], None],
         on_getack: Callable[[socket.socket | None], None],
     ) -> None:
         # A portion is being executed.
-        self.busy = False
+        self.is_executing = False
         # The portion being executed requests an acknowledgement: call `answer` after it.
-        self.asked = False
+        self.ack_requested = False
         # Why the hub stopped reading: OSError, EOFError, StreamError, Halted, or any other
         # exception if there is a bug. None: no failure.
         self.failure: Exception | None = None
         self._hub = hub
         self._engine = hub.engine
-        self._execution = execution
+        self._executor = executor
         self._scheduling = scheduling
         self._sock = sock
         # Looked up once, since it is called for each portion.
         self._receive: Callable[[int], bytes] = _receive_nothing if sock is None else sock.recv
-        self._hear = hear
+        self._on_receive = on_receive
         self._feed = feed
         self._on_halt = on_halt
         self._on_getack = on_getack
         self._listening = False  # the hub reads the socket
         self._ended = False  # nothing may be executed any more
-        self._resting = False  # the hub was told to delay the next read
+        self._delaying = False  # the hub was told to delay the next read
         # Monotonic times of the last portion, and of the master's last request for an
         # acknowledgement.
         self._read_ns = 0
-        self._asked_ns = -ASKED_NS
+        self._getack_ns = -GETACK_WINDOW_NS
         # The hub's count of reads from clients, and the monotonic time at which it last changed.
         self._client_reads = -1
-        self._served_ns = 0
+        self._client_read_ns = 0
 
     @property
     def read_size(self) -> int:
         """How many bytes to read at once."""
-        return LARGE_READ_SIZE if self._execution.buffered > READ_SIZE else READ_SIZE
+        return LARGE_READ_BYTES if self._executor.buffered > READ_BYTES else READ_BYTES
 
     @property
     def must_wait(self) -> bool:
@@ -130,7 +130,7 @@ class Inflow:
         assert not self._listening
         assert not self._ended
         self._listening = True
-        self._hub.read_handlers.add(self._sock.fileno(), self.attend)
+        self._hub.read_handlers.add(self._sock.fileno(), self.on_readable)
 
     def end(self) -> None:
         """Stop reading and executing, even what has been received."""
@@ -144,25 +144,25 @@ class Inflow:
             self._hub.read_handlers.remove(self._sock.fileno())
             self._scheduling.set_batch_policy(False)
 
-    def attend(self) -> bool:
+    def on_readable(self) -> bool:
         """Read a portion. Called by the hub; return whether to delay the next read."""
-        rests = self._resting = self._read() and not self._serves()
+        delays = self._delaying = self._read() and not self._has_active_clients()
         if self._listening:
-            self._scheduling.set_batch_policy(rests)
-        return rests
+            self._scheduling.set_batch_policy(delays)
+        return delays
 
-    def _serves(self) -> bool:
+    def _has_active_clients(self) -> bool:
         """Return whether clients have sent requests recently."""
         now = self._engine.ended_ns
         reads = self._hub.statistics.reads
         if reads != self._client_reads:
             self._client_reads = reads
-            self._served_ns = now
-        return now - self._served_ns < SERVED_NS
+            self._client_read_ns = now
+        return now - self._client_read_ns < CLIENT_ACTIVITY_WINDOW_NS
 
     def _read(self) -> bool:
-        rested = self._resting
-        self._resting = False
+        was_delayed = self._delaying
+        self._delaying = False
         if self._ended:
             return False
         if self.must_wait:
@@ -179,15 +179,15 @@ class Inflow:
         if not data:
             return self._fail(EOFError())
         try:
-            self._hear(len(data))
+            self._on_receive(len(data))
             self.take(data)
         except Exception as error:
             return self._fail(error)
         now = self._engine.ended_ns
-        flows = rested or now - self._read_ns < FLOW_NS
+        is_burst = was_delayed or now - self._read_ns < MAX_BURST_GAP_NS
         self._read_ns = now
-        self._resting = flows and len(data) < size and now - self._asked_ns >= ASKED_NS
-        return self._resting and self._listening
+        self._delaying = is_burst and len(data) < size and now - self._getack_ns >= GETACK_WINDOW_NS
+        return self._delaying and self._listening
 
     def _fail(self, error: Exception) -> bool:
         self.failure = error
@@ -200,20 +200,20 @@ class Inflow:
 
         Raises StreamError and Halted.
         """
-        self.busy = True
+        self.is_executing = True
         try:
-            grown = self._execution.apply(data)
+            applied = self._executor.apply(data)
         finally:
-            self.busy = False
+            self.is_executing = False
         if self._ended:
             return
-        if grown:
-            self._feed(grown)
-        if self._execution.halted:
+        if applied:
+            self._feed(applied)
+        if self._executor.halted:
             raise Halted
-        if self.asked:
-            self.asked = False
-            self._asked_ns = self._engine.ended_ns
+        if self.ack_requested:
+            self.ack_requested = False
+            self._getack_ns = self._engine.ended_ns
             self._on_getack(self._sock)
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.router.probe import Foreign, LoginDenied, UpstreamProbe
+from sentrio.cluster.router.probe import ForeignNode, LoginDenied, UpstreamProbe
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import Unreachable
@@ -23,14 +23,16 @@ from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.dispatcher import Dispatcher
-    from sentrio.cluster.router.upstream import Process, Target
+    from sentrio.cluster.router.upstream import ServerInstance, UpstreamNode
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
 
 # How often the nodes are asked, in seconds: if all is well, and at most unless a request waits.
-REFRESH_SECONDS: Final = 5.0
-RETRY_SECONDS: Final = 0.05
-LOCK_SECONDS: Final = 1.0  # at most this often, a new connection tells whether they need a password
+REFRESH_INTERVAL_SECONDS: Final = 5.0
+MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
+AUTH_CHECK_INTERVAL_SECONDS: Final = (
+    1.0  # at most this often, a new connection tells whether they need a password
+)
 
 NO_ACCESS: Final = (
     b"-ERR The nodes do not accept the router's own login, see its log. Give it their password "
@@ -38,7 +40,7 @@ NO_ACCESS: Final = (
 )
 
 
-class Directory:
+class Discovery:
     """Keeps the dispatcher informed about the owners of all slots.
 
     CLUSTER SLOTS names the nodes as redirections do, so both lead to the same connections.
@@ -49,37 +51,37 @@ class Directory:
         dispatcher: Dispatcher,
         network: Connector,
         log: Log,
-        entries: Iterable[Address],
-        on_lock: Callable[[bool], None] | None,
+        seeds: Iterable[Address],
+        on_auth_check: Callable[[bool], None] | None,
     ) -> None:
         self._dispatcher = dispatcher
         self._network = network
         self._log = log
-        self._entries = [dispatcher.find_target(*address) for address in entries]
+        self._seeds = [dispatcher.find_target(*address) for address in seeds]
         self._credentials = Credentials()
-        self._probes: dict[Target, UpstreamProbe] = {}  # the node to ask next comes first
+        self._probes: dict[UpstreamNode, UpstreamProbe] = {}  # the node to ask next comes first
         # The IDs of the masters with slots, and of them and their replicas.
         self._masters: set[str] = set()
         self._members: set[str] = set()
-        self._doubted = trio.Event()
-        self._faults: dict[Target, str] = {}  # what was last logged about each node
+        self._refresh_requested = trio.Event()
+        self._logged_errors: dict[UpstreamNode, str] = {}  # what was last logged about each node
         self.known = trio.Event()  # set once the cluster has answered
         # Called with whether the nodes require a password. None: they are not asked.
-        self._on_lock = on_lock
-        self._lock_due = -math.inf
+        self._on_auth_check = on_auth_check
+        self._auth_check_due = -math.inf
 
-    def doubt(self) -> None:
+    def refresh_soon(self) -> None:
         """Ask again soon, because a node has contradicted what is known."""
-        self._doubted.set()
+        self._refresh_requested.set()
 
     def log_in(self, credentials: Credentials) -> None:
         """Use other credentials for all connections from now on."""
         self._credentials = credentials
         for target in list(self._probes):
             self._forget(target)
-        self.doubt()
+        self.refresh_soon()
 
-    def find_probe(self, target: Target) -> UpstreamProbe:
+    def find_probe(self, target: UpstreamNode) -> UpstreamProbe:
         """Return the router's own connection to a node."""
         probe = self._probes.get(target)
         if probe is None:
@@ -88,12 +90,12 @@ class Directory:
             self._probes[target] = probe
         return probe
 
-    async def identify(self, target: Target) -> Process:
+    async def identify(self, target: UpstreamNode) -> ServerInstance:
         """Return the server at an address. Raises Unreachable, also if it is not one of ours."""
         try:
             return await self.find_probe(target).identify()
         except Unreachable as error:
-            self._note(target, error)
+            self._log_error(target, error)
             raise
 
     def _is_ours(self, view: View) -> bool:
@@ -112,16 +114,16 @@ class Directory:
         dispatcher = self._dispatcher
         try:
             while True:
-                self._doubted = trio.Event()
-                waiting = len(dispatcher.inquirers)
-                await self._survey()
-                dispatcher.end_survey(waiting)
+                self._refresh_requested = trio.Event()
+                waiting = len(dispatcher.refresh_waiters)
+                await self._refresh()
+                dispatcher.finish_refresh(waiting)
                 ended = trio.current_time()
-                with trio.move_on_after(REFRESH_SECONDS):
-                    await self._doubted.wait()
-                if not dispatcher.inquirers:
-                    self._doubted = trio.Event()
-                    await self._pause(ended + RETRY_SECONDS)
+                with trio.move_on_after(REFRESH_INTERVAL_SECONDS):
+                    await self._refresh_requested.wait()
+                if not dispatcher.refresh_waiters:
+                    self._refresh_requested = trio.Event()
+                    await self._pause(ended + MIN_REFRESH_INTERVAL_SECONDS)
         finally:
             for probe in self._probes.values():
                 probe.close()
@@ -129,65 +131,65 @@ class Directory:
     async def _pause(self, deadline: float) -> None:
         """Wait until the deadline, or until a request waits for the nodes' answer."""
         with trio.move_on_at(deadline):
-            while not self._dispatcher.inquirers:
-                await self._doubted.wait()
-                self._doubted = trio.Event()
+            while not self._dispatcher.refresh_waiters:
+                await self._refresh_requested.wait()
+                self._refresh_requested = trio.Event()
 
-    async def _survey(self) -> None:
+    async def _refresh(self) -> None:
         """Ask one node after the other until one answers that belongs to a healthy cluster."""
-        for target in self._entries:
+        for target in self._seeds:
             self.find_probe(target)
-        second_best: tuple[Target, View, Reply] | None = None
+        fallback_view: tuple[UpstreamNode, View, Reply] | None = None
         is_denied = False
-        for probe in sorted(self._probes.values(), key=lambda probe: probe.target.silent_ns):
+        for probe in sorted(self._probes.values(), key=lambda probe: probe.target.silent_since_ns):
             target = probe.target
-            if target.silent_ns and second_best is not None:
+            if target.silent_since_ns and fallback_view is not None:
                 break
             if self._probes.get(target) is not probe:
                 continue  # the credentials have changed
             try:
-                view, slots, is_healthy = await probe.survey()
+                view, slots, is_healthy = await probe.refresh()
             except Unreachable as error:
-                self._note(target, error)
+                self._log_error(target, error)
                 if isinstance(error, LoginDenied):
                     is_denied = True
-                    await self._try_lock(probe)
+                    await self._check_auth(probe)
             else:
-                await self._try_lock(probe)
+                await self._check_auth(probe)
                 if is_healthy:
-                    self._learn(target, view, slots)
+                    self._apply_view(target, view, slots)
                     return
                 # A node without a majority may know only what was.
-                second_best = second_best or (target, view, slots)
+                fallback_view = fallback_view or (target, view, slots)
             if target in self._probes:
                 self._probes[target] = self._probes.pop(target)  # all others are asked before it
-        if second_best is not None:
-            self._learn(*second_best)
+        if fallback_view is not None:
+            self._apply_view(*fallback_view)
         else:
             self._dispatcher.refusal = NO_ACCESS if is_denied else b""
-            self.doubt()
+            self.refresh_soon()
 
-    async def _try_lock(self, probe: UpstreamProbe) -> None:
+    async def _check_auth(self, probe: UpstreamProbe) -> None:
         """Find out whether the nodes require a password, unless that was done a moment ago."""
-        if self._on_lock is not None and trio.current_time() >= self._lock_due:
-            self._lock_due = trio.current_time() + LOCK_SECONDS
+        if self._on_auth_check is not None and trio.current_time() >= self._auth_check_due:
+            self._auth_check_due = trio.current_time() + AUTH_CHECK_INTERVAL_SECONDS
             with contextlib.suppress(Unreachable):
-                self._on_lock(await probe.is_locked())
+                self._on_auth_check(await probe.requires_password())
 
-    def _note(self, target: Target, error: Unreachable) -> None:
+    def _log_error(self, target: UpstreamNode, error: Unreachable) -> None:
         """Log a fault once, unless it is that of a node that is merely down."""
-        if not self.known.is_set() or isinstance(error, LoginDenied | Foreign):
-            if self._faults.get(target) != str(error):
-                self._faults[target] = str(error)
+        if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode):
+            if self._logged_errors.get(target) != str(error):
+                self._logged_errors[target] = str(error)
                 self._log.warning(f"Cannot ask the cluster: {error}")
 
-    def _forget(self, target: Target) -> None:
+    def _forget(self, target: UpstreamNode) -> None:
         probe = self._probes.pop(target)
-        self._faults.pop(target, None)
-        if not probe.is_asking:
+        self._logged_errors.pop(target, None)
+        if not probe.is_busy:
             probe.close()
 
-    def _learn(self, asked: Target, view: View, reply: Reply) -> None:
+    def _apply_view(self, asked: UpstreamNode, view: View, reply: Reply) -> None:
         """Take over a node's replies to CLUSTER NODES and CLUSTER SLOTS."""
         dispatcher = self._dispatcher
         lines = view.lines.values()
@@ -197,8 +199,8 @@ class Directory:
             self._members = masters | {line.id for line in lines if line.master in masters}
         failed = {line.id for line in lines if "fail" in line.flags}
         host = dispatcher.engine.cluster
-        owners: list[Target | None] = [None] * SLOTS
-        found: dict[str, Target] = {}  # by ID
+        owners: list[UpstreamNode | None] = [None] * SLOTS
+        found: dict[str, UpstreamNode] = {}  # by ID
         for first, last, nodes in parse_slot_map(reply, asked.host):
             for address in nodes:
                 if not address.port:
@@ -213,18 +215,20 @@ class Directory:
                         dispatcher.myself = target
         listed = set(found.values())
         for target, probe in list(self._probes.items()):
-            if not (target in listed or target in self._entries or probe.is_asking):
+            if not (target in listed or target in self._seeds or probe.is_busy):
                 self._forget(target)
         dispatcher.refusal = b""
         owning = set(owners)
         everyone = dict.fromkeys([*found.values(), *self._find_unlisted(asked, view, found)])
-        dispatcher.bystanders = [target for target in everyone if target not in owning]
+        dispatcher.slotless_nodes = [target for target in everyone if target not in owning]
         dispatcher.assign(owners)
         if not self.known.is_set():
             self.known.set()
             self._log.notice(f"The cluster has {len(owning - {None})} masters with slots")
 
-    def _find_unlisted(self, asked: Target, view: View, found: dict[str, Target]) -> list[Target]:
+    def _find_unlisted(
+        self, asked: UpstreamNode, view: View, found: dict[str, UpstreamNode]
+    ) -> list[UpstreamNode]:
         """Return the nodes that CLUSTER SLOTS leaves out. ``found`` has the others by ID.
 
         These are masters without slots, and replicas that have failed or have no data yet.
@@ -232,7 +236,7 @@ class Directory:
         lines = view.lines.values()
         by_name = any(line.hostname == found[line.id].host for line in lines if line.id in found)
         listed = set(found.values())
-        unlisted: list[Target] = []
+        unlisted: list[UpstreamNode] = []
         # A failed node may have left its address to another one, whose state then counts.
         for line in sorted(lines, key=lambda line: "fail" not in line.flags):
             if line.id in found or not line.is_usable:

@@ -32,11 +32,11 @@ MULTI: Final = b"multi"
 # Values of `propagation-error-behavior`. All others make the process exit.
 IGNORE: Final = "ignore"
 RESYNC: Final = "resync"
-COMPLAINT_NS: Final = 10_000_000_000
+DISK_WARNING_INTERVAL_NS: Final = 10_000_000_000
 """Shortest time between two log lines about a failing disk."""
 
 
-def choose_reaction(config: Config) -> str:
+def propagation_error_behavior(config: Config) -> str:
     """Return what follows if a command of the master fails here.
 
     Nothing does on a writable replica, whose data may differ anyway.
@@ -46,7 +46,7 @@ def choose_reaction(config: Config) -> str:
     return config.text("propagation-error-behavior")
 
 
-class Execution:
+class StreamExecutor:
     """The stream of one connection, which ``session`` executes.
 
     ``end`` exits the process at once with an exit code; a test's may return. ``on_failure`` is
@@ -63,7 +63,7 @@ class Execution:
         "_open",
         "_open_size",
         "_disk_fails",
-        "_complaint_ns",
+        "_next_warning_ns",
     )
 
     def __init__(
@@ -80,7 +80,7 @@ class Execution:
         self._end = end
         self._on_failure = on_failure
         self._disk_fails = False  # a guard refuses writes (MISCONF), checked once per portion
-        self._complaint_ns = 0  # monotonic time of the next log line about it
+        self._next_warning_ns = 0  # monotonic time of the next log line about it
         self._parser = StreamParser()
         # Bytes of a transaction without its EXEC. They join the history when it has been executed.
         self._open: list[bytes] = []
@@ -130,26 +130,26 @@ class Execution:
         command = engine.table.find(argv)
         if type(command) is not Command:
             assert type(command) is Error
-            self._complain(command, argv[0])
+            self._handle_error(command, argv[0])
             return
         if not command.accepts(len(argv)):
-            self._complain(wrong_arity(command), argv[0])
+            self._handle_error(wrong_arity(command), argv[0])
             return
         session.last_command = command
         if self._disk_fails and command.flags & WRITE:
-            self._write_in_vain()
+            self._handle_disk_error()
         if session.transaction is not None and command.name not in NEVER_QUEUED:
             session.transaction.queue.append(QueuedCommand(command, argv))
             return
         reply = engine.call(session, command, argv)
         if type(reply) is Error:
-            self._complain(reply, command.name)
+            self._handle_error(reply, command.name)
         elif type(reply) is list:
             for part in reply:
                 if type(part) is Error:
-                    self._complain(part, command.name)
+                    self._handle_error(part, command.name)
 
-    def _write_in_vain(self) -> None:
+    def _handle_disk_error(self) -> None:
         """Log that a write cannot be persisted here, or exit the process.
 
         The directive ``replica-ignore-disk-write-errors`` decides.
@@ -158,13 +158,13 @@ class Execution:
         if not engine.config.boolean("replica-ignore-disk-write-errors"):
             engine.log.warning("Replica was unable to write command to disk.")
             self._end(1)
-        if engine.ended_ns >= self._complaint_ns:
-            self._complaint_ns = engine.ended_ns + COMPLAINT_NS
+        if engine.ended_ns >= self._next_warning_ns:
+            self._next_warning_ns = engine.ended_ns + DISK_WARNING_INTERVAL_NS
             engine.log.warning(
                 "Replica is applying a command even though it is unable to write to disk."
             )
 
-    def _complain(self, error: Error, name: bytes) -> None:
+    def _handle_error(self, error: Error, name: bytes) -> None:
         """Log that a command failed, which means that the data probably differ from the master's.
 
         Halts, or exits the process, if ``propagation-error-behavior`` demands it.
@@ -176,10 +176,10 @@ class Execution:
             f"'-{error.text.decode(errors='backslashreplace')}' after processing the command "
             f"'{name.decode(errors='backslashreplace')}'"
         )
-        reaction = choose_reaction(self._engine.config)
-        if reaction == RESYNC:
+        behavior = propagation_error_behavior(self._engine.config)
+        if behavior == RESYNC:
             self.halted = True
-        elif reaction != IGNORE:
+        elif behavior != IGNORE:
             self._engine.log.warning(
                 "This replica panicked sending an error to its master after processing the command "
                 f"'{name.decode(errors='backslashreplace')}'"
@@ -200,14 +200,14 @@ class Execution:
             while begun >= 0 and (not requests[begun] or requests[begun][0].lower() != MULTI):
                 begun -= 1
             executed = parser.end_of(begun, requests) if begun >= 0 else 0
-        grown = b""
+        applied = b""
         if executed:
-            grown = data[:executed]
+            applied = data[:executed]
             if self._open:
-                grown = b"".join([*self._open, grown])
+                applied = b"".join([*self._open, applied])
                 self._open = []
                 self._open_size = 0
         if executed < used:
             self._open.append(data[executed:used])
             self._open_size += used - executed
-        return grown
+        return applied

@@ -12,13 +12,13 @@ from sentrio.cluster.machine import message
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily
 from sentrio.cluster.mode.commands.topology import TopologyEncoder
-from sentrio.cluster.mode.contacts import (
+from sentrio.cluster.mode.description import describe_node, describe_nodes
+from sentrio.cluster.mode.endpoints import (
     ENDPOINT_HOSTNAME,
     ENDPOINT_IP,
     ENDPOINT_UNKNOWN,
     find_audience,
 )
-from sentrio.cluster.mode.description import describe_node, describe_nodes
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.information import INFO_CACHE_NS
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 # Tools look at a node while it loads its data, too.
-ADMIN_LOOK: Final = "admin loading stale"
-LOOK: Final = "loading stale"
+ADMIN_QUERY: Final = "admin loading stale"
+QUERY: Final = "loading stale"
 
 ENDPOINTS: Final = {
     "ip": ENDPOINT_IP,
@@ -42,7 +42,7 @@ ENDPOINTS: Final = {
 }
 
 
-class ClusterInquiries(ClusterFamily):
+class ClusterQueries(ClusterFamily):
     """The subcommands that change nothing. ``redirector`` has the preferred type of endpoint."""
 
     def __init__(
@@ -61,38 +61,38 @@ class ClusterInquiries(ClusterFamily):
     @GROUP.command(
         "cluster|myid",
         2,
-        LOOK,
+        QUERY,
         since="3.0.0",
         complexity="O(1)",
         summary="Returns the ID of this node.",
     )
-    def tell_name(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def my_id(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return 40 hexadecimal digits."""
         return self._mode.machine.myself.name.encode()
 
     @GROUP.command(
         "cluster|myshardid",
         2,
-        LOOK,
+        QUERY,
         since="7.2.0",
         complexity="O(1)",
         summary="Returns the ID of this node's shard.",
         tips=("nondeterministic_output",),
     )
-    def tell_shard(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def my_shard_id(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return 40 hexadecimal digits."""
         return self._mode.machine.myself.shard.encode()
 
     @GROUP.command(
         "cluster|keyslot",
         3,
-        LOOK,
+        QUERY,
         since="3.0.0",
         complexity="O(N) where N is the number of bytes in the key",
         summary="Returns the hash slot of a key.",
         syntax="key:string",
     )
-    def tell_slot(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def keyslot(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a number from 0 to 16383."""
         self._mode  # noqa: B018 raises
         return key_slot(argv[2])
@@ -100,7 +100,7 @@ class ClusterInquiries(ClusterFamily):
     @GROUP.command(
         "cluster|nodes",
         2,
-        LOOK,
+        QUERY,
         since="3.0.0",
         complexity="O(N) where N is the total number of Cluster nodes",
         summary="Describes all nodes that this node knows.",
@@ -115,7 +115,7 @@ class ClusterInquiries(ClusterFamily):
     @GROUP.command(
         "cluster|replicas",
         3,
-        ADMIN_LOOK,
+        ADMIN_QUERY,
         since="5.0.0",
         complexity="O(N) where N is the number of replicas.",
         summary="Describes the replicas of a master.",
@@ -137,7 +137,7 @@ class ClusterInquiries(ClusterFamily):
     @GROUP.command(
         "cluster|slaves",
         3,
-        ADMIN_LOOK,
+        ADMIN_QUERY,
         since="3.0.0",
         complexity="O(N) where N is the number of replicas.",
         summary="Describes the replicas of a master.",
@@ -154,7 +154,7 @@ class ClusterInquiries(ClusterFamily):
     @GROUP.command(
         "cluster|count-failure-reports",
         3,
-        ADMIN_LOOK,
+        ADMIN_QUERY,
         since="3.0.0",
         complexity="O(N) where N is the number of failure reports",
         summary="Counts the masters that report a node as failing.",
@@ -168,7 +168,7 @@ class ClusterInquiries(ClusterFamily):
     @GROUP.command(
         "cluster|links",
         2,
-        LOOK,
+        QUERY,
         since="7.0.0",
         complexity="O(N) where N is the total number of Cluster nodes",
         summary="Describes the cluster bus links to and from other nodes.",
@@ -203,13 +203,13 @@ class ClusterInquiries(ClusterFamily):
     @GROUP.command(
         "cluster|info",
         2,
-        LOOK,
+        QUERY,
         since="3.0.0",
         complexity="O(1)",
         summary="Describes the state of the cluster.",
         tips=("nondeterministic_output",),
     )
-    def tell_info(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def info(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return fields as in INFO."""
         state = self._mode.state
         engine = self.engine
@@ -251,7 +251,7 @@ class ClusterInquiries(ClusterFamily):
     @GROUP.command(
         "cluster|slots",
         2,
-        LOOK,
+        QUERY,
         since="3.0.0",
         complexity="O(N) where N is the total number of Cluster nodes",
         summary="Lists ranges of slots and the nodes that serve them.",
@@ -270,14 +270,14 @@ class ClusterInquiries(ClusterFamily):
             raise ReplyError(DISABLED)
         redirector = self._redirector
         audience = find_audience(self._mode.state, ctx)
-        return self._topology.tell_slots(
+        return self._topology.slots_reply(
             redirector.endpoint, ctx.protocol, ctx.socket.is_tls, audience
         )
 
     @GROUP.command(
         "cluster|shards",
         2,
-        LOOK,
+        QUERY,
         since="7.0.0",
         complexity="O(N) where N is the total number of cluster nodes",
         summary="Lists the shards, with their slots and nodes.",
@@ -288,4 +288,4 @@ class ClusterInquiries(ClusterFamily):
         if self._topology is None or self._redirector is None:
             raise ReplyError(DISABLED)
         audience = find_audience(self._mode.state, ctx)
-        return self._topology.tell_shards(self._redirector.endpoint, ctx.protocol, audience)
+        return self._topology.shards_reply(self._redirector.endpoint, ctx.protocol, audience)

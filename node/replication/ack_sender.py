@@ -1,7 +1,7 @@
 """A replica's acknowledgements to its master: once a second, and on request.
 
-Most requests (REPLCONF GETACK) are answered by the code that read them (:mod:`.inflow`), since a
-client of the master is blocked in WAIT. What cannot be sent at once is left to a task.
+Most requests (REPLCONF GETACK) are answered by the code that read them (:mod:`.master_reader`),
+since a client of the master is blocked in WAIT. What cannot be sent at once is left to a task.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
     from sentrio.node.replication.link import MasterLink
 
 # Between two acknowledgements. The periodic work, which makes them due, may be early.
-BEAT_NS: Final = 950_000_000
-SIGN_OF_LIFE: Final = b"\n"  # sent instead while the data is loaded
+ACK_INTERVAL_NS: Final = 950_000_000
+KEEPALIVE: Final = b"\n"  # sent instead while the data is loaded
 
 
-class Report:
+class AckSender:
     """Sends the acknowledgements of one link."""
 
     __slots__ = (
-        "silent",
-        "_greeting",
+        "is_pre_psync",
+        "_first_ack_due",
         "_link",
         "_history",
-        "_log_file",
+        "_aof",
         "_due_ns",
         "_due",
         "_wanted",
@@ -40,13 +40,13 @@ class Report:
         "_unsent",
     )
 
-    def __init__(self, link: MasterLink, history: History, log_file: AppendOnlyFile) -> None:
+    def __init__(self, link: MasterLink, history: History, aof: AppendOnlyFile) -> None:
         # The master supports only SYNC, and is sent no offsets.
-        self.silent = False
-        self._greeting = False  # the next acknowledgement is sent even so
+        self.is_pre_psync = False
+        self._first_ack_due = False  # the next acknowledgement is sent even so
         self._link = link
         self._history = history
-        self._log_file = log_file
+        self._aof = aof
         self._due_ns = 0
         self._due = False  # an acknowledgement is due that is not a reply
         self._wanted = trio.Event()  # set when the task should send an acknowledgement
@@ -55,13 +55,13 @@ class Report:
         # The rest of an acknowledgement that answer() has sent in part. The task sends it first.
         self._unsent = b""
 
-    def compose(self) -> bytes:
+    def encode_ack(self) -> bytes:
         """Return REPLCONF ACK: the offset, and the one that is synced to the append-only file."""
-        argv = [b"REPLCONF", b"ACK", b"%d" % (-1 if self.silent else self._link.position)]
-        log_file = self._log_file
-        if log_file.state != OFF:
-            log_file.writer.flush()
-            logged = log_file.durable_offset
+        argv = [b"REPLCONF", b"ACK", b"%d" % (-1 if self.is_pre_psync else self._link.position)]
+        aof = self._aof
+        if aof.state != OFF:
+            aof.writer.flush()
+            logged = aof.durable_offset
             if logged >= 0:
                 argv += [b"FACK", b"%d" % logged]
         if self._history.failures:
@@ -71,28 +71,28 @@ class Report:
     def tick(self, now_ns: int) -> None:
         """Make the task send an acknowledgement if the last one was sent a second ago."""
         if now_ns >= self._due_ns:
-            self._due_ns = now_ns + BEAT_NS
+            self._due_ns = now_ns + ACK_INTERVAL_NS
             self._due = True
             self._wanted.set()
 
-    def ask(self) -> None:
+    def send_soon(self) -> None:
         """Make the task send an acknowledgement soon."""
         self._wanted.set()
 
-    def greet(self) -> None:
+    def send_first_ack(self) -> None:
         """Send the first acknowledgement after a full resync.
 
         A master that has streamed the snapshot begins its stream only then.
         """
-        self._greeting = True
+        self._first_ack_due = True
         self._wanted.set()
 
-    def answer(self, sock: socket.socket | None) -> None:
+    def send_now(self, sock: socket.socket | None) -> None:
         """Send an acknowledgement over the socket at once, or else leave it to the task."""
-        if sock is None or self._sending or self._unsent or self.silent:
+        if sock is None or self._sending or self._unsent or self.is_pre_psync:
             self._wanted.set()
             return
-        data = self.compose()
+        data = self.encode_ack()
         try:
             sent = sock.send(data)
         except OSError:
@@ -118,14 +118,14 @@ class Report:
             self._unsent = b""
             if link.session is not None:
                 if due:
-                    link.restart_log_file()  # in case that failed before
-                if self._greeting or not self.silent:
-                    self._greeting = False
-                    data += self.compose()
+                    link.restart_aof()  # in case that failed before
+                if self._first_ack_due or not self.is_pre_psync:
+                    self._first_ack_due = False
+                    data += self.encode_ack()
             elif due and link.loading:
                 # While the data is loaded, the link reads nothing: the master has not timed out.
                 link.restart_timeout()
-                data += SIGN_OF_LIFE
+                data += KEEPALIVE
             if data:
                 self._sending = True
                 try:

@@ -20,7 +20,7 @@ from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.session import Session
 
-MOST_KEYS: Final = 65_536
+MAX_CLAIMED_KEYS: Final = 65_536
 """With more keys in flight, a client waits for its replies, after which the keys are forgotten."""
 
 
@@ -38,7 +38,7 @@ def claim_keys(
             _add_keys(keys, queued.command, queued.argv)
     else:
         _add_keys(keys, command, argv)
-    if len(claimed) > MOST_KEYS:
+    if len(claimed) > MAX_CLAIMED_KEYS:
         return False
     if claimed:
         for key, is_written in keys.items():

@@ -42,7 +42,7 @@ def find_audience(state: State, session: Session) -> Subnet | None:
     return state.audiences.find((session.caller or session).socket.address)
 
 
-def find_contact(node: ClusterNode, kind: int, audience: Subnet | None) -> Endpoint:
+def find_endpoint(node: ClusterNode, kind: int, audience: Subnet | None) -> Endpoint:
     """Return where an audience finds a node, given the ``cluster-preferred-endpoint-type``.
 
     That type does not matter for networks that the node announces an endpoint for.
@@ -61,17 +61,17 @@ def find_contact(node: ClusterNode, kind: int, audience: Subnet | None) -> Endpo
     return Endpoint(kind, ip, node.hostname, port, announced.tls_port or node.tls_port)
 
 
-def find_place(
+def find_host_and_port(
     node: ClusterNode, kind: int, audience: Subnet | None, secure: bool
 ) -> tuple[str | None, int]:
-    """Return the host and the port of a node for clients (:func:`find_contact`)."""
+    """Return the host and the port of a node for clients (:func:`find_endpoint`)."""
     if audience is None:
-        return choose_endpoint(kind, node.ip, node.hostname), node.client_port(secure)
-    contact = find_contact(node, kind, audience)
-    return choose_endpoint(contact.kind, contact.ip, contact.hostname), contact.port_for(secure)
+        return choose_host(kind, node.ip, node.hostname), node.client_port(secure)
+    resolved = find_endpoint(node, kind, audience)
+    return choose_host(resolved.kind, resolved.ip, resolved.hostname), resolved.port_for(secure)
 
 
-def choose_endpoint(kind: int, ip: str, hostname: str) -> str | None:
+def choose_host(kind: int, ip: str, hostname: str) -> str | None:
     """Return the host of a node for clients, for a ``cluster-preferred-endpoint-type``.
 
     None: the client uses the host that it is connected to.
@@ -83,7 +83,7 @@ def choose_endpoint(kind: int, ip: str, hostname: str) -> str | None:
     return None
 
 
-def find_own_address(state: State, session: Session, host: str, port: int) -> tuple[str, int]:
+def find_internal_address(state: State, session: Session, host: str, port: int) -> tuple[str, int]:
     """Return where this node reaches a node that a client names by the address announced to it.
 
     Any other address is returned as it is.
@@ -91,6 +91,9 @@ def find_own_address(state: State, session: Session, host: str, port: int) -> tu
     audience = find_audience(state, session)
     if audience is not None:
         for node in state.nodes.values():
-            if find_place(node, ENDPOINT_IP, audience, session.socket.is_tls) == (host, port):
+            if find_host_and_port(node, ENDPOINT_IP, audience, session.socket.is_tls) == (
+                host,
+                port,
+            ):
                 return node.ip, node.client_port(session.socket.is_tls)
     return host, port

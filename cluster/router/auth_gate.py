@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sentrio.node.services.clients.connection import Connections
 
 
-class Door:
+class AuthGate:
     """Tells the router's engine who needs a password, and who has logged in."""
 
     def __init__(self, dispatcher: Dispatcher, connections: Connections) -> None:
@@ -26,16 +26,16 @@ class Door:
         self._config = dispatcher.engine.config
         self._default = dispatcher.engine.users.default
 
-    def follow_nodes(self, is_locked: bool) -> None:
+    def set_password_required(self, requires_password: bool) -> None:
         """Require a password if the nodes do. Clients that they have let in without one stay."""
-        if self._config.text("requirepass") or self._default.needs_no_password != is_locked:
+        if self._config.text("requirepass") or self._default.needs_no_password != requires_password:
             return
-        self._default.needs_no_password = not is_locked
-        if is_locked:
+        self._default.needs_no_password = not requires_password
+        if requires_password:
             for session in self._dispatcher.engine.sessions.values():
                 client = session.promises
                 if isinstance(client, Client) and not (client.user or client.password):
-                    session.authenticated = client.is_known and self._dispatcher.was_open
+                    session.authenticated = client.is_admitted and self._dispatcher.was_open
         self._connections.update_all_gates()
 
     def translate(self, user: bytes, password: bytes) -> tuple[bytes, bytes] | None:

@@ -22,9 +22,9 @@ from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.routing import CROSS_SLOT
 from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
 from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
-from sentrio.cluster.router.guard import NONE, SEVERAL, Client, Guard
-from sentrio.cluster.router.splitting import Splitting, intersect
-from sentrio.cluster.router.upstream import Callback, Group, Identity, Pool
+from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
+from sentrio.cluster.router.splitting import Splitting, merge_logical_and
+from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
 from sentrio.node.engine.arguments import SYNTAX_ERROR, timeout_ms
 from sentrio.node.engine.command import BLOCKING, Command
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 # The position of the timeout in seconds.
-TIMEOUTS: Final = {
+TIMEOUT_POSITIONS: Final = {
     b"blpop": -1,
     b"brpop": -1,
     b"bzpopmin": -1,
@@ -66,12 +66,16 @@ POPS: Final = {
 MOVES: Final = frozenset((b"lmove", b"blmove", b"rpoplpush", b"brpoplpush"))
 # How long a client waits in addition to its timeout, so that the node says that it is over.
 GRACE_MS: Final = 1000
-MOST_IDLE: Final = 64
-POLL_SECONDS: Final = 0.01
-LONGEST_SECONDS: Final = 1.0  # that a node waits for replicas at once, since the client may leave
-RETRY_SECONDS: Final = 0.1  # between two attempts, if the nodes do not tell when keys change
+MAX_IDLE_POOLS: Final = 64
+REPLICA_POLL_INTERVAL_SECONDS: Final = 0.01
+MAX_WAIT_STEP_SECONDS: Final = (
+    1.0  # that a node waits for replicas at once, since the client may leave
+)
+KEY_POLL_INTERVAL_SECONDS: Final = (
+    0.1  # between two attempts, if the nodes do not tell when keys change
+)
 # WAIT fails if a master that has acknowledged one of the client's writes this recently is lost.
-RECENT_NS: Final = 60_000_000_000
+RECENT_WRITE_NS: Final = 60_000_000_000
 UNCONFIRMED: Final = (
     b"-ERR The connection to a master was lost, or the master was replaced, after it had "
     b"acknowledged writes of this client. Whether replicas have them is unknown.\r\n"
@@ -80,12 +84,12 @@ IS_REPLICA: Final = b"cannot be used with replica instances"  # in the errors of
 SIDES: Final = (b"LEFT", b"RIGHT")
 
 
-class Waiting:
+class BlockingRouter:
     """Routes blocking commands. ``start`` begins a task."""
 
     def __init__(
         self,
-        guard: Guard,
+        guard: RouterGuard,
         splitting: Splitting,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
@@ -105,22 +109,22 @@ class Waiting:
     def wait(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Route a command that may block."""
         slot = self._guard.find_slot(command, argv)
-        if slot == NONE or not may_block(command, argv):
-            if slot == SEVERAL:
+        if slot == NO_SLOT or not may_block(command, argv):
+            if slot == MULTI_SLOT:
                 return CROSS_SLOT
             self._guard.forward(client, command, argv, slot)
             return NO_REPLY
-        if slot == SEVERAL and not (
+        if slot == MULTI_SLOT and not (
             self._splitting.enabled and (command.name in POPS or command.name in MOVES)
         ):
             return CROSS_SLOT
         if client.count:
-            return self._guard.wait_even(client, command, argv)
+            return self._guard.wait_for_replies(client, command, argv)
         try:
             timeout = _read_timeout(command, argv, self._dispatcher.engine.keyspace.now + GRACE_MS)
         except ReplyError as error:
             return Error(error.text)
-        if slot == SEVERAL:
+        if slot == MULTI_SLOT:
             return self._wait_for_several(client, command, argv, timeout / 1000)
         self._wait_for_one(client, command, argv, slot, timeout)
         return NO_REPLY
@@ -132,10 +136,12 @@ class Waiting:
     ) -> None:
         limit = timeout + GRACE_MS if timeout else 0
         wait = self._guard.block(client, command, argv, limit, NULL_ARRAY)
-        wait.on_end = lambda _: self.take_back(client)  # so the node forgets the command
-        self._pin(client, wait, slot, list(argv), _find_relative_ids(command, argv))
+        wait.on_end = lambda _: self.release_pool(client)  # so the node forgets the command
+        self._resolve_ids_and_send(
+            client, wait, slot, list(argv), _find_relative_ids(command, argv)
+        )
 
-    def _pin(
+    def _resolve_ids_and_send(
         self, client: Client, wait: Wait, slot: int, argv: list[bytes], ids: list[tuple[int, int]]
     ) -> None:
         """Send a blocking command, after replacing XREAD's relative IDs by what they mean now.
@@ -153,12 +159,12 @@ class Waiting:
             if client.session.blocked is not wait:
                 return
             if wire[0] != ERROR:  # otherwise the user lacks the right, or XREAD fails, too
-                entries = read_items(wire)
-                if not entries:
+                seeds = read_items(wire)
+                if not seeds:
                     argv[id_at] = b"0-0"
                 elif argv[id_at] == b"$":
-                    argv[id_at] = read_text(read_items(entries[0])[0])
-            self._pin(client, wait, slot, argv, ids[1:])
+                    argv[id_at] = read_text(read_items(seeds[0])[0])
+            self._resolve_ids_and_send(client, wait, slot, argv, ids[1:])
 
         self._guard.ask(pool, [b"XREVRANGE", argv[key_at], b"+", b"-", b"COUNT", b"1"], slot, take)
 
@@ -169,20 +175,20 @@ class Waiting:
 
     def _borrow(self, client: Client) -> Pool:
         identity = client.identity
-        if client.borrowed is None or client.borrowed.identity.key != identity.key:
-            self.take_back(client)
+        if client.blocking_pool is None or client.blocking_pool.identity.key != identity.key:
+            self.release_pool(client)
             idle = self._idle.get(identity.key)
-            client.borrowed = idle.pop() if idle else self._dispatcher.open_pool(identity)
-        return client.borrowed
+            client.blocking_pool = idle.pop() if idle else self._dispatcher.open_pool(identity)
+        return client.blocking_pool
 
-    def take_back(self, client: Client) -> None:
+    def release_pool(self, client: Client) -> None:
         """Keep the client's borrowed connections for others. Close them if a request waits."""
-        pool = client.borrowed
+        pool = client.blocking_pool
         if pool is None:
             return
-        client.borrowed = None
+        client.blocking_pool = None
         idle = self._idle.setdefault(pool.identity.key, [])
-        if len(idle) < MOST_IDLE and not pool.is_busy:
+        if len(idle) < MAX_IDLE_POOLS and not pool.is_busy:
             idle.append(pool)
         else:
             self._dispatcher.close_pool(pool)
@@ -204,12 +210,12 @@ class Waiting:
             return NO_REPLY
         masters = self._dispatcher.masters()
         if not masters or not all(map(_is_count, argv[1:])):
-            self._guard.forward(client, command, argv, NONE)
+            self._guard.forward(client, command, argv, NO_SLOT)
         else:
             wait = self._guard.block(client, command, argv, 0, 0 if len(argv) == 3 else [0, 0])
-            poll = _Poll(self._dispatcher, client, wait, [slot for slot, _ in masters])
+            poll = _ReplicaPoll(self._dispatcher, client, wait, [slot for slot, _ in masters])
             wait.on_end = poll.cancel
-            client.is_apart = True
+            client.dedicated = True
             self._start(poll.run)
         return NO_REPLY
 
@@ -224,7 +230,7 @@ class Waiting:
         if not self._splitting.enabled:
             return CROSS_SLOT
         if client.count:
-            return self._guard.wait_even(client, command, argv)
+            return self._guard.wait_for_replies(client, command, argv)
         return self._wait_for_several(client, command, argv, -1.0)
 
     def _wait_for_several(
@@ -236,13 +242,13 @@ class Waiting:
                 return Error(SYNTAX_ERROR)
         # LMOVE does not block, so the end of the client's input must not end it.
         wait = self._guard.block(client, command, argv, 0, NULL_ARRAY if timeout >= 0 else NO_REPLY)
-        attempt = _Attempt(self._dispatcher, client, wait, timeout)
+        attempt = _CrossSlotPop(self._dispatcher, client, wait, timeout)
         wait.on_end = attempt.cancel
         self._start(attempt.run)
         return NO_REPLY
 
 
-class _Conversation(ABC):
+class _BlockedTask(ABC):
     """Several requests to nodes, on behalf of a client that waits."""
 
     def __init__(self, dispatcher: Dispatcher, client: Client, wait: Wait) -> None:
@@ -259,10 +265,10 @@ class _Conversation(ABC):
     async def run(self) -> None:
         """Send the requests, until the client has its reply or does not wait any more."""
         with self._scope:
-            await self._converse()
+            await self._execute()
 
     @abstractmethod
-    async def _converse(self) -> None:
+    async def _execute(self) -> None:
         """Send the requests, and call :meth:`_finish`."""
 
     def _finish(self, reply: bytes) -> None:
@@ -272,9 +278,9 @@ class _Conversation(ABC):
             self._wait.on_end = None
             session.engine.blocking.end(self._wait, Encoded(reply))
 
-    async def _call(self, slot: int, *words: bytes, safe: bool = False) -> bytes:
+    async def _call(self, slot: int, *words: bytes, is_retryable: bool = False) -> bytes:
         """Send a request to the owner of a slot, and return the encoded reply."""
-        request = self._dispatcher.make(list(words), slot, safe)
+        request = self._dispatcher.make(list(words), slot, is_retryable)
         return await self._await(self._pool, request)
 
     async def _await(self, pool: Pool, request: Request) -> bytes:
@@ -293,7 +299,7 @@ class _Conversation(ABC):
         return replies[0]
 
 
-class _Poll(_Conversation):
+class _ReplicaPoll(_BlockedTask):
     """Asks the owners of slots how many replicas have all writes, until they are enough."""
 
     def __init__(
@@ -301,32 +307,32 @@ class _Poll(_Conversation):
     ) -> None:
         super().__init__(dispatcher, client, wait)
         self._slots = slots
-        since_ns = dispatcher.engine.ended_ns - RECENT_NS
+        since_ns = dispatcher.engine.ended_ns - RECENT_WRITE_NS
         self._wrote = {target: ns for target, ns in client.wrote.items() if ns > since_ns}
         # The connections that may have carried its writes.
-        self._pools = [pool for pool in (client.own, client.borrowed) if pool is not None]
-        if not client.is_apart or client.own is None:
+        self._pools = [pool for pool in (client.own_pool, client.blocking_pool) if pool is not None]
+        if not client.dedicated or client.own_pool is None:
             self._pools.append(dispatcher.find_pool(client.identity))
 
     async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
         """Add a node's encoded reply, unless it has failed. Over a shared link it does not wait."""
         words = self._wait.argv[:-1]
-        if pool in (self._client.own, self._client.borrowed):
-            words.append(b"%d" % max(1, min(seconds, LONGEST_SECONDS) * 1000))
+        if pool in (self._client.own_pool, self._client.blocking_pool):
+            words.append(b"%d" % max(1, min(seconds, MAX_WAIT_STEP_SECONDS) * 1000))
             request = self._dispatcher.make(words, slot, True)
         else:
             request = self._dispatcher.make([], slot, True)
             # The timeout counts only if the user may not call MULTI.
-            request.group = Group([[b"MULTI"], [*words, b"1"], [b"EXEC"]], False)
+            request.group = RequestGroup([[b"MULTI"], [*words, b"1"], [b"EXEC"]], False)
         request.is_optional = True
         wire = await self._await(pool, request)
         if IS_REPLICA in wire:
-            self._dispatcher.doubt()  # the next round asks its successor
+            self._dispatcher.refresh_soon()  # the next round asks its successor
         elif wire != SKIPPED:
             is_wrapped = request.group is not None and wire[0] != ERROR
             replies.append(read_items(wire)[0] if is_wrapped else wire)
 
-    async def _converse(self) -> None:
+    async def _execute(self) -> None:
         """Ask until all have enough, or the timeout has passed."""
         argv = self._wait.argv
         deadline = trio.current_time() + (int(argv[-1]) / 1000 or 1e9)
@@ -344,7 +350,7 @@ class _Poll(_Conversation):
             if errors:
                 self._finish(errors[0])
                 return
-            reply = intersect(replies)
+            reply = merge_logical_and(replies)
             numbers = [reply] if len(argv) == 3 else read_items(reply)
             enough = all(
                 read_number(found) >= int(word)
@@ -359,10 +365,10 @@ class _Poll(_Conversation):
             if is_lost or enough or trio.current_time() > deadline:
                 self._finish(reply)
                 return
-            await trio.sleep(POLL_SECONDS)
+            await trio.sleep(REPLICA_POLL_INTERVAL_SECONDS)
 
 
-class _Attempt(_Conversation):
+class _CrossSlotPop(_BlockedTask):
     """Executes one command whose keys are in several slots."""
 
     def __init__(self, dispatcher: Dispatcher, client: Client, wait: Wait, timeout: float) -> None:
@@ -370,7 +376,7 @@ class _Attempt(_Conversation):
         self._timeout = timeout
         self._changed = trio.Event()
 
-    async def _converse(self) -> None:
+    async def _execute(self) -> None:
         """Try, and wait for a change, until there is a reply."""
         command, argv = self._wait.command, self._wait.argv
         identity = self._client.identity
@@ -386,7 +392,7 @@ class _Attempt(_Conversation):
                         observer = self._dispatcher.open_pool(
                             identity, on_push=self._wake, on_loss=self._wake, on_move=self._wake
                         )
-                        observer.extras = [[b"CLIENT", b"TRACKING", b"ON"]]
+                        observer.setup_requests = [[b"CLIENT", b"TRACKING", b"ON"]]
                     is_observed = await self._observe(observer, _watched_keys(command, argv))
                 if command.name in MOVES:
                     reply = await self._move(command, argv)
@@ -395,7 +401,7 @@ class _Attempt(_Conversation):
                 if reply not in NULLS or self._timeout < 0:
                     self._finish(reply)
                     return
-                until = deadline if is_observed else trio.current_time() + RETRY_SECONDS
+                until = deadline if is_observed else trio.current_time() + KEY_POLL_INTERVAL_SECONDS
                 with trio.move_on_at(min(until, deadline)):
                     await self._changed.wait()
                 if trio.current_time() >= deadline:
@@ -435,16 +441,16 @@ class _Attempt(_Conversation):
         return NULLS[0]
 
     @contextmanager
-    def _outlast_client(self) -> Iterator[None]:
+    def _shielded(self) -> Iterator[None]:
         """Go on, over the same connections, even if the client leaves."""
         pool = self._pool
-        pool.keepers += 1
+        pool.ref_count += 1
         try:
             with trio.CancelScope(shield=True):
                 yield
         finally:
-            pool.keepers -= 1
-            if pool.is_given_up:
+            pool.ref_count -= 1
+            if pool.close_requested:
                 self._dispatcher.close_pool(pool)
 
     async def _move(self, command: Command, argv: list[bytes]) -> bytes:
@@ -460,12 +466,12 @@ class _Attempt(_Conversation):
         sign = b"" if out_of == b"LEFT" else b"-"
         while True:
             place = b"0" if out_of == b"LEFT" else b"-1"
-            found = await self._call(key_slot(source), b"LINDEX", source, place, safe=True)
+            found = await self._call(key_slot(source), b"LINDEX", source, place, is_retryable=True)
             if found[0] == ERROR or found in NULLS:
                 return found
             element = read_text(found)
             await trio.lowlevel.checkpoint_if_cancelled()
-            with self._outlast_client():  # or the element would stay in both lists
+            with self._shielded():  # or the element would stay in both lists
                 pushed = await self._call(key_slot(target), push, target, element)
                 if pushed[0] == ERROR:
                     return pushed
@@ -491,7 +497,7 @@ def _is_count(word: bytes) -> bool:
 
 def _read_timeout(command: Command, argv: list[bytes], now: int) -> int:
     """Return a blocking command's timeout in milliseconds, or 0 for none. Raises ReplyError."""
-    position = TIMEOUTS.get(command.name)
+    position = TIMEOUT_POSITIONS.get(command.name)
     if position is not None:
         return timeout_ms(argv[position], now)
     at = _find_block(argv)

@@ -11,13 +11,18 @@ from threading import get_native_id
 import pytest
 
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.replication.execution import Execution
-from sentrio.node.replication.inflow import ASKED_NS, FLOW_NS, SERVED_NS, Inflow
+from sentrio.node.replication.executor import StreamExecutor
+from sentrio.node.replication.master_reader import (
+    CLIENT_ACTIVITY_WINDOW_NS,
+    GETACK_WINDOW_NS,
+    MAX_BURST_GAP_NS,
+    MasterReader,
+)
 from sentrio.node.system.scheduling import Scheduling
 from tests.inprocess import LocalServer
 
 PIECE = encode_request([b"INCR", b"number"])
-STEP_NS = FLOW_NS // 5
+STEP_NS = MAX_BURST_GAP_NS // 5
 
 
 class Policy(Scheduling):
@@ -36,10 +41,10 @@ class Stream:
         self.master, sock = self.server.server.network.pair()
         self.sock = sock
         session = self.server.engine.open_session()
-        execution = Execution(self.server.engine, session, lambda _: None, lambda: None)
+        execution = StreamExecutor(self.server.engine, session, lambda _: None, lambda: None)
         self.heard = 0
         self.grown = b""
-        self.inflow = Inflow(
+        self.reader = MasterReader(
             self.server.server.hub,
             execution,
             self.policy,
@@ -49,7 +54,7 @@ class Stream:
             on_halt=lambda: None,
             on_getack=lambda _: None,
         )
-        self.inflow.begin()
+        self.reader.begin()
 
     def _hear(self, size: int) -> None:
         self.heard += size
@@ -58,7 +63,7 @@ class Stream:
         self.grown += data
 
     def close(self) -> None:
-        self.inflow.end()
+        self.reader.end()
         self.master.close()
         self.sock.close()
         self.server.close()
@@ -67,7 +72,7 @@ class Stream:
         """Send a piece after a delay. Return whether the next read is to be delayed."""
         self.server.clock.ns += wait_ns
         self.master.send(PIECE)
-        return self.inflow.attend()
+        return self.reader.on_readable()
 
     def flow(self, nanoseconds: int) -> bool:
         """Send pieces for this long. Return whether the server gives way at the end."""
@@ -87,10 +92,10 @@ def test_a_flow_rests_and_gives_way_until_it_ends(stream: Stream) -> None:
     assert not stream.pass_piece()
     assert not stream.pass_piece()  # only after clients have sent nothing for a while
     assert not stream.policy.has_batch_policy
-    assert stream.flow(SERVED_NS)
+    assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     assert stream.pass_piece()
     stream.server.clock.ns += STEP_NS
-    assert not stream.inflow.attend()  # no data have arrived
+    assert not stream.reader.on_readable()  # no data have arrived
     assert not stream.policy.has_batch_policy
     assert stream.heard == len(stream.grown)
     assert stream.server.connect()("GET", "number") == b"%d" % (stream.heard // len(PIECE))
@@ -98,40 +103,40 @@ def test_a_flow_rests_and_gives_way_until_it_ends(stream: Stream) -> None:
 
 def test_pieces_now_and_then_are_executed_at_once(stream: Stream) -> None:
     for _ in range(3000):
-        assert not stream.pass_piece(2 * FLOW_NS)
+        assert not stream.pass_piece(2 * MAX_BURST_GAP_NS)
     assert not stream.policy.has_batch_policy
 
 
 def test_a_server_with_clients_neither_rests_nor_gives_way(stream: Stream) -> None:
     statistics = stream.server.server.hub.statistics
-    assert stream.flow(SERVED_NS)
+    assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     statistics.reads += 1
     assert not stream.pass_piece()
     assert not stream.policy.has_batch_policy
-    assert not stream.flow(SERVED_NS // 3)
+    assert not stream.flow(CLIENT_ACTIVITY_WINDOW_NS // 3)
     statistics.reads = 0  # CONFIG RESETSTAT
-    assert not stream.flow(SERVED_NS // 3)
-    assert stream.flow(SERVED_NS)
+    assert not stream.flow(CLIENT_ACTIVITY_WINDOW_NS // 3)
+    assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
 
 
 def test_a_server_asked_for_its_offset_does_not_give_way(stream: Stream) -> None:
-    assert stream.flow(SERVED_NS)
-    stream.inflow.asked = True
+    assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
+    stream.reader.ack_requested = True
     assert not stream.pass_piece()
     assert not stream.policy.has_batch_policy
-    assert not stream.flow(ASKED_NS // 3)
-    assert stream.flow(ASKED_NS)
+    assert not stream.flow(GETACK_WINDOW_NS // 3)
+    assert stream.flow(GETACK_WINDOW_NS)
 
 
 @pytest.mark.parametrize("breaks", [True, False])
 def test_a_server_without_a_master_does_not_give_way(stream: Stream, breaks: bool) -> None:
-    assert stream.flow(SERVED_NS)
+    assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     if breaks:
         stream.master.shutdown(socket.SHUT_WR)
-        assert not stream.inflow.attend()
-        assert isinstance(stream.inflow.failure, EOFError)
+        assert not stream.reader.on_readable()
+        assert isinstance(stream.reader.failure, EOFError)
     else:
-        stream.inflow.end()
+        stream.reader.end()
     assert not stream.policy.has_batch_policy
 
 
