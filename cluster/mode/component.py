@@ -292,7 +292,7 @@ class Cluster(Component, Driver):
         return self.machine.idle_time(self.now()) / 1000
 
     async def _delete_lost_keys(self) -> None:
-        """Delete the keys in lost slots, a portion at a time."""
+        """Delete the keys in lost slots, a batch at a time."""
         while True:
             await self._deletion_requested.wait()
             self._deletion_requested = trio.Event()
@@ -332,7 +332,7 @@ class Cluster(Component, Driver):
         self.machine.recheck_state()
         self._server.end_idling()
 
-    # The machine's Outside.
+    # The machine's Driver.
 
     def open_link(self, node: ClusterNode) -> ClusterLink:
         return self.bus.open(node)

@@ -254,17 +254,16 @@ def _checksum(content: bytes) -> int:
 
 
 class ClusterConfigFile:
-    """The file of a running node. Several threads may save: the newest content wins.
+    """The file of a running node. Several threads may save; the highest version wins.
 
-    A reshard changes thousands of slots in a row, and a client waits for each change. To flush each
-    one to disk would be slow, so such a change is first written as a *note*. Notes are in a
-    separate file, ``.notes``, which is overwritten and not flushed: they survive a crash of the
-    process, but not of the host. A moment later the content is written to the file itself, and the
-    note is removed.
+    A reshard changes thousands of slots in a row, and a client waits for each change. An fsync for
+    each would be slow, so such a change is first *noted* in a journal, ``<file>.notes``, which is
+    not synced: it survives a crash of the process, but not of the host. Shortly afterwards the file
+    itself is rewritten and the journal removed.
 
-    A node that finds a note at its start uses it as the content, if the note is complete and the
-    file is still the version that the note belongs to. The two newest notes alternate between two
-    places, since a crash may truncate the last one.
+    Each journal record holds the whole content. At startup the newest complete record replaces the
+    file's content, provided that its base checksum matches the file. Records alternate between two
+    offsets, because a crash may truncate the one being written.
     """
 
     def __init__(self, path: str, files: Files, warn: Callable[[str], None] | None = None) -> None:

@@ -41,7 +41,7 @@ class Saver:
         settle: Callable[[], None],
         urgent: set[object],
     ) -> None:
-        """``urgent`` are the components that the hub waits for no clients for."""
+        """``urgent`` is the set of components whose tasks the hub runs ahead of clients."""
         self._file = file
         self._machine = machine
         self._bus = bus

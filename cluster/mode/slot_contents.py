@@ -54,9 +54,9 @@ class SlotContents:
         return found & slots
 
     def batches(self, slots: Sequence[int]) -> Iterator[tuple[Database, list[bytes]]]:
-        """Yield the keys of these slots in portions, each with its database, one after the other.
+        """Yield the keys of these slots in batches, each with its database, one after the other.
 
-        The data may change between two portions. Every key that exists all the time is yielded, but
+        The data may change between two batches. Every key that exists all the time is yielded, but
         some may be yielded twice.
         """
         for db in self._databases:
@@ -78,7 +78,7 @@ class SlotContents:
     async def delete(
         self, slots: int, should_delete: Callable[[int], bool], announce: bool = False
     ) -> None:
-        """Delete the keys of these slots, as bits. Other tasks run after each portion.
+        """Delete the keys of these slots, as bits. Other tasks run after each batch.
 
         A slot is left alone from the moment when ``should_delete`` returns False for it. The
         deletions are logged, so replicas follow. ``announce`` emits keyspace events, which is wrong

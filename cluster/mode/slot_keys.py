@@ -67,12 +67,11 @@ def _select_none(slots: int) -> int:
 
 
 class SlotIndex(KeyIndex):
-    """The entries of a database, in a list for each slot.
+    """The entries of a database, in one list per slot.
 
-    Each entry knows its place in its list. The order of a slot's keys is arbitrary, and stays the
-    same until a key is added or removed.
-
-    mark   tells the cursors of scans of this index from others; set by the first scan
+    Each entry stores its position in its list, so removal is O(1). The order within a slot is
+    arbitrary, and stable until a key is added or removed. ``scan_id``, set by the first
+    CLUSTERSCAN, identifies the cursors issued by this index.
     """
 
     __slots__ = (
@@ -172,7 +171,7 @@ class SlotIndex(KeyIndex):
         return SlotIndex(self._concealed, self._select_foreign)
 
     def drain(self, budget: int) -> bool:
-        """Free the index slot by slot, and a large slot in portions."""
+        """Free the index slot by slot, and a large slot in batches."""
         while budget > 0 and self._drained < SLOTS:
             entries = self._slots[self._drained]
             if entries is not None:

@@ -1,17 +1,18 @@
-"""The router: serves a whole cluster to clients that know of one server only.
+"""The router: a proxy that presents a cluster as one server to clients without cluster support.
 
-- `router.py` is the component that a server gets. It connects the parts below.
-- `guard.py` takes each request over from the engine, and decides what becomes of it.
-- `precedence.py` tells which requests must wait for earlier ones of their client.
-- `dispatcher.py` sends requests to the owners of their slots, and follows the slots.
-- `upstream.py` is a connection to a node, which clients share.
-- `splitting.py` takes requests apart that concern several nodes, and merges the replies.
-- `transactions.py`, `waiting.py`, `subscriptions.py`, `caching.py`, `scripting.py` and `logins.py`
-  route what has a state.
-- `auth_gate.py` keeps clients out until they have logged in, and `directives.py` refuses options.
-- `cursors.py` keeps scans complete when another node continues them.
-- `duplicates.py` drops messages that two nodes deliver.
-- `discovery.py` asks the nodes who owns which slots, each over a connection of `probe.py`.
-- `watchdog.py` notices nodes that have stopped answering.
-- `encoded.py` reads and writes encoded replies.
+A request passes through :mod:`.guard`, which classifies it, :mod:`.dispatcher`, which picks the
+node and retries after redirects and failures, and :mod:`.upstream`, the pipelined connection to
+that node. :mod:`.router` is the component that wires these together. The other modules are:
+
+- :mod:`.splitting`: splits multi-slot and broadcast requests, and merges the replies.
+- :mod:`.ordering`: preserves a client's per-key order across retries.
+- :mod:`.transactions`, :mod:`.blocking`, :mod:`.subscriptions`, :mod:`.caching`, :mod:`.scripting`
+  and :mod:`.logins`: commands that depend on connection state.
+- :mod:`.cursors`: keeps scans complete across failovers and slot migrations.
+- :mod:`.duplicates`: drops pub/sub messages that two nodes deliver.
+- :mod:`.discovery` and :mod:`.probe`: fetch the slot map, and verify the identity of nodes.
+- :mod:`.watchdog`: detects unresponsive nodes.
+- :mod:`.auth_gate`: requires authentication whenever the nodes do.
+- :mod:`.directives`: rejects directives that have no effect on a router.
+- :mod:`.encoded`: reads and writes encoded replies without fully decoding them.
 """

@@ -1,7 +1,7 @@
-"""Keeps clients out of `sentrio router` until they have logged in.
+"""Requires clients of `sentrio router` to authenticate.
 
-The engine does that as on a node, with the same limits on what such clients may send. It needs only
-to be told whether a password is required: by the router's `requirepass`, or by the nodes.
+The engine enforces this as on a node, with the same limits for unauthenticated clients. This module
+only decides whether a password is required: by the router's `requirepass`, or by the nodes.
 """
 
 from __future__ import annotations

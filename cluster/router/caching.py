@@ -152,7 +152,7 @@ def _list_prefixes(argv: list[bytes]) -> list[bytes]:
 class _UpstreamTracker(ClientTracker):
     """The tracking of one client. ``target`` gets the invalidations.
 
-    If that is another client, the nodes send them to further connections, the *ear*.
+    If that is another client, the nodes send them to further connections, the redirect pool.
     """
 
     def __init__(

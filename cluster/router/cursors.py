@@ -47,7 +47,7 @@ class ScanStep:
             self._slots = [slot for slot, _ in dispatcher.masters()] or [0]
         self._layout = self._find_layout()
         self._position = self._tag = self._master_index = 0
-        # The reply ends a SCAN. No node redirects that, so only a survey tells whether slots have
+        # The reply ends a SCAN. No node redirects that, so only a refresh tells whether slots have
         # moved: call `confirm` after one.
         self.needs_refresh = False
         self.argv = argv

@@ -1,7 +1,7 @@
-"""Asks the nodes of a cluster who owns which slots, and who is at an address.
+"""Topology discovery: fetches the slot map, and verifies which node is at an address.
 
-An address is no identity: it may go to a node of another cluster. So the router stays with the
-cluster that it met first, which it knows by the IDs of its nodes.
+An address may be reused by a node of another cluster. The router therefore sticks to the first
+cluster that it reached, and recognizes it by its node IDs.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Discovery:
         self._auth_check_due = -math.inf
 
     def refresh_soon(self) -> None:
-        """Ask again soon, because a node has contradicted what is known."""
+        """Schedule an early refresh, because a redirect or failure suggests a stale slot map."""
         self._refresh_requested.set()
 
     def log_in(self, credentials: Credentials) -> None:

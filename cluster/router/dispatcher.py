@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 # How long a request waits before it is sent again to a cluster that could not execute it.
 RETRY_DELAY_NS: Final = 10_000_000
-# Obstacles that are further apart have nothing to do with each other.
+# A failure this long after the previous one restarts the retry deadline.
 RETRY_RESET_NS: Final = 5_000_000_000
 # A node that has lost its slots has this long to answer what it got before.
 DRAIN_TIMEOUT_NS: Final = 1_000_000_000
@@ -83,7 +83,7 @@ CONNECTION_KEEPS_CLOSING: Final = (
 ASKING: Final = [b"ASKING"]
 
 REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")
-# Commands whose errors a client can choose.
+# Commands that can return arbitrary errors, including fake redirects.
 CUSTOM_ERROR_COMMANDS: Final = frozenset(
     (b"eval", b"evalsha", b"eval_ro", b"evalsha_ro", b"fcall", b"fcall_ro", b"debug")
 )
@@ -96,7 +96,17 @@ SERVER_ERROR_PATTERN: Final = re.compile(
 
 
 class Dispatcher:
-    """All connections to the nodes of a cluster."""
+    """Owns the slot map and all upstream connections, and retries requests.
+
+    Every request passed to :meth:`send` is answered once, unless its pool is closed first: with the
+    node's reply, or with an error if it cannot be retried or ``router-timeout`` expires. All
+    ``_ns`` times are monotonic. Example::
+
+        request = dispatcher.make([b"GET", key], key_slot(key), is_retryable=True)
+        request.receiver = Callback(on_reply)  # called with the encoded reply
+        dispatcher.send(dispatcher.find_pool(identity), request)
+        dispatcher.flush()  # only needed outside a batch of the hub
+    """
 
     __slots__ = (
         "engine",
@@ -316,10 +326,10 @@ class Dispatcher:
             self.release(hold)
 
     def _record_failure(self, request: Request) -> bool:
-        """Note that a request has met an obstacle. Return whether its time is up."""
+        """Record a failed attempt. Return whether the request's deadline has passed."""
         now = self.engine.clock.monotonic_ns()
         if now - request.failed_ns > RETRY_RESET_NS:
-            # The first obstacle, or the first for long, if the request was blocked in a node.
+            # The first failure, or the first in a long time if the request was blocked in a node.
             request.deadline = now + self.timeout_ns
             request.connection_losses = 0
         request.failed_ns = now
@@ -448,7 +458,7 @@ class Dispatcher:
             importer.hold_slot(request.slot)
 
     def reroute(self, upstream: Upstream) -> None:
-        """Find another way for the requests of a broken connection."""
+        """Retry the requests of a broken connection where that is safe, and fail the others."""
         pool, target = upstream.pool, upstream.target
         if pool.on_loss is not None and upstream.sock is not None:
             pool.on_loss(target)
@@ -530,12 +540,12 @@ class Dispatcher:
         return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS
 
     def refresh(self, callback: Callable[[], None]) -> None:
-        """Ask the nodes who owns the slots. Then call a function, even if none has answered."""
+        """Refresh the slot map, then call ``callback``, even if no node has answered."""
         self.refresh_waiters.append(callback)
         self.refresh_soon()
 
     def finish_refresh(self, count: int) -> None:
-        """Note that the nodes have been asked, for the first ``count`` inquirers."""
+        """Record a completed refresh, and call the first ``count`` waiters."""
         self._refreshed_ns = self.engine.clock.monotonic_ns()
         refresh_waiters = self.refresh_waiters[:count]
         del self.refresh_waiters[:count]

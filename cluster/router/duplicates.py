@@ -17,7 +17,15 @@ MAX_REMEMBERED: Final = 256
 
 
 class Duplicates:
-    """The recent messages of one subscriber. Times are monotonic, in nanoseconds."""
+    """The recent messages of one subscriber. Times are monotonic nanoseconds.
+
+    >>> duplicates = Duplicates()
+    >>> duplicates.admit(b"hello", 0)
+    True
+    >>> duplicates.note_change()
+    >>> duplicates.admit(b"hello", 1), duplicates.admit(b"hello", 2)
+    (False, True)
+    """
 
     __slots__ = ("_recent", "_recent_ns", "_possible_duplicates", "_possible_duplicates_ns")
 

@@ -6,7 +6,11 @@ from sentrio.node.protocol.replies import ReplySplitter
 
 
 def read_items(wire: bytes) -> list[bytes]:
-    """Return the encoded elements of an aggregate. A null has none."""
+    """Return the encoded elements of an aggregate. A null has none.
+
+    >>> [read_text(item) for item in read_items(write_items([b":1\\r\\n", b"+OK\\r\\n"]))]
+    [b'1', b'OK']
+    """
     head = wire.find(b"\n") + 1
     return ReplySplitter().feed(wire[head:]) if wire not in (b"*-1\r\n", b"_\r\n") else []
 

@@ -1,7 +1,7 @@
-"""Takes requests over from the engine, and decides which nodes execute them.
+"""Intercepts requests in the engine, and decides which nodes execute them.
 
-The guard stands at the stage of routing. For a client of the router, it sends the request to the
-owner of its slot and promises the reply, where a node would answer MOVED.
+The guard runs at the routing stage. Where a node would reply MOVED, it forwards the request to the
+slot's owner, and reserves a place for the reply in the client's output.
 """
 
 from __future__ import annotations
@@ -82,30 +82,28 @@ class ClientTracker:
 
 
 class Client(Sender):
-    """A client of the router.
+    """The routing state of one client connection.
 
-    pool        its connections to the nodes. Mostly it shares them with other clients.
-    pool_is_current  `pool` is the right one for the client's user, protocol and database.
-    own         connections that only this client uses, because they have a state. None: it has not
-                needed any yet.
-    dedicated   It uses them for all requests, because it has told the nodes to track what it reads,
-                or has waited for replicas.
-    watched     the slots of keys that it watches
-    watch_lost     a watched key may have changed without notice, because its connection was lost
-    user        its name and password, as it has sent them. Empty: it has not authenticated.
-    borrowed    connections for its blocking commands. None: it has sent none.
-    is_admitted    A node has let it in, with a password or without.
-    home        the slot whose owner executes its requests without keys
-    feed        connections for messages to which the client has subscribed. None: it has not.
-    anchor      the node at which it has subscribed to channels and patterns
-    tracker     None unless it has sent CLIENT TRACKING ON
-    preface     a request about the next one, which must be sent with it. Empty: there is none.
-    prefaced    that next request. Empty: it has not arrived yet.
-    permitted   the request that a node has allowed this server to execute
-    is_fenced   Its next request waits for all replies (:meth:`RouterGuard.fence`).
-    surveyed    the request for which the nodes were last asked who the masters are
-    window      how many of its requests may be without a reply
-    claimed     keys for which its later requests may have to wait (:mod:`.ordering`)
+    - ``pool``: the upstream connections for its requests, usually shared with other clients.
+    - ``pool_is_current``: ``pool`` matches its user, protocol and database. Enables the fast path.
+    - ``own_pool``: private connections for per-connection state, or None until they are needed.
+    - ``dedicated``: all requests use ``own_pool``, because of CLIENT TRACKING or WAIT.
+    - ``watched``: the slots of its watched keys.
+    - ``watch_lost``: a watching connection broke or a watched slot moved, so EXEC must fail.
+    - ``user``, ``password``: its credentials; empty if it has not authenticated.
+    - ``is_admitted``: a node has accepted it, with or without a password.
+    - ``blocking_pool``: connections borrowed for blocking commands, or None.
+    - ``home_slot``: the slot whose owner executes its keyless requests.
+    - ``pubsub_pool``: the connections that carry its subscriptions, or None.
+    - ``pubsub_node``: the node that serves its channel and pattern subscriptions.
+    - ``tracker``: None unless it has sent CLIENT TRACKING ON.
+    - ``caching_request``: a CLIENT CACHING to send along with the next request, or empty.
+    - ``caching_target``: that next request; empty until it arrives.
+    - ``permitted_request``: the local request that a node has just authorized.
+    - ``is_fenced``: its next request waits for all replies (:meth:`RouterGuard.fence`).
+    - ``refreshed_for``: the request for which the topology was last refreshed.
+    - ``window``: the maximum number of its requests in flight.
+    - ``claimed``: keys for which later requests may have to wait (:mod:`.ordering`).
     """
 
     __slots__ = (
@@ -163,7 +161,7 @@ class Client(Sender):
         return Identity(self.user, self.password, session.protocol, session.db.index)
 
     def note_request(self, command: Command, argv: list[bytes]) -> None:
-        """Keep the preface for one request or transaction, which may have to begin again."""
+        """Keep CLIENT CACHING for one request or transaction, which may have to begin again."""
         if not self.caching_target:
             if command.name != b"multi" and not command.name.startswith(b"client|"):
                 self.caching_target = argv
@@ -324,7 +322,7 @@ class RouterGuard:
         return self.fallback is None or self.fallback(client.session, command, argv) is None
 
     def find_slot(self, command: Command, argv: list[bytes]) -> int:
-        """Return the slot of all keys of a request, NONE if it has no keys, or SEVERAL."""
+        """Return the slot of all keys of a request, NO_SLOT if it has no keys, or MULTI_SLOT."""
         kind = self._kinds.get(command, -1)
         if kind < 0:
             kind = self._kinds[command] = self._classify(command)
@@ -349,7 +347,7 @@ class RouterGuard:
     def forward(self, client: Client, command: Command, argv: list[bytes], slot: int) -> None:
         """Send a request to the owner of a slot, and promise the reply to the client.
 
-        Slot NONE: any node can execute it.
+        With NO_SLOT, any node can execute it.
         """
         dispatcher = self.dispatcher
         request = dispatcher.make(argv, slot, bool(command.flags & READONLY), client)
@@ -432,18 +430,18 @@ class RouterGuard:
         return wait
 
     def wait_for_replies(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Begin with the request again when all earlier ones have been answered."""
+        """Block the client, and route the request again once all earlier ones are answered."""
         client.on_all_fulfilled = _DeferredRequest(client, self.block(client, command, argv)).resume
         return NO_REPLY
 
     def fence(
         self, client: Client, command: Command, argv: list[bytes], needs_refresh: bool = True
     ) -> bool:
-        """Return whether a request for all masters can be sent. If not, it begins again later.
+        """Return whether a broadcast can be sent now. If not, it is routed again later.
 
-        It concerns all keys, so it waits for the client's earlier requests, and later ones wait for
-        it. No node redirects it. So with ``needs_refresh``, it also waits until the nodes have been
-        asked who the masters are.
+        A broadcast may touch any key, so it waits for the client's earlier requests, and later
+        requests wait for it. Nodes never redirect it, so with ``needs_refresh`` it also waits for a
+        fresh slot map.
         """
         if client.count:
             self.wait_for_replies(client, command, argv)

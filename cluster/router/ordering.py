@@ -1,13 +1,14 @@
-"""Keeps a client's requests for one key in their order, where one of them has to be repeated.
+"""Preserves the order of a client's requests for a key when one of them has to be retried.
 
-While a slot moves key by key, a node answers TRYAGAIN to a request whose keys are on both sides,
-but executes the requests after it. The router learns of the move only then, which is too late. So
-a request is not sent while it shares a key with such an earlier one, unless both only read. The
-same holds after any WATCH, which waits for the end of the move if its key has left.
+While a slot migrates key by key, a node replies TRYAGAIN to a request whose keys are split between
+source and target, but still executes the requests pipelined behind it. By then it is too late to
+restore the order. So a request is held back while it shares a key with an unanswered multi-key
+request, unless both only read. The same applies after WATCH, which waits for the end of the
+migration if its key has already moved.
 
-Other obstacles cannot be foreseen. Redis and Valkey execute the rest of a pipeline when CLUSTERDOWN
-or LOADING ends, and a broken connection may have carried a write behind a read. A request that has
-been overtaken in this way gets an error, because repeating it would reverse the order.
+Other failures cannot be anticipated. Redis and Valkey execute the rest of a pipeline when
+CLUSTERDOWN or LOADING ends, and a broken connection may have carried a write behind a read. A
+request that was overtaken in this way fails, because retrying it would reverse the order.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ MAX_CLAIMED_KEYS: Final = 65_536
 def claim_keys(
     claimed: dict[bytes, bool], session: Session, command: Command, argv: list[bytes]
 ) -> bool:
-    """Return whether a request may be sent before the client's earlier ones are answered.
+    """Return whether a request may be sent before the client's earlier requests are answered.
 
-    ``claimed`` has the keys of those that may get TRYAGAIN, each with whether it is written. The
-    keys of this request are added if it is such a one, and may be sent.
+    ``claimed`` maps the keys of in-flight requests that may get TRYAGAIN to whether they are
+    written. If this request may be sent and may itself get TRYAGAIN, its keys are added.
     """
     keys: dict[bytes, bool] = {}
     if session.transaction is not None and command.name == b"exec":
@@ -53,9 +54,10 @@ def claim_keys(
 def find_overtaken(
     table: CommandTable, requests: list[Request], executed: list[Request]
 ) -> set[Request]:
-    """Return the ``requests`` that must not follow those that were, or may have been, executed.
+    """Return the ``requests`` that cannot be retried without breaking their client's order.
 
-    Such a one shares a key with a later one of its client, and not both only read it.
+    A request is overtaken if it shares a key with a later request of the same client in
+    ``executed``, and at least one of the two writes that key.
     """
     # The serial of the last request by client and key: of any kind, and of those that write.
     used: dict[tuple[Sender | None, bytes], int] = {}

@@ -289,7 +289,7 @@ class RemoteRunner(Runner):
         return next((reply for reply in replies if reply[0] == ERROR), None) or merge(replies)
 
     def _ask(self, argv: list[bytes], slot: int, is_retryable: bool) -> bytes:
-        """Return the encoded reply of a slot's owner, or with NONE of any node.
+        """Return the encoded reply of a slot's owner, or with NO_SLOT of any node.
 
         The server does other work meanwhile.
         """

@@ -140,9 +140,9 @@ class Subscriptions:
             self._dispatcher.send(pubsub_pool, request)
 
     def _make(self, client: Client, slot: int, argv: list[bytes]) -> Request:
-        """Return a request for the owner of a slot, or with NONE for the client's anchor."""
+        """Return a request for a slot's owner, or with NO_SLOT for the client's pub/sub node."""
         if slot == NO_SLOT:
-            # The client stays with its anchor when its slot moves.
+            # The client stays with its pub/sub node when its slot moves.
             owners, pubsub_node = self._dispatcher.owners, client.pubsub_node
             if (
                 pubsub_node is not None
@@ -212,12 +212,12 @@ class Subscriptions:
         for slot in self._find_slots(word, name):
             if client.pubsub_pool is not None:
                 request = self._make(client, slot, [word, name])
-                # Without an anchor, it follows the request that is looking for one.
+                # Without an pub/sub node, it follows the request that is looking for one.
                 request.any_node = slot == NO_SLOT and client.pubsub_node is None
                 self._dispatcher.send(client.pubsub_pool, request)
 
     def _find_slots(self, word: bytes, name: bytes) -> list[int]:
-        """Return slots of all nodes from which messages of this name come. NONE: any one node."""
+        """Return one slot of each node that publishes this name. NO_SLOT: any single node."""
         if word in (b"ssubscribe", b"sunsubscribe"):
             return [key_slot(name)]
         if name.startswith(EVENT_PATTERNS if word.startswith(b"p") else EVENT_CHANNELS):

@@ -1,11 +1,10 @@
 """Transactions of the router's clients: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-The engine queues the commands of a transaction, and EXEC sends them to the owner of their slot in
-one piece. If they are in several slots, it sends a transaction for each of them. Each of these is
-atomic, but not the whole. A command for all masters, such as FLUSHALL, is in one piece of each.
+The engine queues the commands, and EXEC sends them together to the owner of their slot. A
+transaction that spans slots is split into one subtransaction per slot. Each subtransaction is
+atomic, but the whole is not. A broadcast such as FLUSHALL joins one subtransaction on each master.
 
-WATCH needs a connection of its own, since a node watches keys for a connection. While a client
-watches keys, all its requests take its own connections.
+Nodes watch keys per connection, so a client uses private connections from WATCH until EXEC.
 """
 
 from __future__ import annotations
@@ -60,10 +59,10 @@ def is_connection_command(command: Command) -> bool:
 
 
 class Subtransaction:
-    """The commands of a transaction that are in one slot.
+    """The commands of a transaction that belong to one slot.
 
-    ``places`` tells for each of them its place in the transaction, and which part of the command
-    there it is. ``any_node``: any node can execute them.
+    ``positions`` has, for each request, the index of its command in the transaction and the index
+    of the part of that command. ``any_node``: the requests have no keys.
     """
 
     __slots__ = ("slot", "any_node", "positions", "requests")
@@ -80,7 +79,7 @@ class Subtransaction:
 
 
 class _Partitioner:
-    """The pieces of a transaction, in the order in which they are sent."""
+    """Assigns commands to subtransactions, which it keeps in sending order."""
 
     def __init__(self, owners: Sequence[UpstreamNode | None]) -> None:
         self.subtransactions: list[Subtransaction] = []
@@ -88,17 +87,17 @@ class _Partitioner:
         self._open: dict[int, Subtransaction] = {}  # those that can take more commands, by slot
 
     def find(self, slot: int) -> Subtransaction:
-        """Return the piece for the next command in a slot."""
+        """Return the subtransaction for the next command in a slot."""
         if slot not in self._open:
             self._open[slot] = Subtransaction(slot)
             self.subtransactions.append(self._open[slot])
         return self._open[slot]
 
     def find_last(self, slot: int, later_slots: Iterable[int]) -> Subtransaction:
-        """Return the piece for a command about all keys of the slot's owner.
+        """Return the subtransaction for a command that affects all keys of the slot's owner.
 
-        That is the owner's last piece, or that of the next of the ``coming`` slots that it owns.
-        Its earlier pieces take no more commands, since these would overtake this one.
+        That is the owner's latest one, or else a new one for the first of ``later_slots`` that it
+        owns. The owner's earlier ones are closed: commands added there would run too early.
         """
         owner = self._owners[slot]
         owned = [each for each in self._open if self._owners[each] is owner]
@@ -221,7 +220,7 @@ class TransactionRouter:
         return NO_REPLY
 
     def _partition(self, client: Client, queue: Sequence[QueuedCommand]) -> SplitTransaction | None:
-        """Cut a transaction into pieces, or return None if it must not be cut."""
+        """Cut a transaction into subtransactions, or return None if it must not be cut."""
         partitioner = _Partitioner(self._dispatcher.owners)
         merges: dict[int, Merge] = {}
         steps: dict[int, ScanStep] = {}
@@ -267,7 +266,7 @@ class TransactionRouter:
     def send_part(
         self, client: Client, split: SplitTransaction, number: int, watched: bool
     ) -> None:
-        """Send one piece. If ``watched``, only the connection that watches keys can execute it."""
+        """Send one subtransaction. If ``watched``, it is pinned to the watching connection."""
         subtransaction = split.subtransactions[number]
         request = self._dispatcher.make([], subtransaction.slot, False, client)
         caching_request = [client.caching_request] if client.caching_request else []
@@ -290,7 +289,7 @@ class TransactionRouter:
 
 
 class SplitTransaction:
-    """The pieces of a transaction, and their joined reply, which ``on_end`` gets."""
+    """A transaction's subtransactions. ``on_end`` is called with the merged reply."""
 
     def __init__(
         self,
@@ -302,9 +301,9 @@ class SplitTransaction:
         self.subtransactions = subtransactions
         self.null = encode(NULL_ARRAY, client.session.protocol)
         self.on_end: Callable[[bytes], None] = _ignore
-        # Called once, after the reply to the first piece.
+        # Called once, after the reply to the first subtransaction.
         self.on_first: Callable[[], None] | None = None
-        self.failures: list[bytes] = []  # the replies of pieces that were not executed
+        self.failures: list[bytes] = []  # the replies of subtransactions that were not executed
         self.steps: dict[int, ScanStep] = {}  # the scans among the commands, by place
         self._client = client
         self._size = 0  # bytes of the replies so far
@@ -313,7 +312,7 @@ class SplitTransaction:
         self._missing = len(subtransactions)
 
     def take(self, number: int, wire: bytes) -> None:
-        """Take the reply to one piece. If no piece was executed, the transaction fails."""
+        """Record the reply to a subtransaction. The transaction fails if none was executed."""
         positions = self.subtransactions[number].positions
         if wire[0] == ERROR and not wire.startswith(PASSTHROUGH_ERRORS):
             wire = ABORTED + wire[1:].removeprefix(b"ERR ")
@@ -324,7 +323,7 @@ class SplitTransaction:
         elif wire == DISCARDED or not self._client.admit(self._size):
             items = [DISCARDED] * len(
                 positions
-            )  # it was executed, so the other pieces must be, too
+            )  # it was executed, so the other subtransactions must be, too
         else:
             items = [
                 self.steps[position].rewrite_reply(item) if position in self.steps else item
@@ -358,10 +357,10 @@ class SplitTransaction:
 
 
 class _WatchCheck:
-    """Executes a transaction of a client that watches keys in other slots, too.
+    """Executes a transaction whose watched keys are not all in its only slot.
 
-    First each node says whether the keys that it watches have changed, by an empty transaction.
-    Only the node of the first piece says so in the moment in which it executes that piece.
+    Each watching node first runs an empty transaction, which fails if a key has changed. Only the
+    node of the first subtransaction checks its watches atomically with the execution.
     """
 
     def __init__(
@@ -406,7 +405,7 @@ class _WatchCheck:
         self._transactions.send_part(self._client, self._split, 0, True)
 
     def _continue(self) -> None:
-        """Execute the other pieces, if the first one was executed."""
+        """Execute the other subtransactions, if the first one was executed."""
         split = self._split
         if split.failures:
             self._end(split.failures[0])

@@ -46,13 +46,13 @@ DISCARDED: Final = b"-ERR The reply exceeds the client's limit\r\n"
 
 
 class UpstreamNode:
-    """A node's address. Times are monotonic nanoseconds.
+    """A node's address and health. Times are monotonic nanoseconds.
 
-    is_lost        The last attempt to connect to it failed.
-    is_failed      The cluster has declared it failed (FAIL).
-    is_importing   ASK has named it, and it has not got or lost a slot since.
-    silent_since_ns      since when it has not answered the router's probes. 0: it answers them.
-    broken_ns      when a connection to it last broke, or it lost its last slot
+    - ``is_lost``: the last connection attempt failed.
+    - ``is_failed``: the cluster has flagged it FAIL.
+    - ``is_importing``: an ASK redirect named it, and it has not gained or lost a slot since.
+    - ``silent_since_ns``: since when it has not answered probes; 0 while it answers.
+    - ``broken_ns``: when a connection to it last broke, or it lost its last slot.
     """
 
     __slots__ = (
@@ -138,10 +138,10 @@ class Callback(Receiver):
 
 
 class RequestGroup:
-    """Several requests that are sent together, such as a transaction. Their last reply counts.
+    """Requests that are sent together and yield one reply, such as a transaction.
 
-    With ``seals``, any of the others may have no reply of its own, because it is answered by push
-    messages. So the last one is a request that never fails.
+    With ``has_terminator``, requests may be answered by push messages instead of replies. The last
+    request is then one that never fails, and its reply ends the group.
     """
 
     __slots__ = ("requests", "has_terminator", "replies")
@@ -181,19 +181,18 @@ class RequestGroup:
 class Request:
     """A request on its way to the owner of a slot.
 
-    slot       The owner of this slot executes it, whether or not it has a key there.
-    any_node    Other nodes can execute it, too, because it has no keys.
-    is_optional
-               It is answered with SKIPPED instead of waiting for an owner that has failed.
-    safe       It can be sent again although it may have been executed, because it changes nothing.
-    serial     increases with every request of all clients
-    sender     the client whose requests keep their order with it. None: there is no such order.
-    is_stalled It has waited for a shard without a master.
-    bound      Only this connection can execute it. If that is impossible, its reply is an error.
-    group      what is sent in place of ``argv``. None: nothing else.
-    failed_ns   when it last met an obstacle, in monotonic nanoseconds
-    losses     how many connections have broken while they carried it, since the first obstacle
-    deadline   when it fails if the obstacles last. 0: it has met none yet.
+    - ``slot``: selects the node, whether or not the request has a key in that slot.
+    - ``any_node``: it has no keys, so another node may execute it instead.
+    - ``is_optional``: it is answered with SKIPPED instead of waiting for a failed owner.
+    - ``is_retryable``: it changes nothing, so it may be resent even if it was executed.
+    - ``pinned``: it is valid only on one connection, and fails instead of being retried.
+    - ``group``: if not None, sent instead of ``argv``.
+    - ``serial``: increases with every request of the router.
+    - ``sender``: the client whose order it belongs to; None for internal requests.
+    - ``is_stalled``: it has waited for a shard without a master.
+    - ``failed_ns``: the time of the last failed attempt, in monotonic nanoseconds.
+    - ``connection_losses``: connections that broke while carrying it, since the first failure.
+    - ``deadline``: when retries stop, in monotonic nanoseconds; 0 before the first failure.
     """
 
     __slots__ = (
@@ -299,15 +298,15 @@ class Identity:
 
 
 class Pool:
-    """The connections for one identity, at most one to each node.
+    """The connections for one identity, at most one per node.
 
-    extras    further requests that begin each connection
-    prepare   returns one more of them, which depends on the node
-    on_push   gets messages that are not replies
-    on_loss   is called with the node when a connection ends, unless the pool is closed
-    on_move   is called with a slot that moves away from a node that there is a connection to
-    rights    commands that a node has let the identity call (:mod:`.logins`)
-    keepers   how many tasks need the connections, even if the pool is given up meanwhile
+    - ``setup_requests``: sent on each new connection, after the login.
+    - ``prepare``: returns one more setup request, which depends on the node.
+    - ``on_push``: called with each push message.
+    - ``on_loss``: called with the node when a connection ends, unless the pool was closed.
+    - ``on_move``: called with each slot that moves away from a connected node.
+    - ``permissions``: commands that a node has allowed for this identity (:mod:`.logins`).
+    - ``ref_count``: tasks that still need the connections. Closing is deferred until it is 0.
     """
 
     __slots__ = (

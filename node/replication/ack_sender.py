@@ -50,9 +50,9 @@ class AckSender:
         self._due_ns = 0
         self._due = False  # an acknowledgement is due that is not a reply
         self._wanted = trio.Event()  # set when the task should send an acknowledgement
-        # The task is in the middle of a write: answer() must not write to the socket.
+        # The task is in the middle of a write: send_now() must not write to the socket.
         self._sending = False
-        # The rest of an acknowledgement that answer() has sent in part. The task sends it first.
+        # The rest of an acknowledgement that send_now() has sent in part. The task sends it first.
         self._unsent = b""
 
     def encode_ack(self) -> bytes:

@@ -19,6 +19,11 @@ class Backlog:
     """The bytes of the stream from position ``start`` to ``end``.
 
     These are the last ``size`` bytes, or more while a replica still needs them: see :meth:`trim`.
+
+    >>> backlog = Backlog(size=1024, end=100)
+    >>> backlog.append(b"PING")
+    >>> backlog.end, backlog.holds(99), backlog.read(102, limit=16)
+    (104, False, b'NG')
     """
 
     __slots__ = ("size", "start", "end", "_blocks", "_positions", "_tail")

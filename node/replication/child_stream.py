@@ -22,7 +22,7 @@ class ChildStream:
     __slots__ = ("replicas", "_files", "_read_fd", "_write_fd", "_drained")
 
     def __init__(self, files: Files) -> None:
-        # All in state AWAITING.
+        # All in state WAIT_BGSAVE_END.
         self.replicas: list[Replica] = []
         self._files = files
         # The pipe's ends; -1: closed, or never opened.

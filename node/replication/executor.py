@@ -5,7 +5,7 @@ no guards, get no replies, and never block. Two cases need a decision, which dir
 disk fails, or a command that succeeded on the master fails here. In the latter case
 ``propagation-error-behavior`` may demand that no further request is executed.
 
-Each portion of the stream is executed without a pause, so that no other code sees data that is
+Each chunk of the stream is executed without a pause, so that no other code sees data that is
 ahead of the offset. Behaviour follows ``processCommandAndResetClient`` and
 ``replicationFeedStreamFromMasterStream`` in Redis 7.2.
 """
@@ -79,7 +79,7 @@ class StreamExecutor:
         self._engine = engine
         self._end = end
         self._on_failure = on_failure
-        self._disk_fails = False  # a guard refuses writes (MISCONF), checked once per portion
+        self._disk_fails = False  # a guard refuses writes (MISCONF), checked once per chunk
         self._next_warning_ns = 0  # monotonic time of the next log line about it
         self._parser = StreamParser()
         # Bytes of a transaction without its EXEC. They join the history when it has been executed.
@@ -195,7 +195,7 @@ class StreamExecutor:
         data = parser.data
         executed = used
         if self.session.transaction is not None:
-            # Leave out the open transaction. Its MULTI is in this portion, or in an earlier one.
+            # Leave out the open transaction. Its MULTI is in this chunk, or in an earlier one.
             begun = len(requests) - 1
             while begun >= 0 and (not requests[begun] or requests[begun][0].lower() != MULTI):
                 begun -= 1

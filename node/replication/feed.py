@@ -4,7 +4,7 @@ Each logged request is appended to the backlog at once. Before a batch's replies
 of the hub joins what the batch has added, and queues this one bytes object for all replicas that
 are ONLINE.
 
-A replica that lags, after a resync, is sent the backlog in portions, the next one whenever its
+A replica that lags, after a resync, is sent the backlog in chunks, the next one whenever its
 output buffer is empty. So what several lagging replicas need is in memory only once.
 """
 

@@ -43,7 +43,18 @@ class Position:
 
 
 class History:
-    """The replication IDs and offset of this server, and its backlog."""
+    """The replication IDs and offset of this server, and its backlog.
+
+    After a promotion, the former master's replicas can continue up to the branch point:
+
+    >>> history = History(iter([b"old", b"new"]).__next__)
+    >>> backlog = history.open_backlog(1024)
+    >>> backlog.append(b"abc")
+    >>> history.fork()
+    >>> backlog.append(b"de")
+    >>> history.can_continue(b"old", 3), history.can_continue(b"old", 4)
+    (True, False)
+    """
 
     __slots__ = (
         "id",

@@ -161,7 +161,7 @@ class MasterLink:
         self._child = child
         # The stream's selected database at the current offset, while `session` is None.
         self._selected = 0
-        self._dirty = 0  # the keyspace's count of changes after the last portion of the stream
+        self._dirty = 0  # the keyspace's count of changes after the last chunk of the stream
         # The full resync that the current connection began with, if any.
         self._transfer: Transfer | None = None
         # Set and reset together with `session`.
@@ -182,7 +182,7 @@ class MasterLink:
         self._failed_at = -inf
         self._last_read_ns = 0  # monotonic time at which data last arrived
         # Data extends the deadline of `_timeout_scope` only after this time: every 100 ms, because
-        # doing so for each portion would cost too much.
+        # doing so for each chunk would cost too much.
         self._next_timeout_reset_ns = 0
         self._reader_halted = trio.Event()  # set when the inflow has stopped by itself
 

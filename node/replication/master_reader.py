@@ -1,12 +1,12 @@
 """Reads the master's stream in the hub, and executes it without switching tasks.
 
 The hub reads the master's socket along with the clients' sockets, so that clients get their turn
-between two portions of the stream. Meanwhile the link's task waits. It is woken when the connection
+between two chunks of the stream. Meanwhile the link's task waits. It is woken when the connection
 breaks, and when a pause stops the stream. Without a socket that the hub can read, the task reads,
 and passes the data to :meth:`MasterReader.take`.
 
-A busy master sends a small portion after every few writes. Waking up for each would cost several
-times what executing it costs. So while portions follow each other closely, the hub delays the next
+A busy master sends a small chunk after every few writes. Waking up for each would cost several
+times what executing it costs. So while chunks follow each other closely, the hub delays the next
 read by up to a millisecond. It does not while this server's own clients send requests, which may
 read what the master has just written, nor after the master has requested an acknowledgement, since
 a client is blocked in WAIT.
@@ -28,7 +28,7 @@ from sentrio.node.system.scheduling import Scheduling
 
 READ_BYTES: Final = 16 * 1024
 LARGE_READ_BYTES: Final = 1024 * 1024
-# Portions that are at most this far apart follow each other closely.
+# Chunks that are at most this far apart follow each other closely.
 MAX_BURST_GAP_NS: Final = 500_000
 # Reads are not delayed for this long after the master has requested an acknowledgement.
 GETACK_WINDOW_NS: Final = 100_000_000
@@ -41,11 +41,11 @@ class Halted(Exception):
 
 
 class MasterReader:
-    """The stream of one connection, on its way from the socket to the data.
+    """Reads and applies the replication stream of one connection.
 
-    ``hear`` is called with the size of each portion received, and ``feed`` with the bytes by which
-    the history has grown. ``on_halt`` is called when the hub stops reading because of a pause or a
-    failure, not because of :meth:`end`. ``on_getack`` sends an acknowledgement, given the socket.
+    ``on_receive`` is called with the size of each chunk, and ``feed`` with the bytes that were
+    applied. ``on_halt`` is called when reading stops because of a pause or a failure, but not after
+    :meth:`end`. ``on_getack`` sends an acknowledgement over the given socket.
     """
 
     __slots__ = (
@@ -82,9 +82,9 @@ class MasterReader:
         on_halt: Callable[[], None],
         on_getack: Callable[[socket.socket | None], None],
     ) -> None:
-        # A portion is being executed.
+        # A chunk is being executed.
         self.is_executing = False
-        # The portion being executed requests an acknowledgement: call `answer` after it.
+        # The chunk being executed requests an acknowledgement: call `on_getack` after it.
         self.ack_requested = False
         # Why the hub stopped reading: OSError, EOFError, StreamError, Halted, or any other
         # exception if there is a bug. None: no failure.
@@ -94,7 +94,7 @@ class MasterReader:
         self._executor = executor
         self._scheduling = scheduling
         self._sock = sock
-        # Looked up once, since it is called for each portion.
+        # Looked up once, since it is called for each chunk.
         self._receive: Callable[[int], bytes] = _receive_nothing if sock is None else sock.recv
         self._on_receive = on_receive
         self._feed = feed
@@ -103,7 +103,7 @@ class MasterReader:
         self._listening = False  # the hub reads the socket
         self._ended = False  # nothing may be executed any more
         self._delaying = False  # the hub was told to delay the next read
-        # Monotonic times of the last portion, and of the master's last request for an
+        # Monotonic times of the last chunk, and of the master's last request for an
         # acknowledgement.
         self._read_ns = 0
         self._getack_ns = -GETACK_WINDOW_NS
@@ -145,7 +145,7 @@ class MasterReader:
             self._scheduling.set_batch_policy(False)
 
     def on_readable(self) -> bool:
-        """Read a portion. Called by the hub; return whether to delay the next read."""
+        """Read a chunk. Called by the hub; return whether to delay the next read."""
         delays = self._delaying = self._read() and not self._has_active_clients()
         if self._listening:
             self._scheduling.set_batch_policy(delays)
@@ -196,7 +196,7 @@ class MasterReader:
         return False
 
     def take(self, data: bytes) -> None:
-        """Execute a portion, and pass on the bytes by which the history has grown.
+        """Execute a chunk, and pass on the bytes by which the history has grown.
 
         Raises StreamError and Halted.
         """

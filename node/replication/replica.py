@@ -80,7 +80,7 @@ class Replica:
         # One of the above. It only advances, until the replica is disconnected.
         self.state = UNKNOWN
         # Position in the history up to which data has been queued for it; never beyond the end.
-        # Valid from AWAITING on: the backlog keeps everything after the lowest position.
+        # Valid from WAIT_BGSAVE_END on: the backlog keeps everything after the lowest position.
         self.position = 0
         # Offset that it last acknowledged, or resumed from; -1: none. Never decreases.
         self.offset = -1
@@ -97,11 +97,11 @@ class Replica:
         self.snapshot_only = False  # rdb-only: is disconnected after the snapshot
         self.snapshot_options = SnapshotOptions()
         self.since = 0  # when it asked for a full resync, Unix milliseconds
-        self.sync: FullSync | None = None  # the snapshot that it gets; set only in AWAITING
-        # In AWAITING: it has sent an ACK, and so has loaded the snapshot that is still being
+        self.sync: FullSync | None = None  # the snapshot that it gets; set only in WAIT_BGSAVE_END
+        # In WAIT_BGSAVE_END: it has sent an ACK, and so has loaded the snapshot that is still being
         # streamed.
         self.loaded = False
-        # In RECEIVING: the snapshot's file, and how many of its bytes are still to be read.
+        # In SEND_BULK: the snapshot's file, and how many of its bytes are still to be read.
         self.file = -1
         self.file_left = 0
         # Since when the backlog has kept more for it than the soft output limit, in Unix

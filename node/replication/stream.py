@@ -3,9 +3,9 @@
 The end of a request is an offset of the history. When everything up to there has been executed, and
 nothing after it, the data matches that offset even if the link breaks.
 
-Most portions contain many small requests in canonical form. These are parsed in one pass, and their
+Most chunks contain many small requests in canonical form. These are parsed in one pass, and their
 ends are computed from their lengths. If there is anything else (an inline command, an empty line),
-all requests of the portion are parsed one by one, as Redis does.
+all requests of the chunk are parsed one by one, as Redis does.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class StreamError(Exception):
 
 
 class StreamParser:
-    """Parses a stream that arrives in portions of any size."""
+    """Parses a stream that arrives in chunks of any size."""
 
     __slots__ = ("data", "used", "_rest", "_rest_size", "_wanted", "_ends")
 

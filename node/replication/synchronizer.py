@@ -98,7 +98,7 @@ class Synchronizer:
         )
 
     def start_waiting(self) -> None:
-        """Start a snapshot for the replicas in state WAITING, if it is time."""
+        """Start a snapshot for the replicas in state WAIT_BGSAVE_START, if it is time."""
         if (
             self._child.running
             or self._sync is not None
@@ -119,7 +119,7 @@ class Synchronizer:
         self._start(waiting)
 
     def _find_waiting(self) -> list[Replica]:
-        """Return the first replica in state WAITING, and those that need the same snapshot."""
+        """Return the first waiting replica, and the others that need the same snapshot."""
         waiting = [
             replica
             for replica in self._feed.replicas.values()

@@ -94,7 +94,7 @@ class Transfer:
     ) -> None:
         self.payload = Payload()  # how much of the snapshot has been received
         # Data is being loaded or deleted, and nothing is read from the connection. The link must
-        # then send signs of life, and must not time out.
+        # then send keepalives, and must not time out.
         self.loading = False
         self.stream_db = 0  # the database that the stream has selected at its beginning
         self.failures = 0  # commands missing from the snapshot, if its writer is a diverged replica

@@ -1,9 +1,9 @@
 """Commands about the keys of hash slots: CLUSTERSCAN, TRIMSLOTS, and subcommands of CLUSTER.
 
-CLUSTERSCAN walks through the whole cluster, slot by slot. Its cursor is a key in the slot that
-comes next, so clients send it to the right node by themselves: ``mark-{tag}-place``. The place
-counts only on the node with that mark. Elsewhere, the slot is walked through from its beginning
-(``0-{tag}-0``). Replies follow ``clusterscanCommand`` of Valkey 9.1.
+CLUSTERSCAN iterates over the cluster slot by slot. Its cursor, ``scan_id-{tag}-position``, hashes
+to the next slot, so clients route it like a key. The position is valid only on the node with that
+scan ID; any other node restarts the slot (``0-{tag}-0``). Replies follow ``clusterscanCommand`` of
+Valkey 9.1.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ ZERO_CURSOR: Final = b"0"  # the first cursor, and the last
 class SlotCommands(ClusterFamily):
     """The commands, and the slots that are being emptied.
 
-    CLUSTER FLUSHSLOT deletes many keys in portions. Meanwhile, all requests for keys of the slot
+    CLUSTER FLUSHSLOT deletes many keys in batches. Meanwhile, all requests for keys of the slot
     wait, so that clients see it full or empty. Other slots are served.
     """
 
@@ -198,7 +198,7 @@ class SlotCommands(ClusterFamily):
     def flush_slot(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK once all databases have no keys of the slot that clients can see.
 
-        ASYNC and SYNC do the same: large values are freed in portions afterwards.
+        ASYNC and SYNC do the same: large values are freed in batches afterwards.
         """
         cluster = self._mode
         contents = cluster.contents

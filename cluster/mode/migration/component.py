@@ -3,7 +3,7 @@
 Both ends of a move are clients of the hub (:mod:`sentrio.cluster.machine.slot_moves` has the
 protocol). The source connects to the target. When the target has agreed, the hub serves this
 connection like one of a replica: the output of a forked child first, then the changes of the slots
-from the command log, one piece for each batch. On the target, the source is a client whose commands
+from the command log, one chunk for each batch. On the target, the source is a client whose commands
 pass no guards, and whose first error ends the move.
 """
 
@@ -77,7 +77,7 @@ class Export:
 
 
 class SlotMigration(Component, MigrationDriver):
-    """The outside of the machine's moves."""
+    """Drives the slot moves of the state machine: connections, snapshots and pauses."""
 
     def __init__(
         self, server: Server, cluster: Cluster, child: ForkChild, migrate: Migration
@@ -227,7 +227,7 @@ class SlotMigration(Component, MigrationDriver):
         self._update_priority()
 
     def _update_priority(self) -> None:
-        """Let the tasks of moves, and the messages that end a pause, wait for no clients."""
+        """Give migration tasks priority over clients while a move or a pause is active."""
         if self._senders or self._pause.slots:
             self._hub.urgent.add(self)
         else:

@@ -47,8 +47,8 @@ class SlotSnapshot(ChildStream):
                     writer.request(encode_request([b"SELECT", b"%d" % db.index]))
                     selected = True
                 for start in range(0, len(entries), BATCH_KEYS):
-                    portion = entries[start : start + BATCH_KEYS]
-                    writer.slot(db, portion)
-                    written += len(portion)
+                    batch = entries[start : start + BATCH_KEYS]
+                    writer.slot(db, batch)
+                    written += len(batch)
                     progress.report(written)
         writer.flush()

@@ -83,10 +83,10 @@ def test_a_node_that_has_no_line_is_not_referred_to() -> None:
     """A node in a handshake has a provisional name, which commands and packets may have used."""
     state = make_state(1)
     myself, replica = state.myself, state.masters()[-1]
-    stranger = ClusterNode("f" * 40, HANDSHAKE, NOW)
-    state.add(stranger)
-    state.set_master(replica, stranger)
-    state.migrating, state.importing = {1: stranger, 2: replica}, {3: stranger}
+    unknown_node = ClusterNode("f" * 40, HANDSHAKE, NOW)
+    state.add(unknown_node)
+    state.set_master(replica, unknown_node)
+    state.migrating, state.importing = {1: unknown_node, 2: replica}, {3: unknown_node}
     again = parse_state(format_state(state), NOW)
     assert again.nodes[replica.name].master is None
     assert again.migrating == {2: again.nodes[replica.name]}

@@ -180,17 +180,17 @@ def test_a_large_slot_is_flushed_while_others_are_served(
 ) -> None:
     """Requests for its keys wait. So no client sees a part of them, and no new key is deleted."""
     component = find_component(node.engine.components, SlotCommands)
-    # Before this test's next turn, each of two tasks may delete two portions.
+    # Before this test's next turn, each of two tasks may delete two batches.
     size = 5 * BATCH_KEYS
     client("MSET", *(word for n in range(size) for word in (f"{{{MINE}}}{n}", "1")))
-    reader, writer, patient = node.connect(), node.connect(), node.connect()
+    reader, writer, second_flusher = node.connect(), node.connect(), node.connect()
 
     async def flush() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(component.run)
             await trio.testing.wait_all_tasks_blocked()
             client.send("CLUSTER", "FLUSHSLOT", SLOT)
-            patient.send("CLUSTER", "FLUSHSLOT", SLOT)
+            second_flusher.send("CLUSTER", "FLUSHSLOT", SLOT)
             while node.cluster.count_keys(SLOT) == size:
                 await trio.lowlevel.checkpoint()
             assert node.cluster.count_keys(SLOT)
@@ -205,7 +205,7 @@ def test_a_large_slot_is_flushed_while_others_are_served(
             nursery.cancel_scope.cancel()
 
     trio.run(flush)
-    assert client.read() == patient.read() == OK
+    assert client.read() == second_flusher.read() == OK
     assert reader.read() == NULL_BULK
     assert writer.read() == [OK]
     assert node.keyspace.count == 1

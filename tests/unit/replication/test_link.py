@@ -308,9 +308,9 @@ async def test_the_data_are_a_prefix_of_the_history(
             assert position in values
             await master.say(b"+CONTINUE\r\n")
         while position < len(history):
-            piece = history[position : position + draw.randrange(1, 200)]
-            position += len(piece)
-            await send_some(master, piece, 0.05)
+            chunk = history[position : position + draw.randrange(1, 200)]
+            position += len(chunk)
+            await send_some(master, chunk, 0.05)
 
     async def send_some(master: Conversation, data: bytes, risk: float) -> None:
         """Send the data, or send a part of them and raise EOFError to break the connection."""
@@ -545,7 +545,7 @@ async def test_promotion_while_data_are_coming(
         assert replica.client("GET", "key") == b"value"
 
 
-@pytest.mark.parametrize("answer", ["continue", "whole", "last piece"])
+@pytest.mark.parametrize("answer", ["continue", "whole", "last chunk"])
 async def test_promotion_when_the_master_has_just_answered(
     network: Network, autojump_clock: trio.testing.MockClock, answer: str
 ) -> None:
@@ -556,7 +556,7 @@ async def test_promotion_when_the_master_has_just_answered(
         said = b"+CONTINUE %b\r\n%b" % (OTHER_ID, INCR)
         if answer != "continue":
             said = b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), data)
-        if answer == "last piece":
+        if answer == "last chunk":
             await master.say(said[:-1])
             await wait_until(lambda: replica.link.state == "sync")
             said = said[-1:]
@@ -718,8 +718,8 @@ async def test_a_failed_command_leads_to_a_full_resync(
     network: Network, autojump_clock: trio.testing.MockClock, before: bytes
 ) -> None:
     """Nothing after it is executed. The pauses become longer, until commands fail rarely."""
-    patient = ("--repl-timeout", "10000")
-    async with running(network, "--propagation-error-behavior", "resync", *patient) as replica:
+    timeout = ("--repl-timeout", "10000")
+    async with running(network, "--propagation-error-behavior", "resync", *timeout) as replica:
         master = await network.accept()
         await master.introduce()
         pauses: list[float] = []

@@ -21,7 +21,7 @@ from sentrio.node.replication.master_reader import (
 from sentrio.node.system.scheduling import Scheduling
 from tests.inprocess import LocalServer
 
-PIECE = encode_request([b"INCR", b"number"])
+CHUNK = encode_request([b"INCR", b"number"])
 STEP_NS = MAX_BURST_GAP_NS // 5
 
 
@@ -68,16 +68,16 @@ class Stream:
         self.sock.close()
         self.server.close()
 
-    def pass_piece(self, wait_ns: int = STEP_NS) -> bool:
-        """Send a piece after a delay. Return whether the next read is to be delayed."""
+    def pass_chunk(self, wait_ns: int = STEP_NS) -> bool:
+        """Send a chunk after a delay. Return whether the next read is to be delayed."""
         self.server.clock.ns += wait_ns
-        self.master.send(PIECE)
+        self.master.send(CHUNK)
         return self.reader.on_readable()
 
     def flow(self, nanoseconds: int) -> bool:
-        """Send pieces for this long. Return whether the server gives way at the end."""
+        """Send chunks for this long. Return whether the server gives way at the end."""
         for _ in range(nanoseconds // STEP_NS + 3):
-            self.pass_piece()
+            self.pass_chunk()
         return self.policy.has_batch_policy
 
 
@@ -89,21 +89,21 @@ def stream() -> Iterator[Stream]:
 
 
 def test_a_flow_rests_and_gives_way_until_it_ends(stream: Stream) -> None:
-    assert not stream.pass_piece()
-    assert not stream.pass_piece()  # only after clients have sent nothing for a while
+    assert not stream.pass_chunk()
+    assert not stream.pass_chunk()  # only after clients have sent nothing for a while
     assert not stream.policy.has_batch_policy
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
-    assert stream.pass_piece()
+    assert stream.pass_chunk()
     stream.server.clock.ns += STEP_NS
     assert not stream.reader.on_readable()  # no data have arrived
     assert not stream.policy.has_batch_policy
     assert stream.heard == len(stream.grown)
-    assert stream.server.connect()("GET", "number") == b"%d" % (stream.heard // len(PIECE))
+    assert stream.server.connect()("GET", "number") == b"%d" % (stream.heard // len(CHUNK))
 
 
-def test_pieces_now_and_then_are_executed_at_once(stream: Stream) -> None:
+def test_chunks_now_and_then_are_executed_at_once(stream: Stream) -> None:
     for _ in range(3000):
-        assert not stream.pass_piece(2 * MAX_BURST_GAP_NS)
+        assert not stream.pass_chunk(2 * MAX_BURST_GAP_NS)
     assert not stream.policy.has_batch_policy
 
 
@@ -111,7 +111,7 @@ def test_a_server_with_clients_neither_rests_nor_gives_way(stream: Stream) -> No
     statistics = stream.server.server.hub.statistics
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     statistics.reads += 1
-    assert not stream.pass_piece()
+    assert not stream.pass_chunk()
     assert not stream.policy.has_batch_policy
     assert not stream.flow(CLIENT_ACTIVITY_WINDOW_NS // 3)
     statistics.reads = 0  # CONFIG RESETSTAT
@@ -122,7 +122,7 @@ def test_a_server_with_clients_neither_rests_nor_gives_way(stream: Stream) -> No
 def test_a_server_asked_for_its_offset_does_not_give_way(stream: Stream) -> None:
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     stream.reader.ack_requested = True
-    assert not stream.pass_piece()
+    assert not stream.pass_chunk()
     assert not stream.policy.has_batch_policy
     assert not stream.flow(GETACK_WINDOW_NS // 3)
     assert stream.flow(GETACK_WINDOW_NS)

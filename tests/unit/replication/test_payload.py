@@ -12,18 +12,18 @@ MARK = b"m" * 39 + b"!"
 
 
 def receive(wire: bytes, cuts: list[int]) -> tuple[Payload, bytes]:
-    """Feed the data in pieces. Return the payload and the snapshot that it found."""
+    """Feed the data in chunks. Return the payload and the snapshot that it found."""
     payload = Payload()
     found = b""
     at = 0
     for cut in [*cuts, len(wire)]:
-        piece, at = wire[at : at + cut], min(at + cut, len(wire))
-        if not piece:
+        chunk, at = wire[at : at + cut], min(at + cut, len(wire))
+        if not chunk:
             continue
         if payload.complete:
-            payload.rest += piece
+            payload.rest += chunk
         else:
-            found += payload.feed(piece)
+            found += payload.feed(chunk)
     return payload, found
 
 

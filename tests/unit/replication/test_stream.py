@@ -49,10 +49,10 @@ def test_all_requests_come_out_and_every_end_is_known(
     fed = 0
     i = 0
     while fed < len(wire):
-        piece = wire[fed : fed + cuts[i % len(cuts)]]
+        chunk = wire[fed : fed + cuts[i % len(cuts)]]
         i += 1
-        fed += len(piece)
-        requests = parser.feed(piece)
+        fed += len(chunk)
+        requests = parser.feed(chunk)
         assert parser.data[: parser.used] == wire[position : position + parser.used]
         whole = [argv for argv in requests if argv]
         for n in range(1, len(requests) + 1):
