@@ -119,6 +119,8 @@ def test_slot_moves() -> None:
         first, second = cluster.form(1).nodes
         digest = fill(first, "votes")
         slot = first.call("CLUSTER", "KEYSLOT", "votes")
+        cursor, _ = first.call("CLUSTERSCAN", 0, "SLOT", slot, "TYPE", "tally")
+        assert first.call("CLUSTERSCAN", cursor, "SLOT", slot, "TYPE", "tally")[1] == ["votes"]
 
         first.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", second.id)
         wait_until(lambda: first.call("DBSIZE") == 0, "the end of the atomic migration")

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 STALE: Final = "stale"
-TYPES: Final = (b"string", b"list", b"set", b"zset", b"hash", b"stream")
 ZERO_CURSOR: Final = b"0"  # the first cursor, and the last
 
 
@@ -129,7 +128,8 @@ class SlotCommands(ClusterFamily):
         self._mode  # noqa: B018 raises
         words, chosen = _take_slot(argv)
         options = scan_options(words, 2, takes_type=True)
-        if options.kind is not None and options.kind not in TYPES:
+        known = [each.name.encode() for each in ctx.db.keyspace.types.all]
+        if options.kind is not None and options.kind not in known:
             raise ReplyError(b"ERR unknown type name '%b'" % options.kind)
         matching = pattern_slot(options.pattern)
         cursor = argv[1]
