@@ -181,7 +181,10 @@ class _FieldReader(ValueReader):
                 break
             self._fields.append(_read_field(source, tag))
         fields = SavedFields(self._version, self._fields)
-        value = self._build(fields, self._limits)
+        try:
+            value = self._build(fields, self._limits)
+        except OverflowError:  # a size from the input has reached one of Python's containers
+            raise ValueError("Module value with an integer out of range") from None
         if len(fields):
             raise ValueError("Module value with too many fields")
         return value

@@ -43,6 +43,11 @@ def load_row(fields: SavedFields, limits: Limits) -> Row:
     )
 
 
+def load_list(fields: SavedFields, limits: Limits) -> Row:
+    fields.read_integer()
+    return Row([0] * fields.read_integer())
+
+
 def make_codecs(version: int) -> Codecs:
     return Codecs({Row: module_codec("test-rows", version, lambda row: row.fields, load_row)})
 
@@ -66,6 +71,7 @@ def test_module_values_are_read_as_their_bytes_arrive() -> None:
         (FIELDS, make_codecs(0), "version 1 of module type 'test-rows'"),
         (FIELDS[:-1], make_codecs(1), "too few fields"),
         ((*FIELDS, 1), make_codecs(1), "too many fields"),
+        (FIELDS, Codecs({Row: module_codec("test-rows", 1, iter, load_list)}), "out of range"),
         (FIELDS[::-1], make_codecs(1), "in place of an integer"),
     ],
 )
