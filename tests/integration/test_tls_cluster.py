@@ -23,7 +23,7 @@ from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import StartServer, require_oracle, require_oracle_sentinel
 from tests.replicas import wait_for_link
 from tests.sentinels import NAME, fields
-from tests.servers import sentinel_command
+from tests.servers import node_command, sentinel_command
 from tests.wire import Client, call, info
 
 
@@ -44,7 +44,7 @@ def test_mixed_cluster_fails_over(tmp_path: Path, first: str) -> None:
         for kind in (first, other, first, other):
             port = free_port()
             node = cluster.add(
-                kind,
+                node_command() if kind == OURS else require_oracle(),
                 *certificates.directives(port),
                 *("--tls-cluster", "yes", "--tls-replication", "yes"),
             )
