@@ -1,11 +1,11 @@
-"""Blocking commands of the router's clients, and moves of elements between slots.
+"""Blocking commands of the router's clients, and list moves between slots.
 
-A client borrows connections for its blocking commands, and keeps them until it leaves, because WAIT
-has to ask there, too. If the node fails, the command is sent to its successor, although it may have
-been served in the last moment: mostly it has only waited.
+A client borrows private connections for its blocking commands. It keeps them until it disconnects,
+because WAIT must cover writes made on them. If the node fails, the command is resent to its
+successor: it may have been served at the last moment, but most likely it was still blocked.
 
-A node cannot wait for keys in several slots, as BRPOP of Celery's workers does. So the router asks
-to be told when one of them changes, and tries without blocking whenever that happens.
+A node cannot block on keys in several slots, which Celery's BRPOP needs. The router tracks such
+keys (CLIENT TRACKING), and tries the non-blocking command whenever one of them changes.
 """
 
 from __future__ import annotations
@@ -202,9 +202,9 @@ class BlockingRouter:
     def wait_for_replicas(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Wait until replicas of all masters have the client's writes (WAIT, WAITAOF).
 
-        A node knows which writes a connection has carried. So from now on, the client has its own.
-        Its earlier writes went over shared ones, which must not block. There the router asks again
-        and again whether all writes have arrived, also those of others.
+        Nodes track writes per connection, so the client gets dedicated connections from now on. Its
+        earlier writes used shared connections, which must not block. The router polls those until
+        all their writes are replicated, including the writes of other clients.
         """
         if not self._guard.fence(client, command, argv):
             return NO_REPLY

@@ -1,14 +1,14 @@
 """The cursors of SCAN, HSCAN, SSCAN and ZSCAN.
 
-A node's cursor is a position in the order of its hashes, which differs from process to process.
-After a failover, a restart or a move of the slot, the same number would skip elements. So the
-router adds a tag, by which it recognizes the process that has issued a cursor. If another one
-answers, the scan begins anew. That returns elements twice, which a scan may do.
+A node's cursor is a position in its hash order, which differs between processes. After a failover,
+a restart or a slot migration, the same cursor would skip elements. So the router adds a tag that
+identifies the issuing process, and restarts the scan if another process answers. Elements may then
+be returned twice, which SCAN permits.
 
-SCAN goes to one master after the other. Its tag also tells whose turn it is, and covers the layout
-of the slots, since keys may move to a master that has had its turn.
+SCAN visits the masters in turn. Its tag also encodes the current master and the slot layout,
+because keys may move to a master that has already been scanned.
 
-Cursors need no state, so they are valid at all routers of a cluster.
+Cursors are stateless, so they are valid at every router of the cluster.
 """
 
 from __future__ import annotations

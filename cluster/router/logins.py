@@ -80,10 +80,10 @@ class Logins:
         return self._log_in(client, command, argv, user, argv[-1])
 
     def check_admission(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Keep a client out unless the nodes would execute its requests as its user.
+        """Return None if the client may proceed, an error, or NO_REPLY while a node is asked.
 
-        A node is asked whether it still lets clients in without a password. When it gets one, its
-        connections stay logged in, and so do those that new clients share.
+        Shared connections stay authenticated when the nodes later get a password. So before an
+        anonymous client uses them, a node must confirm that it still requires none.
         """
         name = client.session.user.name
         if self._is_node and name != (client.user or DEFAULT) and not command.flags & NO_AUTH:
@@ -218,10 +218,11 @@ class Logins:
     # Commands that the router executes.
 
     def check_permission(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Let a node decide whether the client may call a command that the router executes.
+        """Ask a node whether the client may call a command that the router executes itself.
 
-        All users may call most of them, if they have authenticated. For CLIENT KILL and the like
-        they need the right. So they do for MULTI, or a node would execute the commands singly.
+        Most such commands only require authentication. Administrative ones, like CLIENT KILL, need
+        the ACL permission. So does MULTI: if the node refused it, the queued commands would run one
+        by one. Returns None if the command is allowed, or NO_REPLY while the node is asked.
         """
         if self._is_node:
             return None

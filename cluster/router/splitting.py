@@ -83,10 +83,10 @@ class ReplyCollector:
 
 
 class Splitting:
-    """Takes requests apart. ``enabled`` is whether those with keys may be (router-split).
+    """Splits multi-slot and broadcast requests. ``enabled`` is ``router-split``.
 
-    ``substitutes`` route requests whose keys are in several slots, and which have no tips.
-    ``revisions`` get a request to all masters with its merged reply, and return the client's.
+    ``cross_slot_handlers`` route multi-slot commands that have no request policy, by command name.
+    ``reply_filters`` take a broadcast's arguments and merged reply, and return the client's reply.
     """
 
     def __init__(self, guard: RouterGuard) -> None:
@@ -222,9 +222,10 @@ class Splitting:
     def _filter_slotless_reply(
         self, command: Command, target: UpstreamNode, take: Callable[[bytes], None], wire: bytes
     ) -> None:
-        """Pass on the reply of a node without slots, or leave it out if the node is down.
+        """Pass on the reply of a node without slots, or skip the node if it is down.
 
-        Its other errors count only for settings: a node that has just joined may lack the user.
+        Its other errors matter only for commands that change settings, because a node that has just
+        joined may not know the user yet.
         """
         if wire.startswith((*NOT_EXECUTED, UNCERTAIN)):
             self._warn(command, target)

@@ -92,10 +92,10 @@ UNKNOWN: Final = ServerInstance("", False)
 
 
 class Sender(Promises):
-    """A client, as far as its requests' way to the nodes depends on it.
+    """The part of a client's state that the dispatcher and the connections need.
 
-    dropped  the serial from which on its requests are dropped. 0: none are.
-    wrote    when each node last acknowledged one of its writes, in monotonic nanoseconds
+    - ``dropped``: its requests are dropped from this serial on; 0 if none are.
+    - ``wrote``: when each node last acknowledged a write of it, in monotonic nanoseconds.
     """
 
     __slots__ = ("connection", "dropped", "wrote")
@@ -246,11 +246,11 @@ class Request:
 
 
 class Hold:
-    """Requests for a slot that must wait, and all that follow them, to keep their order.
+    """The held requests of a slot. Later requests queue behind them to preserve the order.
 
-    reasons    how many things they wait for: a time, and connections that have earlier requests
-    due        that time in monotonic nanoseconds, or 0
-    is_outage  The slot's shard has no master.
+    - ``reasons``: pending conditions: a retry time, and connections with earlier requests.
+    - ``due``: the retry time in monotonic nanoseconds, or 0.
+    - ``is_outage``: the slot's shard has no master.
     """
 
     __slots__ = ("pool", "slot", "requests", "reasons", "due", "is_outage")

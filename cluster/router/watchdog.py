@@ -1,9 +1,8 @@
-"""Notices nodes that have stopped answering although their connections stay open.
+"""Detects nodes that stop answering while their connections stay open.
 
-That is what a power cut or a frozen host looks like. But a connection may also be quiet because its
-request blocks, or is paused. So the node is asked over the router's own connection. While it is
-silent there, too, it gets no further requests: they wait in the router, from where they can go to
-its successor.
+A power cut or a frozen host looks like this, but so does a blocked or paused request. The watchdog
+tells them apart by probing the node over the router's own connection. While the probe goes
+unanswered, new requests wait in the router, so that they can go to the node's successor.
 """
 
 from __future__ import annotations

@@ -37,8 +37,12 @@ class Claim:
     def exceeds(self, loaded: Position | None) -> bool:
         """Return whether the replica has changes that are missing from a master's files.
 
-        ``loaded`` is their position, or None if there are no files or they name none. Offsets
-        continue from one history to the next, so those of different histories can be compared.
+        ``loaded`` is the position stored in those files, or None if there is none. Offsets continue
+        from one history to the next, so they are comparable across histories.
+
+        >>> claim = Claim(Position(b"a" * 40, 100), is_recent=False)
+        >>> claim.exceeds(Position(b"a" * 40, 99)), claim.exceeds(Position(b"a" * 40, 100))
+        (True, False)
         """
         if loaded is None or self.position.offset > loaded.offset:
             return True

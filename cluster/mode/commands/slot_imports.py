@@ -1,7 +1,7 @@
-"""CLUSTER MIGRATION: Redis's words for the moves of :mod:`.slot_moves`.
+"""CLUSTER MIGRATION: Redis's interface to the atomic slot migration of :mod:`.slot_moves`.
 
-Here an operator asks the target for slots, and the target asks their owner to send them. Behaviour
-and texts follow Redis 8.8, but a move that fails is not tried again.
+The operator sends it to the target, which asks the slots' owner to export them. Behaviour and texts
+follow Redis 8.8, except that a failed migration is not retried.
 """
 
 from __future__ import annotations

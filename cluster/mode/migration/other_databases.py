@@ -1,9 +1,8 @@
-"""The keys of a migrating slot in databases that a tool does not know.
+"""Migrates a slot's keys in databases other than 0, which resharding tools ignore.
 
-`redis-cli --cluster` moves the keys of database 0 until CLUSTER GETKEYSINSLOT returns none. Then it
-gives the slot to its new owner, and the old one would delete the keys of the other databases.
-(Valkey 9.1 does that.) So before this node says that database 0 has no more keys of a migrating
-slot, it moves those of the other databases itself.
+`redis-cli --cluster` moves the keys of database 0 until CLUSTER GETKEYSINSLOT returns none, and
+then reassigns the slot. The old owner would delete the keys of the other databases, as Valkey 9.1
+does. So this node migrates those keys itself before it reports a migrating slot as empty.
 """
 
 from __future__ import annotations
