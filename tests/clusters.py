@@ -21,8 +21,9 @@ from redis.retry import Retry
 
 from sentrio.cluster.operator.tool.commands import cluster as tool_command
 from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
+from sentrio.testing.access import Access
 from tests.servers import node_command
-from tests.wire import Argument, Client, Error, Reply, ask
+from tests.wire import OK, Argument, Client, Error, Reply, ask, call
 
 OURS: Final = "ours"
 REAL: Final = "real"
@@ -55,6 +56,33 @@ def nodes_running(command: list[str], count: int, *directives: str) -> Iterator[
     """Run ``count`` empty nodes for the operator's tool, which do not know each other."""
     with Cluster.of([command] * count, *TOOL_DIRECTIVES, *directives, graceful=True) as cluster:
         yield cluster.nodes
+
+
+@contextmanager
+def requiring_password(nodes: Sequence[ClusterNode], password: str, *also: str) -> Iterator[None]:
+    """Set `requirepass`, and the directives in ``also``, to a password during the block."""
+
+    def set_password(text: str) -> None:
+        words = [word for name in ("requirepass", *also) for word in (name, text)]
+        for node in nodes:
+            call(node, "CONFIG", "SET", *words)
+            node.access = Access(text)
+
+    set_password(password)
+    try:
+        yield
+    finally:
+        set_password("")
+
+
+def plant(node: ClusterNode, owner: ClusterNode, slot: int, keys: dict[bytes, bytes]) -> None:
+    """Write keys to a node that does not own their slot."""
+    call(node, "CLUSTER", "SETSLOT", slot, "IMPORTING", owner.id)
+    with Client(node) as client:
+        for key, value in keys.items():
+            client("ASKING")
+            assert client("SET", key, value) == OK
+    call(node, "CLUSTER", "SETSLOT", slot, "STABLE")
 
 
 def wait_until_up(nodes: Sequence[ClusterNode]) -> None:

@@ -20,7 +20,15 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.structures.collection import Limits
 from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
-from tests.clusters import Books, Outcome, nodes_running, read_keys, run_tool
+from tests.clusters import (
+    Books,
+    Outcome,
+    nodes_running,
+    plant,
+    read_keys,
+    requiring_password,
+    run_tool,
+)
 from tests.conftest import StartServer, require_oracle
 from tests.keyspaces import CODECS
 from tests.servers import node_command
@@ -519,15 +527,6 @@ def test_fix_closes_and_finishes(shared: list[ClusterNode], masters: list[Cluste
     assert "Nothing to fix" in run_tool("fix", shared[0].endpoint).stdout
 
 
-def plant(node: ClusterNode, owner: ClusterNode, slot: int, keys: dict[bytes, bytes]) -> None:
-    """Write keys to a node that does not own their slot."""
-    call(node, "CLUSTER", "SETSLOT", slot, "IMPORTING", owner.id)
-    for key, value in keys.items():
-        call(node, "ASKING")
-        call(node, "SET", key, value)
-    call(node, "CLUSTER", "SETSLOT", slot, "STABLE")
-
-
 def test_fix_collects_stray_keys(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     a, b = masters[0], masters[1]
     slot = min(a.view().own.slot_set)
@@ -729,10 +728,7 @@ def test_a_password(
     a, b = masters[0], masters[1]
     slot = min(a.view().own.slot_set)
     keys = fill(a, [slot], 5)
-    for node in shared:
-        call(node, "CONFIG", "SET", "requirepass", "secret", "masterauth", "secret")
-        call(node, "AUTH", "secret")
-    try:
+    with requiring_password(shared, "secret", "masterauth"):
         assert check(shared[0]).code == 3
         assert check(shared[0], "-a", "wrong").code == 3
         asked = run_tool("check", shared[0].endpoint, "--askpass", input="wrong\nsecret\n")
@@ -752,8 +748,5 @@ def test_a_password(
         outcome = run_tool(*words)
         assert outcome.code == 0, outcome
         assert run_tool(*words, "--user", "default").code == 0
-    finally:
-        for node in shared:
-            call(node, "CONFIG", "SET", "requirepass", "", "masterauth", "")
     assert call(b, "GET", next(iter(keys))) == keys[next(iter(keys))]
     assert ask(a, "GET", next(iter(keys))) != NULL_BULK

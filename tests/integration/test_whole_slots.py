@@ -15,11 +15,11 @@ import pytest
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY
 from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
-from tests.clusters import Books, nodes_running, read_keys, run_tool
+from tests.clusters import Books, nodes_running, plant, requiring_password, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey
 from tests.servers import node_command
 from tests.tags import tags_of
-from tests.wire import Client, call
+from tests.wire import OK, Client, call
 
 # Between nodes of Valkey with several databases ("valkey-16"), the tool moves key by key.
 DATABASES = {"ours": (0, 3, 15), "valkey": (0,), "redis": (0,), "valkey-16": (0, 3, 15)}
@@ -69,14 +69,14 @@ def movers(kind: str, masters: list[ClusterNode]) -> list[ClusterNode]:
 def fill(kind: str, node: ClusterNode, slots: Sequence[int], each: int = 3) -> Data:
     """Write keys to these slots in several databases. The same keys have different values there."""
     data: Data = {}
-    for database in DATABASES[kind]:
-        call(node, "SELECT", database)
-        for tag in tags_of(slots).values():
-            for number in range(each):
-                key, value = b"{%s}%d" % (tag, number), b"%d in %d" % (number, database)
-                call(node, "SET", key, value)
-                data[database, key] = value
-    call(node, "SELECT", 0)
+    with Client(node) as client:
+        for database in DATABASES[kind]:
+            assert client("SELECT", database) == OK
+            for tag in tags_of(slots).values():
+                for number in range(each):
+                    key, value = b"{%s}%d" % (tag, number), b"%d in %d" % (number, database)
+                    assert client("SET", key, value) == OK
+                    data[database, key] = value
     return data
 
 
@@ -84,14 +84,17 @@ def contents(kind: str, nodes: Sequence[ClusterNode]) -> Data:
     """Return all data, and check that no key is on two nodes."""
     found: Data = {}
     for node in nodes:
-        for database in DATABASES[kind]:
-            call(node, "SELECT", database)
-            for key in read_keys(node):
-                value = call(node, "GET", key)
-                assert isinstance(value, bytes)
-                assert (database, key) not in found
-                found[database, key] = value
-        call(node, "SELECT", 0)
+        with Client(node) as client:
+            for database in DATABASES[kind]:
+                assert client("SELECT", database) == OK
+                keys = client("KEYS", "*")
+                assert isinstance(keys, list)
+                for key in keys:
+                    assert isinstance(key, bytes)
+                    value = client("GET", key)
+                    assert isinstance(value, bytes)
+                    assert (database, key) not in found
+                    found[database, key] = value
     return found
 
 
@@ -244,10 +247,7 @@ def test_slots_of_which_the_target_has_keys_move_key_by_key(
     slots = sorted(source.view().own.slot_set)[:3]
     data = fill(kind, source, slots)
     key = b"{%s}stray" % tags_of(slots)[slots[1]]
-    call(target, "CLUSTER", "SETSLOT", slots[1], "IMPORTING", source.id)
-    call(target, "ASKING")
-    call(target, "SET", key, "stray")
-    call(target, "CLUSTER", "SETSLOT", slots[1], "STABLE")
+    plant(target, source, slots[1], {key: b"stray"})
     outcome = run_tool(*reshard(source, target, slots))
     assert outcome.code == 0, outcome
     assert contents(kind, masters) == {**data, (0, key): b"stray"}
@@ -258,14 +258,8 @@ def test_refused_slots_move_key_by_key(kind: str, movers: list[ClusterNode]) -> 
     source, target, _ = movers
     slots = sorted(source.view().own.slot_set)[:5]
     data = fill(kind, source, slots)
-    for node in movers:
-        call(node, "CONFIG", "SET", "requirepass", "secret")
-        call(node, "AUTH", "secret")
-    try:
+    with requiring_password(movers, "secret"):
         outcome = run_tool(*reshard(source, target, slots), "-a", "secret")
-    finally:
-        for node in movers:
-            call(node, "CONFIG", "SET", "requirepass", "")
     assert outcome.code == 0, outcome
     assert ("will be moved key by key" in outcome.stdout) == (kind != "redis")
     assert contents(kind, movers) == data

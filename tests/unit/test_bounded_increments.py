@@ -9,7 +9,7 @@ import pytest
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.wire import Double, Error, Reply
 
-MOST = 2**63 - 1
+INT64_MAX = 2**63 - 1
 
 
 @pytest.fixture
@@ -35,11 +35,14 @@ def test_integers(client: LocalClient) -> None:
         ("INCREX n BYINT -1 LBOUND 0", [0, 0]),
         ("INCREX new LBOUND 5", [0, 0]),
         ("EXISTS new", 0),
-        (f"INCREX n BYINT {MOST}", [MOST, MOST]),
-        ("INCREX n", [MOST, 0]),
-        ("INCREX n SATURATE", [MOST, 0]),
-        (f"INCREX n UBOUND {-MOST - 1} SATURATE", Error(b"ERR applied increment would overflow")),
-        ("GET n", b"%d" % MOST),
+        (f"INCREX n BYINT {INT64_MAX}", [INT64_MAX, INT64_MAX]),
+        ("INCREX n", [INT64_MAX, 0]),
+        ("INCREX n SATURATE", [INT64_MAX, 0]),
+        (
+            f"INCREX n UBOUND {-INT64_MAX - 1} SATURATE",
+            Error(b"ERR applied increment would overflow"),
+        ),
+        ("GET n", b"%d" % INT64_MAX),
     )
 
 

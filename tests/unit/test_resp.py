@@ -164,7 +164,7 @@ def test_only_the_first_character_after_a_length_counts() -> None:
 
 
 @pytest.mark.parametrize("step", [1, 2, 3, 7, 100])
-def test_arguments_that_arrive_in_pieces(step: int) -> None:
+def test_arguments_that_arrive_in_chunks(step: int) -> None:
     argv = [b"SET", b"k", b"0123456789" * 30, b"", b"\r\n$3\r\n"]
     data = encode_request(argv) * 3
     parser = RequestParser()

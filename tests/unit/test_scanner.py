@@ -17,7 +17,7 @@ from sentrio.node.protocol.resp import (
 )
 from sentrio.node.system.compilation import USE_C
 
-PIECES = [
+FRAGMENTS = [
     *(b"*1\r\n", b"*2\r\n", b"*0\r\n", b"*-1\r\n", b"*01\r\n", b"*12345678\r\n", b"*3\r"),
     *(b"$0\r\n\r\n", b"$3\r\nGET\r\n", b"$3\r\nGE", b"$20\r\n01234567890123456789\r\n", b"$\r\n"),
     *(
@@ -45,7 +45,7 @@ def scan(scanner: object, data: bytes, limit: int) -> tuple[int, list[list[bytes
 def test_both_scanners_find_the_same() -> None:
     draw = random.Random(7)
     for _ in range(20_000):
-        data = b"".join(draw.choices(PIECES, k=draw.randrange(6)))
+        data = b"".join(draw.choices(FRAGMENTS, k=draw.randrange(6)))
         data = data[: len(data) - draw.choice((0, 0, 1, 2, 5))]
         limit = draw.choice((2, 19, 20, 1 << 40))
         assert scan(take_requests, data, limit) == scan(scan_requests, data, limit), data
@@ -65,7 +65,7 @@ def test_wrong_arguments() -> None:
 
 
 @pytest.mark.needs_c
-def test_an_argument_in_pieces() -> None:
+def test_an_argument_in_chunks() -> None:
     argument = make_argument(5, b"$5\r\nab", 4)
     assert argument.missing == 5
     memoryview(argument)[:2] = b"cd"
