@@ -120,6 +120,8 @@ HOT = (
     "node/engine/admission",
     "node/engine/cursor",
     "node/engine/engine",
+    "node/engine/guards",
+    "node/engine/observers",
     "node/engine/output_limits",
     "node/engine/promises",
     "node/engine/propagation",

@@ -79,7 +79,7 @@ kill_node() {
     done
 }
 
-# End all servers and start anew.
+# End all servers and start again.
 end_servers() {
     kill -KILL -1
     wait

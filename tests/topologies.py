@@ -1,4 +1,4 @@
-"""The expected replies to CLUSTER SLOTS and CLUSTER SHARDS, computed anew at each call.
+"""The expected replies to CLUSTER SLOTS and CLUSTER SHARDS, recomputed at each call.
 
 A node caches parts of its replies. Nothing is cached here, so the two can be compared.
 """

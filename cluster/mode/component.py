@@ -96,9 +96,9 @@ class Cluster(Component, Driver):
         self._pause = node.pause
         self._pubsub = node.pubsub
         self._invalidations = node.tracking.invalidations
-        self.concealed = HiddenSlots()
+        self.hidden_slots = HiddenSlots()
         for db in self.engine.keyspace.databases:
-            db.index_keys(SlotIndex(self.concealed, self._select_foreign))
+            db.index_keys(SlotIndex(self.hidden_slots, self._select_foreign))
         self.contents = SlotContents(self.engine)
         # Added to the monotonic clock to get Unix milliseconds that no step of the wall clock
         # changes.
@@ -311,7 +311,7 @@ class Cluster(Component, Driver):
         replica has the data of its master.
         """
         myself = self.machine.myself
-        if slot in self.concealed or slot in self.state.importing:
+        if slot in self.hidden_slots or slot in self.state.importing:
             return False
         return myself.is_master and self.state.owners[slot] is not myself
 

@@ -76,7 +76,7 @@ class SlotIndex(KeyIndex):
 
     __slots__ = (
         "scan_id",
-        "_concealed",
+        "_hidden_slots",
         "_select_foreign",
         "_slots",
         "_digits",
@@ -86,14 +86,14 @@ class SlotIndex(KeyIndex):
 
     def __init__(
         self,
-        concealed: HiddenSlots | None = None,
+        hidden_slots: HiddenSlots | None = None,
         select_foreign: Callable[[int], int] = _select_none,
     ) -> None:
         """``select_foreign`` returns which of some slots another shard serves, both as bits."""
         super().__init__()
         self.scan_id = b""
         # The indexes of all databases share this object.
-        self._concealed = HiddenSlots() if concealed is None else concealed
+        self._hidden_slots = HiddenSlots() if hidden_slots is None else hidden_slots
         self._select_foreign = select_foreign
         # None for a slot that has no keys. Indexes without any keys share one list.
         self._slots: list[list[Entry] | None] = unused_slots()
@@ -139,15 +139,15 @@ class SlotIndex(KeyIndex):
         return grown
 
     def is_hidden(self, key: bytes) -> bool:
-        return self._concealed.bits != 0 and key_slot(key) in self._concealed
+        return self._hidden_slots.bits != 0 and key_slot(key) in self._hidden_slots
 
     @property
     def has_hidden_keys(self) -> bool:
-        return self._concealed.bits != 0
+        return self._hidden_slots.bits != 0
 
     @property
     def hidden_count(self) -> int:
-        return self.count_all(iterate_slots(self._concealed.bits))
+        return self.count_all(iterate_slots(self._hidden_slots.bits))
 
     def count_unlisted(self) -> int:
         return self.count_all(iterate_slots(self._find_unlisted()))
@@ -165,10 +165,10 @@ class SlotIndex(KeyIndex):
         A former owner and its replicas have such keys until they have deleted them.
         """
         used = self.used()
-        return used & self._concealed.bits | self._select_foreign(used)
+        return used & self._hidden_slots.bits | self._select_foreign(used)
 
     def new_empty(self) -> SlotIndex:
-        return SlotIndex(self._concealed, self._select_foreign)
+        return SlotIndex(self._hidden_slots, self._select_foreign)
 
     def drain(self, budget: int) -> bool:
         """Free the index slot by slot, and a large slot in batches."""

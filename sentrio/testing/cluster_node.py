@@ -13,7 +13,7 @@ from sentrio.testing.programs import NODE, Command
 class ClusterNode(ServerProcess):
     """A server in cluster mode. See :class:`ServerProcess`.
 
-    ``bus_port`` is where other nodes connect. All properties and methods below ask the node anew,
+    ``bus_port`` is where other nodes connect. The members below query the node each time,
     and raise OSError if it does not answer.
     """
 

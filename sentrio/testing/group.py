@@ -406,7 +406,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Make a fixture as it was at first, in some milliseconds: no data, functions and scripts,
         the first directives, and all servers at work.
 
-        Roles may have changed. If a test has changed slots or users, all servers start anew. Raises
+        Roles may have changed. If a test has changed slots or users, all servers restart. Raises
         NotWhole, StartFailed, ErrorReply and OSError if the test has left them beyond repair.
         """
         for server in self.members:

@@ -159,7 +159,7 @@ class ClusterWorld(BusWorld):
     def _rejoin(self, peer: Peer) -> None:
         """Start a new node at the old address, and introduce it to the cluster."""
         peer.start()
-        self.trace.note("world", f"{peer.port} begins anew as {peer.name[:8]}")
+        self.trace.note("world", f"{peer.port} starts over as {peer.name[:8]}")
         self._introduce(peer)
 
     def _introduce(self, peer: Peer) -> None:

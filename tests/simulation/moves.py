@@ -263,8 +263,8 @@ class MovesWorld(ClusterWorld):
         for node in self.nodes:
             if node.machine.slot_moves.any_in_progress:
                 return f"{node.port} still moves slots"
-            if node.concealed or node.paused_slots:
-                return f"{node.port} hides {node.concealed} and pauses {node.paused_slots}"
+            if node.hidden_slots or node.paused_slots:
+                return f"{node.port} hides {node.hidden_slots} and pauses {node.paused_slots}"
             master = node.machine.myself.master or node.machine.myself
             stray = [slot for slot in node.keys if not slot_bits(master.slots) >> slot & 1]
             if stray:

@@ -87,7 +87,7 @@ class StoringPeer(Peer, MigrationDriver):
         self.begin = 0  # the offset of the first of them
         self.flushes = 0  # how often all data were deleted or replaced
         self.paused_slots = 0
-        self.concealed: set[int] = set()
+        self.hidden_slots: set[int] = set()
         self.imports: dict[str, Entry] = {}  # that the append-only file has not seen end
         self.loading = False
         self.inherited: set[int] = set()  # slots of others that it had keys of when promoted
@@ -98,7 +98,7 @@ class StoringPeer(Peer, MigrationDriver):
 
     def start(self) -> None:
         self.paused_slots = 0
-        self.concealed = set()
+        self.hidden_slots = set()
         self.transfers = {}
         self._flushes_before = {}
         self.history = random_name(self.draw)
@@ -227,7 +227,7 @@ class StoringPeer(Peer, MigrationDriver):
             return
         self.heard_at = self.world.timeline.now
         if source.history != self.history or self.offset < source.begin:
-            if source.imports or source.concealed:
+            if source.imports or source.hidden_slots:
                 return  # a full resync waits until the imports have ended
             self.keys = dict(source.keys)
             self.imports = {}
@@ -277,7 +277,7 @@ class StoringPeer(Peer, MigrationDriver):
             self.lives(life)
             and machine.myself.is_master
             and machine.state.owners[slot] is not machine.myself
-            and slot not in self.concealed
+            and slot not in self.hidden_slots
             and slot in self.keys
         ):
             self.write("DEL", slot)
@@ -418,11 +418,11 @@ class StoringPeer(Peer, MigrationDriver):
         return not left
 
     def hide_keys(self, move: SlotMove) -> None:
-        self.concealed |= set(iterate_slots(move.slots))
+        self.hidden_slots |= set(iterate_slots(move.slots))
         self._flushes_before[move] = self.flushes
 
     def unhide_keys(self, move: SlotMove) -> None:
-        self.concealed -= set(iterate_slots(move.slots))
+        self.hidden_slots -= set(iterate_slots(move.slots))
 
     def is_intact(self, move: SlotMove) -> bool:
         return self._flushes_before.get(move) == self.flushes

@@ -7,7 +7,7 @@ from random import Random
 from tests.inprocess import LocalServer
 from tests.wire import Reply
 
-# The parser gives equal names as the same object, so these are not made anew for each request.
+# The parser gives equal names as the same object, so these are not created again for each request.
 REQUESTS: list[list[bytes]] = [
     [b"ECHO", b"x"],
     [b"echo", b"x"],

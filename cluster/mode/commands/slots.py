@@ -72,7 +72,7 @@ class SlotCommands(ClusterFamily):
         slot = integer(argv[2])
         if not 0 <= slot < SLOTS:
             raise ReplyError(b"ERR Invalid slot")
-        if slot in cluster.concealed:
+        if slot in cluster.hidden_slots:
             return 0
         return slot_index(ctx.db).count(slot)
 
@@ -98,7 +98,7 @@ class SlotCommands(ClusterFamily):
         limit = integer(argv[3])
         if not 0 <= slot < SLOTS or limit < 0:
             raise ReplyError(b"ERR Invalid slot or number of keys")
-        if slot in cluster.concealed:
+        if slot in cluster.hidden_slots:
             return []
         keys = slot_index(ctx.db).keys(slot, limit)
         is_last = not keys and limit and not ctx.db.index and not ctx.deny_blocking
@@ -207,7 +207,7 @@ class SlotCommands(ClusterFamily):
         slot = parse_slot(argv[2])
         if len(argv) == 4 and argv[3].lower() not in (b"async", b"sync"):
             raise ReplyError(SYNTAX_ERROR)
-        if slot in cluster.concealed:
+        if slot in cluster.hidden_slots:
             return OK  # the keys that it gets are still those of its owner
         if ctx.deny_blocking or self._nursery is None or contents.count([slot]) <= BATCH_KEYS:
             contents.delete_now([slot], announce=True)
@@ -251,7 +251,7 @@ class SlotCommands(ClusterFamily):
         for slot in () if ctx.is_replaying else sorted(slots):
             if cluster.state.owners[slot] is cluster.state.myself:
                 raise ReplyError(b"ERR the slot %d is served by this node" % slot)
-            if slot in cluster.concealed or slot in cluster.state.importing:
+            if slot in cluster.hidden_slots or slot in cluster.state.importing:
                 raise ReplyError(b"ERR the slot %d is being imported by this node" % slot)
         cluster.contents.delete_now(sorted(slots))
         ctx.propagate_nothing()  # the deletions are logged, which every replica understands

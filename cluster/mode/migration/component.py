@@ -100,7 +100,7 @@ class SlotMigration(Component, MigrationDriver):
         self._exports: dict[SlotMove, Export] = {}
         self._waiting: list[SlotMove] = []  # exports that need a child
         self._senders: dict[int, SlotMove] = {}  # moves by the session ID of the other side
-        # The indexes of all databases when a move's slots were concealed.
+        # The indexes of all databases when a move's slots were hidden.
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
         self._was_loading = True
         self.exported_bytes = 0
@@ -428,11 +428,11 @@ class SlotMigration(Component, MigrationDriver):
             self._moves.prepared(move, self._cluster.now())
 
     def hide_keys(self, move: SlotMove) -> None:
-        self._cluster.concealed.add(move.slots)
+        self._cluster.hidden_slots.add(move.slots)
         self._indexes[move] = self._list_indexes()
 
     def unhide_keys(self, move: SlotMove) -> None:
-        self._cluster.concealed.discard(move.slots)
+        self._cluster.hidden_slots.discard(move.slots)
         self._indexes.pop(move, None)
         if self.engine.blocking.postponed:
             self.engine.blocking.resume_postponed()  # perhaps another attempt
@@ -453,8 +453,8 @@ class SlotMigration(Component, MigrationDriver):
         self._spawn(self._discard, move)
 
     async def _discard(self, move: SlotMove) -> None:
-        concealed = self._cluster.concealed
-        await self._cluster.contents.delete(move.slots, concealed.__contains__)
+        hidden_slots = self._cluster.hidden_slots
+        await self._cluster.contents.delete(move.slots, hidden_slots.__contains__)
         self._moves.discarded(move)
 
     def is_loading(self) -> bool:

@@ -169,9 +169,9 @@ def test_a_slot_is_flushed_in_all_databases(node: LocalNode, client: LocalClient
 def test_a_slot_that_is_being_imported_is_not_flushed(node: LocalNode, client: LocalClient) -> None:
     """Its keys are still those of its owner, and clients see none of them here."""
     client("SET", MINE, "1")
-    node.cluster.concealed.add(1 << SLOT)
+    node.cluster.hidden_slots.add(1 << SLOT)
     assert client("CLUSTER", "FLUSHSLOT", SLOT) == OK
-    node.cluster.concealed.discard(1 << SLOT)
+    node.cluster.hidden_slots.discard(1 << SLOT)
     assert client("GET", MINE) == b"1"
 
 

@@ -433,7 +433,7 @@ def test_keys_that_arrive_are_no_hope_for_eviction(tmp_path: Path) -> None:
     client = node.connect()
     client("SET", MINE, "arriving", "EX", 1000)
     client("SET", MINE_TOO, "without a deadline")
-    node.cluster.concealed.add(1 << key_slot(MINE.encode()))
+    node.cluster.hidden_slots.add(1 << key_slot(MINE.encode()))
     client("CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", 1)
     eviction = find_component(node.server.engine.components, Eviction)
     assert NOTHING_EVICTABLE in (eviction.make_room() for _ in range(MAX_MISSES))
