@@ -45,7 +45,7 @@ class HiddenSlots:
         self._flags = bytearray(SLOTS)
 
     def add(self, slots: int) -> None:
-        """Conceal slots, as bits."""
+        """Hide a set of slots from clients."""
         self.bits |= slots
         self._mark(slots, b"\1")
 

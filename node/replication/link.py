@@ -184,7 +184,7 @@ class MasterLink:
         # Data extends the deadline of `_timeout_scope` only after this time: every 100 ms, because
         # doing so for each chunk would cost too much.
         self._next_timeout_reset_ns = 0
-        self._reader_halted = trio.Event()  # set when the inflow has stopped by itself
+        self._reader_halted = trio.Event()  # set when the reader has stopped by itself
 
     # Queries.
 

@@ -20,7 +20,7 @@ from tests.wire import OK, Client, ask
 KEYS = 60
 
 
-class Fleet:
+class Containers:
     """Nodes that run as in the containers of a compose file."""
 
     def __init__(self, count: int) -> None:
@@ -93,65 +93,65 @@ class Fleet:
 
 
 @pytest.fixture
-def fleet(request: pytest.FixtureRequest) -> Iterator[Fleet]:
-    fleet = Fleet(request.param)
-    yield fleet
-    fleet.stop()
+def containers(request: pytest.FixtureRequest) -> Iterator[Containers]:
+    containers = Containers(request.param)
+    yield containers
+    containers.stop()
 
 
-@pytest.mark.parametrize("fleet", [3], indirect=True)
-def test_forming_growing_and_other_addresses(fleet: Fleet) -> None:
-    fleet.start()
-    first = fleet.nodes[0]
+@pytest.mark.parametrize("containers", [3], indirect=True)
+def test_forming_growing_and_other_addresses(containers: Containers) -> None:
+    containers.start()
+    first = containers.nodes[0]
     assert http_get(first.metrics_port, "/readyz") == (503, "not ready: cluster_state is fail\n")
     ready = {"METRICS_PORT": str(first.metrics_port)}
-    done = fleet.programs.run("ready", **ready)
+    done = containers.programs.run("ready", **ready)
     assert (done.returncode, done.stdout) == (1, "not ready: cluster_state is fail\n")
-    assert "the cluster of 3 nodes is up" in fleet.form(0)
-    assert fleet.programs.run("ready", **ready).returncode == 0
-    assert fleet.programs.run("role", **ready).stdout == "master\n"
-    fleet.write()
-    assert "Nothing to do" in fleet.form(0)
+    assert "the cluster of 3 nodes is up" in containers.form(0)
+    assert containers.programs.run("ready", **ready).returncode == 0
+    assert containers.programs.run("role", **ready).stdout == "master\n"
+    containers.write()
+    assert "Nothing to do" in containers.form(0)
 
     # There are enough masters, so another node becomes a replica.
-    fleet.add()
-    fleet.start()
-    fleet.form(1)
-    replica = fleet.nodes[3]
+    containers.add()
+    containers.start()
+    containers.form(1)
+    replica = containers.nodes[3]
     assert "slave" in replica.myself().flags
     wait_until(
         lambda: http_get(replica.metrics_port, "/readyz")[0] == 200, "a replica that is ready"
     )
 
     # As after `down` and `up`, all addresses are new, and the nodes find each other through NODES.
-    before = {node.id for node in fleet.nodes}
-    for node in fleet.nodes:
+    before = {node.id for node in containers.nodes}
+    for node in containers.nodes:
         node.send_signal(signal.SIGTERM)
-    for number, node in enumerate(fleet.nodes):
+    for number, node in enumerate(containers.nodes):
         assert node.wait_for_exit() == 0, node.log
         node.host = f"127.0.1.{number + 1}"
-    fleet.start()
-    wait_until(fleet.is_whole, "a cluster that has found itself again", 100)
-    fleet.check()
-    assert {node.id for node in fleet.nodes} == before
-    assert sum(node.is_master for node in fleet.nodes) == 3
+    containers.start()
+    wait_until(containers.is_whole, "a cluster that has found itself again", 100)
+    containers.check()
+    assert {node.id for node in containers.nodes} == before
+    assert sum(node.is_master for node in containers.nodes) == 3
 
 
-@pytest.mark.parametrize("fleet", [3], indirect=True)
-def test_growing_that_was_interrupted_is_completed(fleet: Fleet) -> None:
-    fleet.start()
-    fleet.form(0)
-    fleet.write()
-    fleet.add()
-    fleet.start()
+@pytest.mark.parametrize("containers", [3], indirect=True)
+def test_growing_that_was_interrupted_is_completed(containers: Containers) -> None:
+    containers.start()
+    containers.form(0)
+    containers.write()
+    containers.add()
+    containers.start()
     # The node is a member, but has no slots yet.
-    first, last = fleet.nodes[0].endpoint, fleet.nodes[3].endpoint
-    done = fleet.programs.run("sentrio", "cluster", "add-node", last, first, "--yes")
+    first, last = containers.nodes[0].endpoint, containers.nodes[3].endpoint
+    done = containers.programs.run("sentrio", "cluster", "add-node", last, first, "--yes")
     assert done.returncode == 0, done.stdout + done.stderr
-    fleet.form(0)
-    assert fleet.nodes[3].myself().slots
-    fleet.check()
-    assert "Nothing to do" in fleet.form(0)
+    containers.form(0)
+    assert containers.nodes[3].myself().slots
+    containers.check()
+    assert "Nothing to do" in containers.form(0)
 
 
 def test_forming_with_tls(tmp_path: Path) -> None:

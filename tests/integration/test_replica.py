@@ -284,7 +284,7 @@ def test_the_master_hears_where_the_replica_says_that_it_is(
         assert info(client, "replication")["slave0"].startswith("ip=10.0.0.1,port=7777,")
 
 
-def test_the_log_begins_anew_with_the_data_of_the_master(
+def test_the_log_starts_over_with_the_data_of_the_master(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     master = start_oracle(*MASTER)

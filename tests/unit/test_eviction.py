@@ -313,7 +313,7 @@ def test_all_databases_take_part(server: LocalServer, policy: str) -> None:
     assert all(count > 5 for count in left[1:])
 
 
-def test_a_policy_set_later_judges_anew(server: LocalServer) -> None:
+def test_a_policy_set_later_judges_again(server: LocalServer) -> None:
     client = server.connect()
     db = server.keyspace.databases[0]
     add_keys(db, b"persistent", 500, None)

@@ -230,7 +230,7 @@ def test_a_time_in_the_past_is_logged_as_a_deletion(lazy: str, word: bytes) -> N
         assert read_log(reader) == [[word, b"a"], [word, b"b"]]
 
 
-def test_writing_to_an_expired_key_begins_anew(server: LocalServer) -> None:
+def test_writing_to_an_expired_key_starts_over(server: LocalServer) -> None:
     client = server.connect()
     for write, after in (
         (("INCR", "key"), b"1"),

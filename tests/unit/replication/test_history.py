@@ -14,7 +14,7 @@ def make_history() -> History:
     return History(lambda: b"%040x" % next(numbers))
 
 
-def test_a_master_that_kept_nothing_begins_anew() -> None:
+def test_a_master_that_kept_nothing_starts_over() -> None:
     history = make_history()
     before = history.id
     assert not history.can_continue(before, 0)

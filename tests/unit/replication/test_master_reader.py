@@ -33,7 +33,7 @@ class Policy(Scheduling):
 
 
 class Stream:
-    """A master's socket, and the inflow at its other end."""
+    """A master's socket, and the reader at its other end."""
 
     def __init__(self) -> None:
         self.server = LocalServer()

@@ -280,7 +280,7 @@ def test_random_key_of_an_empty_table() -> None:
 
 
 @pytest.mark.parametrize("size", [600, 3000, 3500, 4200, 5000])
-def test_dicts_of_keys_that_come_and_go_are_made_anew(size: int) -> None:
+def test_dicts_of_keys_that_come_and_go_are_rebuilt(size: int) -> None:
     rng = Random(size)
     there = [b"%d" % i for i in range(size)]
     table: Table[None] = Table(dict.fromkeys(there))
