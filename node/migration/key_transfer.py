@@ -12,8 +12,8 @@ RESTORE for each key. :meth:`KeyTransfer.next_batch` returns the next batch to s
   its serialization stops.
 - Payloads are not compressed: each is read only once, and LZF would cost more than the transfer.
 - Redis and Valkey have different payloads for hashes with fields that expire, and refuse each
-  other's. If the target refuses the first such payload, it gets this and the following ones in the
-  other form.
+  other's. If the target refuses the first such payload, that key and all later ones are sent in the
+  other format.
 - A key counts as moved if its RESTORE has succeeded, and AUTH and SELECT as well. The client
   receives the target's first error.
 
@@ -52,7 +52,7 @@ def find_existing(db: Database, names: list[bytes]) -> list[bytes]:
 
 
 def _is_same(stored: Value | None, sent: Value) -> bool:
-    """Return whether a key still has the value that was sent. Bytes are a new object each time."""
+    """Return whether a key still has the value that was sent. Strings are compared by value."""
     return stored is sent or (type(stored) is bytes and stored == sent)
 
 
@@ -141,7 +141,7 @@ class KeyTransfer:
         self.in_flight = 0
         self._queue = self.keys
         self._at = 0  # position of the next key to send in `_queue`
-        self._retry_keys: list[bytes] = []  # keys to send after these, in the other form
+        self._retry_keys: list[bytes] = []  # keys to resend in the other payload format
         self._preamble: list[bytes] = []  # AUTH and SELECT, until they are sent
         if self.credentials:
             self._preamble.append(encode_request([b"AUTH", *self.credentials]))

@@ -169,7 +169,7 @@ class TargetConnection:
         return ANSWERED if transfer.complete else UNANSWERED
 
     async def send(self, chunk: bytes) -> None:
-        """Send ``chunk``. Raises Failure."""
+        """Send ``chunk``. Raises TargetError."""
         for part in _split(chunk):
             try:
                 with trio.fail_after(self.timeout):
@@ -180,7 +180,7 @@ class TargetConnection:
                 raise TargetError(WRITE_FAILED, final=False) from None
 
     async def receive(self) -> bytes:
-        """Return the next bytes from the target. Raises Failure."""
+        """Return the next bytes from the target. Raises TargetError."""
         try:
             with trio.fail_after(self.timeout):
                 data = await self.stream.receive_some(READ_CHUNK_BYTES)
@@ -251,8 +251,8 @@ class MigrateJob:
 
     ``wait`` is the record of its blocked client, or None if there is none or it has disconnected.
     ``on_end`` is called with the reply. ``connection`` is the connection on which the migration has
-    begun, if any; ``unsent`` has to be sent on it first. ``attempts_left`` is the number of
-    attempts left.
+    begun, if any; ``unsent`` has to be sent on it first. ``attempts_left`` counts the remaining
+    tries, including the current one.
     """
 
     __slots__ = (
@@ -282,7 +282,7 @@ class MigrateJob:
             wait.on_end = self.forget_client
 
     def forget_client(self, wait: Wait) -> None:
-        """Forget the client, which no longer waits."""
+        """Drop the reference to the client when its wait ends."""
         self.wait = None
 
 
@@ -564,7 +564,7 @@ class Migration(Component):
         return OK if transfer.error is None else _target_error(transfer.error)
 
     async def _exchange(self, connection: TargetConnection, job: MigrateJob) -> None:
-        """Send all keys and read all replies on ``connection``. Raises Failure."""
+        """Send all keys and read all replies on ``connection``. Raises TargetError."""
         transfer = job.transfer
         for chunk in job.unsent:
             await connection.send(chunk)
@@ -579,7 +579,7 @@ class Migration(Component):
             )
 
     async def _send(self, connection: TargetConnection, transfer: KeyTransfer) -> None:
-        """Send all keys that have not been sent. Raises Failure."""
+        """Send all keys that have not been sent. Raises TargetError."""
         engine = self.engine
         keyspace = engine.keyspace
         while not transfer.sent:
@@ -616,7 +616,7 @@ class Migration(Component):
         return connection
 
     async def _connect(self, options: MigrateOptions) -> TargetConnection:
-        """Open a connection. Raises Failure."""
+        """Open a connection. Raises TargetError."""
         address = options.host, options.port
         try:
             with trio.fail_after(options.timeout):

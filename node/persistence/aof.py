@@ -136,10 +136,10 @@ class AppendOnlyFile(Component):
         self._discards_result = (
             False  # set while the child is being killed: its result is discarded
         )
-        self._delay_minutes = 0  # the current delay after FAILURES failures; doubles each time
+        self._delay_minutes = 0  # the current delay after repeated failures; doubles each time
         self._next_try_ns = 0  # monotonic end of that delay; 0: no delay is running
         self._last_timestamp = 0  # the last timestamp in the log, Unix seconds
-        # What the command log calls with each change. It is attached only while the log is written.
+        # The command log's callback for each change. Attached only while the AOF is being written.
         self._reader: Reader = self.writer.buffer.append
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
         self._guarding = False  # whether `guard` is installed in the engine
@@ -176,7 +176,7 @@ class AppendOnlyFile(Component):
     # The command log.
 
     def _set_reader(self, reader: Reader) -> None:
-        """Make ``reader`` the one that receives changes, replacing the previous one if attached."""
+        """Set the command log callback, and swap it in if the previous one is attached."""
         log = self.engine.command_log
         if self._reader in log.readers and reader != self._reader:
             log.detach(self._reader)
@@ -207,7 +207,7 @@ class AppendOnlyFile(Component):
     async def load(self) -> bool:
         """Load the log at start and open it for appending; return False if it is disabled.
 
-        A manifest that cannot be parsed aborts the start even then. Raises LoadFailed.
+        A manifest that cannot be parsed aborts startup in either case. Raises LoadFailed.
         """
         directory = self.directory
         directory.set_parent(self._config.text("dir"))
@@ -554,7 +554,7 @@ class AppendOnlyFile(Component):
     def debug_loadaof(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG LOADAOF: delete the data, and load them from the log, even if it is disabled.
 
-        Unlike in Redis, the data stay if there is no log.
+        Unlike in Redis, the dataset is kept if there is no log.
         """
         writer = self.writer
         if self.state == ON and not self.engine.propagation.in_unit:

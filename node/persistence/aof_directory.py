@@ -65,7 +65,7 @@ class AofDirectory:
         return True
 
     def file_size(self, name: str) -> int:
-        """Return the bytes of one of the log's files, 0 if there is none. Raises OSError."""
+        """Return the size in bytes of a file of the log, 0 if it is missing. Raises OSError."""
         return self._files.length(self.path_of(name)) or 0
 
     def remove(self, path: str) -> None:

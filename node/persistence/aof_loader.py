@@ -55,7 +55,7 @@ class AofLoader:
         self._loaded_bytes = 0  # bytes of the files that have been loaded completely
 
     def measure(self, manifest: Manifest) -> dict[str, int]:
-        """Return the bytes of each file to load, by name. Raises LoadFailed if one is missing."""
+        """Return each file's size in bytes, by name. Raises LoadFailed if a file is missing."""
         sizes: dict[str, int] = {}
         for file in manifest.files:
             try:

@@ -1,7 +1,7 @@
 """Annotations that say at which replication offset an append-only file ends.
 
 A restarted master needs that to know whether a replica has more data. The line
-``#REPL:<replication ID>:<offset>`` gives the position at the point where it stands. The commands
+``#REPL:<replication ID>:<offset>`` gives the position at that point in the file. The commands
 after it are the same bytes as in the replication stream, so they advance the offset by their
 length. Another line is needed only where the two differ: after a ping or a published message, for
 example. Redis and Valkey skip lines that begin with ``#``.
@@ -34,7 +34,7 @@ class ReplicationPosition(Protocol):
 
     @property
     def counted_id(self) -> bytes:
-        """The replication ID, or b"" while the data have no position that a file may name."""
+        """The replication ID, or b"" if the dataset has no position that can be recorded."""
 
     @property
     def offset(self) -> int:
@@ -59,7 +59,7 @@ class PositionAnnotator:
 
     @property
     def is_outdated(self) -> bool:
-        """Return whether the file does not name the current history and number of failures."""
+        """Return whether the file lacks the current replication ID or failure count."""
         replid = self._position.counted_id
         return replid != b"" and (replid != self._id or self._position.failures != self._failures)
 

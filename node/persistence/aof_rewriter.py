@@ -36,7 +36,8 @@ def write_commands(
     """Write all libraries and databases as commands.
 
     ``timestamp``, in Unix seconds, is written first unless it is None. ``on_progress`` is called
-    with the number of keys written, every STEP keys and at the end. Raises what ``write`` raises.
+    with the number of keys written, every PROGRESS_INTERVAL_KEYS keys and at the end. Exceptions
+    from ``write`` propagate.
     """
     writer = KeyWriter(keyspace.types, write)
     written = reported = 0

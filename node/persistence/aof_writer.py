@@ -134,7 +134,7 @@ class AofWriter:
         self.delayed = 0  # writes that stopped waiting for a sync (aof_delayed_fsync)
         self.write_error = ""  # why the last write failed; empty after a success
         self.sync_error = ""  # why the last sync failed; empty after a success
-        # Called when `durable` has grown, and when the log ends.
+        # Called when `durable` has grown, and when the log is disabled.
         self.on_progress: list[Callable[[], None]] = []
         self.annotations = PositionAnnotator(position)
         # Bytes synced since the server started, across all files. Never exceeds `_written`.
@@ -165,7 +165,7 @@ class AofWriter:
         )
         self._written = 0  # bytes taken out of the buffer since the server started
         self._durable_offset = 0  # replication offset at `durable`
-        # Incremented when a sync fails or the log ends, which invalidates earlier positions.
+        # Incremented when a sync fails or the log is closed, which invalidates earlier positions.
         self._generation = 0
         # False from a failed sync until a new base replaces the pages that the kernel may have
         # dropped.

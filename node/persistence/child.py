@@ -53,7 +53,7 @@ class ChildExit:
         self.pid = pid
         self.code = code  # exit code; 0 if it was killed by a signal
         self.signal = signal  # the signal that killed it; 0: none
-        self.cow = cow  # bytes copied on write, at most
+        self.cow = cow  # peak bytes copied on write
         self.seconds = seconds  # how long it ran
 
     @property
@@ -99,7 +99,7 @@ class ForkChild(Component):
         # Used only in the child.
         self._parent = 0
         self._report_ns = 0  # when the next report is due
-        # Reports so far, and the sum of the copied bytes that they gave.
+        # The number of reports so far, and the sum of their copy-on-write sizes in bytes.
         self._reports = 0
         self._cow_sum = 0
 
@@ -314,7 +314,7 @@ class ForkChild(Component):
 
 
 def private_dirty() -> int:
-    """Return the bytes of memory that no other process shares; 0 if the system does not say."""
+    """Return the bytes of memory that no other process shares; 0 if that is unavailable."""
     try:
         text = Path("/proc/self/smaps_rollup").read_text(encoding="ascii")
     except OSError:

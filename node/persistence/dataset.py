@@ -45,11 +45,11 @@ def make_aux_fields(keyspace: Keyspace, now: float, base: bool) -> dict[bytes, b
 
 
 def find_version(keyspace: Keyspace, valkey: bool = False) -> int:
-    """Return the version of a file with all databases.
+    """Return the RDB version that a snapshot of all databases needs.
 
     ``valkey`` chooses the form that Valkey reads, if fields of hashes expire. Streams with entries
-    that XNACK has taken do not count: finding them would take a walk through all keys, and servers
-    that do not know their type refuse the file in any case.
+    released by XNACK are ignored: finding them would require a scan of all keys, and servers that
+    do not support their RDB type reject the file anyway.
     """
     if valkey and has_expiring_fields(keyspace):
         return VALKEY_VERSION
@@ -188,7 +188,7 @@ class RecordInserter:
             self._keyspace.databases[db].table.reserve(self._sizes.pop(db))
 
     def insert(self, records: Sequence[Record]) -> None:
-        """Insert records. Raises Unloadable; the records before the faulty one stay inserted."""
+        """Insert records. Raises DatasetError; records before the faulty one stay inserted."""
         keyspace = self._keyspace
         databases = keyspace.databases
         recency = self._policy.endswith(("lru", "lrm"))

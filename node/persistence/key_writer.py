@@ -35,7 +35,7 @@ class KeyWriter:
         self._buffered = 0
 
     def request(self, wire: bytes) -> None:
-        """Write an encoded request. Raises what ``write`` raises, like all methods."""
+        """Write an encoded request. As in all methods, exceptions from ``write`` propagate."""
         self._parts.append(wire)
         self._buffered += len(wire)
         if self._buffered >= BUFFER_BYTES:
@@ -57,8 +57,8 @@ class KeyWriter:
     def slot(self, db: Database, entries: list[Entry]) -> None:
         """Write keys of one slot of ``db``, for a node of a cluster.
 
-        Small strings that do not expire are set together, since a command for each would cost the
-        reader several times what storing them costs.
+        Small strings without an expiry are batched into MSETs, because one command per key would
+        cost the receiving node several times as much as storing the key.
         """
         mset: list[bytes] = []
         has_deadlines = db.volatile > 0

@@ -197,7 +197,7 @@ class Loading(Component):
         inserter: RecordInserter,
         on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
     ) -> None:
-        """Load the whole file. Raises RdbError, Unloadable and OSError."""
+        """Load the whole file. Raises RdbError, DatasetError and OSError."""
         config = self._config
         done = 0
         while data := self._files.read(descriptor, READ_CHUNK_BYTES):
@@ -225,8 +225,8 @@ class Loading(Component):
     ) -> tuple[RdbReader, RecordInserter]:
         """Return a parser for an RDB file, and an inserter for its records.
 
-        They go into ``keyspace``, by default the server's own. A replica keeps expired keys, since
-        its master sends their deletion.
+        Records are inserted into ``keyspace``, by default the server's own. A replica keeps expired
+        keys, since its master sends their deletion.
         """
         config = self._config
         own = self.engine.keyspace
@@ -370,9 +370,9 @@ class Loading(Component):
         return records
 
     def _check_unique(self, records: Sequence[Record], *, ignore_existing: bool) -> None:
-        """Raise Unloadable if a key is duplicated in the file, or exists already.
+        """Raise DatasetError if a key is duplicated in the file, or exists already.
 
-        ``ignore_existing``: existing keys do not count, since they are deleted before.
+        ``ignore_existing``: skip the check for existing keys, which will be flushed first.
         """
         databases = self.engine.keyspace.databases
         seen: set[tuple[int, bytes]] = set()

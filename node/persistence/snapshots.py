@@ -179,7 +179,7 @@ class Snapshots(Component):
         tips=["nondeterministic_output"],
     )
     def last_save_time(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return Unix seconds: the start of the server if there has been no snapshot."""
+        """Return the Unix time in seconds of the last snapshot, or of startup if there is none."""
         return self.last_save
 
     # Saving.
@@ -188,7 +188,7 @@ class Snapshots(Component):
         """Write a snapshot in the foreground; return False, and log why, if that failed.
 
         ``between_commands`` is False in the middle of a command. Then no replication offset
-        describes the data, so the snapshot names none.
+        describes the data, so none is recorded in the snapshot.
         """
         if not self._write(
             self._config.text("dbfilename"), None, between_commands=between_commands
@@ -453,7 +453,7 @@ class Snapshots(Component):
 
 
 class _ErasureObserver(KeyspaceObserver):
-    """Keeps the data that FLUSHALL has deleted from returning with the next start."""
+    """Saves after FLUSHALL, so that the deleted data does not reappear after a restart."""
 
     def __init__(self, snapshots: Snapshots) -> None:
         super().__init__()

@@ -117,8 +117,8 @@ class Hub:
         # The number of connections without a socket. They have negative keys in `connections`.
         self._socketless = 0
         self.on_accept: list[Callable[[Connection], None]] = []  # called with each new client
-        # Called next, before its first request. If one returns False, the hub sends what it has
-        # appended to ``session.out``, and closes the connection.
+        # Called after `on_accept`, before the client's first request. If a check returns False, the
+        # hub sends what the check has appended to ``session.out``, and closes the connection.
         self.accept_checks: list[Callable[[Connection], bool]] = []
         self._listeners: dict[int, socket.socket] = {}  # by descriptor
         # For each listener, the function that takes accepted sockets: `adopt`, or a TLS handshake.
@@ -142,8 +142,8 @@ class Hub:
         self.group_commit = False
         self._last_batch_size = 0  # the number of clients in the last such batch
 
-        # Pauses, in which the other tasks run. The hub does not wait for clients before them while
-        # the tasks of a component are urgent.
+        # Pauses, in which the other tasks run. `urgent` holds the components whose tasks must run
+        # soon. While it is not empty, the hub polls without blocking.
         self.urgent: set[object] = set()
         self._paused_ns = 0  # when the last pause began; 0: the last turn ended without work left
         # There are few requests, so the server has postponed its next periodic work, unless a
@@ -326,8 +326,8 @@ class Hub:
         if self.idling or started - engine.ended_ns > IDLE_GAP_NS:
             timeout_ms = 0  # the next request is unlikely to arrive soon
         self._begin_turn()
-        # Without work, the other tasks wait for a second turn, unless the first one takes as long
-        # as both. So they wait for POLL_TIMEOUT_MS, or for one slow request.
+        # If the other tasks were idle, run a second turn before yielding, unless the first took as
+        # long as two. They are thus delayed by about POLL_TIMEOUT_MS, or by one slow request.
         pause_ns = self._turn_end + (TURN_NS if timeout_ms == POLL_TIMEOUT_MS else 0)
         while True:
             if not self._ready:
@@ -977,7 +977,7 @@ def _send_and_close(wire: Wire, sock: socket.socket, data: bytes) -> None:
 
 def set_keep_alive(sock: socket.socket, interval: int) -> None:
     """Set TCP keep-alive as Redis does (anetKeepAlive), after ``interval`` seconds. 0: off."""
-    # The system may refuse the interval. Linux does from 32768 seconds on.
+    # The system may refuse the interval. Linux rejects 32768 seconds or more.
     with contextlib.suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(interval > 0))
         if interval and hasattr(socket, "TCP_KEEPIDLE"):

@@ -195,8 +195,8 @@ def remove_socket(path: str, log: Log) -> None:
 class Restarter:
     """Replaces the process by a new server with the same arguments (DEBUG RESTART).
 
-    Must be made before the process leaves the folder in which it was started, since arguments may
-    have relative paths.
+    Must be created before the process changes its working directory, since the arguments may
+    contain relative paths.
     """
 
     def __init__(self, log: Log) -> None:
@@ -204,7 +204,7 @@ class Restarter:
         self._folder = os.getcwd()  # noqa: PTH109
 
     def replace(self, delay: float) -> None:
-        """Close all files and connections, wait for some seconds, and start again.
+        """Close all files and connections, sleep ``delay`` seconds, and re-execute the program.
 
         The process keeps its ID. Returns only if it cannot start again, and logs why.
         """
@@ -338,7 +338,7 @@ def adjust_open_files_limit(wanted: int, log: Log) -> int:
 
 
 def _raise_limit(soft: int, hard: int, needed: int) -> tuple[int, str]:
-    """Raise the limit as far as possible. Return it, and why it is lower than `needed`, or ""."""
+    """Raise the limit as far as possible. Return the new limit and the first error, or ""."""
     reason = ""
     attempts = [(needed, needed if hard != resource.RLIM_INFINITY and hard < needed else hard)]
     if hard != resource.RLIM_INFINITY:

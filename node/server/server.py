@@ -170,7 +170,7 @@ class Server:
         # Called in order before the server exits. One that raises ShutdownRefused prevents that,
         # unless the shutdown is forced.
         self.shutdown_hooks: list[Callable[[ShutdownRequest], None]] = []
-        self.shutdown_delays: list[ShutdownDelay] = []  # asked in order, before these hooks
+        self.shutdown_delays: list[ShutdownDelay] = []  # consulted in order, before the hooks
         self.shutdown_postponed = False  # a shutdown is waiting for replicas
         self.temp_file = ""  # a temporary file to delete if the process exits at once; "": none
 
@@ -544,7 +544,7 @@ class Server:
         now = engine.ended_ns
         if self._handshakes is not None:
             self._handshakes.tick(now)
-        # The deferred tick does the periodic work even if one long script follows the other.
+        # The deferred tick does the periodic work even if long scripts run back to back.
         is_deferred = engine.suspension.defer_if_active(self._tick, components)
         for component in components:
             try:

@@ -64,7 +64,7 @@ class Tls:
         return self.servers if self._config.boolean("tls-cluster") else None
 
     async def admit_node(self, stream: trio.SocketStream) -> trio.abc.Stream:
-        """Return the stream of another node that has connected, encrypted if nodes use TLS.
+        """Return the stream for an inbound cluster link, encrypted if `tls-cluster` is on.
 
         Raises OSError.
         """
@@ -74,9 +74,9 @@ class Tls:
         return await tls.encrypt(stream, self.nodes, is_server=True)
 
     def configure(self) -> None:
-        """Read all certificates. If one cannot be used, log why, keep the old ones, and raise.
+        """Load the certificates and rebuild all contexts.
 
-        Raises ConfigError.
+        Raises ConfigError after logging the reason. The previous contexts then stay in use.
         """
         try:
             contexts = self._make()
@@ -87,7 +87,7 @@ class Tls:
         self._apply_client_auth()
 
     def admit(self, session: Session, wire: TlsWire) -> None:
-        """Note that a client has completed its handshake."""
+        """Mark the session as TLS, and pass the certificate's common name to ``on_name``."""
         session.socket.is_tls = True
         if self._config.text("tls-auth-clients-user") == "CN":
             name = wire.peer_common_name()

@@ -140,7 +140,8 @@ class Transactions(Component):
     def _run(self, ctx: Session, queue: list[QueuedCommand]) -> Reply:
         """Execute queued commands as a unit, and return the list of their replies.
 
-        If these exceed the client's limit, the remaining commands run, but nothing more is kept.
+        Once the replies exceed the client's limit, the remaining commands still run, but their
+        replies are discarded and the result is OVERSIZED.
         """
         engine = self.engine
         keyspace = engine.keyspace
@@ -181,7 +182,7 @@ class Transactions(Component):
         return OVERSIZED if 0 < limit <= size else replies
 
     def _check(self, ctx: Session, queued: QueuedCommand) -> Error | None:
-        """Return an error if the user's rights have changed since the command was queued."""
+        """Return an error if the user has lost permission since the command was queued."""
         engine = self.engine
         denial = engine.users.check(ctx, queued.command, queued.argv, b"multi")
         if denial is None:

@@ -28,7 +28,7 @@ class Clock(Protocol):
         ...
 
     def monotonic(self) -> float:
-        """Return the same time in seconds, which takes half as long to read: a float is small."""
+        """Return the monotonic time in seconds. A float is twice as fast to get as a large int."""
         return self.monotonic_ns() / 1e9
 
     def sleep(self, seconds: float, /) -> None:

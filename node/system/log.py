@@ -136,7 +136,7 @@ class Log:
         self._send(level, text)
 
     def open(self) -> int:
-        """Return a descriptor that others can append to, or -1 if the file cannot be opened."""
+        """Return a descriptor for appending to the log, or -1 if the file cannot be opened."""
         try:
             return _open(self.path) if self.path else self._descriptor
         except OSError:

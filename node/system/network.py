@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 # The timeout of a connection attempt that will be repeated. The kernel resends a lost SYN after one
-# second, then at growing intervals. A new attempt reaches a server that is back sooner.
+# second, then at growing intervals. A fresh attempt reaches a recovered server sooner.
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
 # A socket option of Linux 6.15, which Python has no name for: the maximum retransmission timeout in
 # milliseconds, which must be at least 1000.
@@ -283,7 +283,7 @@ def socket_of(stream: trio.abc.Stream | None) -> trio.socket.SocketType | None:
 def find_writer(stream: trio.abc.Stream) -> Callable[[bytes], int]:
     """Return a function that writes to a stream's socket at once, as far as it can.
 
-    It raises OSError. What it has not written must be the next data that the stream sends.
+    It raises OSError. Any unwritten remainder must be the next data sent on the stream.
     """
     if isinstance(stream, trio.SocketStream):
         return partial(os.write, stream.socket.fileno())
@@ -304,7 +304,7 @@ def unknown_host_error() -> OSError:
 def parse_ip(text: str) -> str:
     """Return an IPv4 or IPv6 address in its usual form. Raises ValueError for anything else.
 
-    The module ipaddress does the same, but takes a third of a megabyte.
+    The module ipaddress does the same, but importing it costs a third of a megabyte.
     """
     for family in (socket.AF_INET, socket.AF_INET6):
         with contextlib.suppress(OSError):
@@ -328,7 +328,7 @@ async def find_addresses(host: str) -> list[str]:
 
 
 async def receive_when_ready(stream: trio.abc.Stream, size: int) -> bytes:
-    """Receive at most ``size`` bytes from a stream that mostly has none. Empty: the end.
+    """Receive at most ``size`` bytes from a mostly idle stream. Return b"" at EOF.
 
     trio's own streams read first and wait only if there was nothing, so an idle server would make
     twice as many system calls. Raises BrokenResourceError and ClosedResourceError.

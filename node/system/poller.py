@@ -64,7 +64,7 @@ if sys.platform == "linux":
             self.poll: Callable[[int], list[tuple[int, int]]] = partial(_poll, epoll)
 
         def set_busy_poll(self, microseconds: int) -> None:
-            """Do nothing, because Python's own calls take too long."""
+            """Do nothing, because busy polling from Python is too slow to help."""
 
     def _poll(epoll: select.epoll, timeout: int) -> list[tuple[int, int]]:
         return epoll.poll(timeout / 1000)
@@ -89,7 +89,7 @@ if sys.platform == "linux":
 else:
 
     class _KqueuePoller:
-        """A poller by kqueue (BSD, macOS)."""
+        """A poller based on kqueue (BSD, macOS)."""
 
         def __init__(self) -> None:
             self._queue = select.kqueue()

@@ -162,7 +162,7 @@ class Replacement:
         return False
 
     def sync_folder(self) -> None:
-        """Flush the file's name and length to disk, also if a later replacement has set them."""
+        """Flush the file's directory entry and length, even if it has been replaced again."""
         if self._rename_error is None:
             self._files.sync_folder(os.path.dirname(self._path))  # noqa: PTH120
         if self._temp_path:

@@ -39,7 +39,7 @@ class SaveBarrier(Generic[Message]):
         self._unsaved = number
 
     def open(self, number: int) -> None:
-        """Post the messages that waited for save ``number`` or an earlier one: it is complete."""
+        """Mark save ``number`` as complete, and post the messages that no longer have to wait."""
         held = self._held
         while held and held[0][0] <= number:
             self._post(held.popleft()[1])

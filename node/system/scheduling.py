@@ -41,7 +41,7 @@ class _Attributes(NamedTuple):
     flags: int
     nice: int
     priority: int
-    slice_ns: int  # 0 for the system's
+    slice_ns: int  # 0: the system's default
     deadline: int
     period: int
 
@@ -81,7 +81,7 @@ class Scheduling:
 
 
 def take_short_slices() -> None:
-    """Let the calling thread run soon after it wakes, on a busy machine too, where Linux can."""
+    """Request short time slices, so that Linux runs the calling thread soon after it wakes."""
     attributes = _read()
     if attributes is not None and attributes.policy == _ORDINARY:
         _write(attributes._replace(slice_ns=_SHORT_NS))

@@ -33,7 +33,7 @@ class Timer(Protocol):
 
 
 class TrioTimer:
-    """A timer by trio's clock, which may be virtual."""
+    """A timer based on trio's clock, which may be virtual."""
 
     def __init__(self) -> None:
         self._scope = trio.CancelScope()
@@ -66,7 +66,7 @@ if sys.platform == "linux":
     _libc = ctypes.CDLL(None)
 
     class _KernelTimer:
-        """A periodic timer by timerfd."""
+        """A periodic timer based on timerfd."""
 
         def __init__(self, descriptor: int) -> None:
             self._descriptor = descriptor

@@ -69,7 +69,7 @@ def make_context(
 ) -> ssl.SSLContext:
     """Return a context that requires the other side's certificate. Raises TlsConfigError.
 
-    Without authorities, none is trusted.
+    Without a CA file or directory, no certificate is trusted.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -107,7 +107,7 @@ def _allow(context: ssl.SSLContext, text: str) -> None:
             "and 'TLSv1.3'."
         )
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # the user has asked for old ones
+        warnings.simplefilter("ignore", DeprecationWarning)  # the user has asked for old versions
         context.minimum_version = min(PROTOCOLS[name] for name in wanted)
         context.maximum_version = max(PROTOCOLS[name] for name in wanted)
         for name, exclusion in EXCLUSIONS.items():
@@ -190,7 +190,7 @@ def _find(name: str) -> Any:
 
 
 class SecureSocket(socket.socket):
-    """A socket whose data a wire encrypts."""
+    """A socket whose ``recv`` and ``send`` go through a TlsWire."""
 
     def __init__(self, descriptor: int, wire: TlsWire) -> None:
         super().__init__(fileno=descriptor)
@@ -259,7 +259,7 @@ async def encrypt(
 ) -> TlsStream:
     """Do the TLS handshake on a new connection. On failure, close it and raise OSError.
 
-    A client may name the server that it expects.
+    On the client side, ``name`` is the server name to send (SNI), if any.
     """
     sock: Any = stream.socket
     try:

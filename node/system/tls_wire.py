@@ -32,8 +32,8 @@ MAX_CONTROL_BYTES: Final = 16 * 1024
 class TlsWire:
     """A wire that encrypts. It does not own the socket.
 
-    After :meth:`send` has raised BlockingIOError, the next call must begin with the same data. They
-    are encrypted already, and count as sent only once the socket has taken all of them.
+    After :meth:`send` has raised BlockingIOError, the next call must begin with the same data. That
+    data is already encrypted, and counts as sent only once the socket has accepted all of it.
     """
 
     __slots__ = (
@@ -62,7 +62,7 @@ class TlsWire:
         is_server: bool,
         name: str = "",
     ) -> None:
-        """``raw`` reads and writes the socket. ``name`` is the server's, for a client."""
+        """``raw`` reads and writes the socket. ``name`` is the SNI name, on the client side."""
         self.can_fill = False
         # During the handshake: output is pending, so wait until the socket is writable.
         self.wants_write = False
@@ -178,7 +178,7 @@ class TlsWire:
                 self._has_partial_record = True
                 break
             if not chunk:
-                # Make the poller report it again.
+                # The peer has sent close_notify. Make the poller report EOF for the next read.
                 with contextlib.suppress(OSError):
                     self._sock.shutdown(socket.SHUT_RD)
                 return False
@@ -249,7 +249,7 @@ class TlsWire:
 
 
 def describe_tls_error(error: OSError) -> str:
-    """Return OpenSSL's reason without Python's additions, or the system's."""
+    """Return OpenSSL's reason without Python's decoration, or else the OS error message."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"certificate verify failed: {error.verify_message}"
     # `reason` and `strerror` may be None, contrary to typeshed.

@@ -74,7 +74,7 @@ def thread_time_ns() -> int:
 
 
 def _libc_function(name: str) -> Callable[..., int] | None:
-    """Return a function of the C library that returns an int, or None without one."""
+    """Return a function of the C library that returns an int, or None if it is missing."""
     try:
         function: Callable[..., int] = getattr(ctypes.CDLL(None), name)
     except (OSError, AttributeError):
@@ -101,10 +101,10 @@ def find_code() -> Iterator[bytes]:
 
 
 def release_code(mappings: Set[bytes]) -> None:
-    """Unmap the pages of those mappings of :func:`find_code` that still exist.
+    """Drop the resident pages of the mappings from :func:`find_code` that still exist.
 
-    Most of them were only needed to start the process, but would count as its memory. Pages that
-    are used again are mapped again, without a copy, while the system has them.
+    Most of them were only needed to start the process, but would count as its memory. A page that
+    is used again is mapped back in from the page cache, if it is still there.
     """
     advise = _libc_function("madvise") if mappings else None
     if advise is None:
@@ -118,8 +118,8 @@ def release_code(mappings: Set[bytes]) -> None:
 def keep_free_memory() -> None:
     """Let the C heap keep a few megabytes of free memory, where the C library is glibc.
 
-    Without this, it returns the memory of a large reply to the system after each request, which has
-    to fill it with zeros for the next one. That takes a fifth of the time for values of 64 kB.
+    Otherwise glibc returns the memory of a large reply after each request, and the kernel has to
+    zero it again for the next one. That takes a fifth of the time for values of 64 kB.
     """
     set_option = _libc_function("mallopt")
     if set_option is not None:

@@ -8,5 +8,5 @@ SENTRIO_VERSION: Final = "0.1.0"
 REDIS_VERSION: Final = "7.4.0"
 """The Redis whose semantics a node follows: `redis_version` in INFO, and the version in HELLO.
 
-Some client libraries cache no keys of an older server (redis-py, Jedis).
+Some client libraries (redis-py, Jedis) disable client-side caching for older versions.
 """

@@ -2,7 +2,7 @@
 
 Users are defined by `user` lines in the config file, or by the file that `aclfile` names, and
 changed by ACL SETUSER. :mod:`sentrio.node.acl` has their rules, and the engine checks each request
-of a user who does not have all rights. Behaviour and texts follow ``aclCommand`` (acl.c) of Redis
+of a user with restricted permissions. Behaviour and texts follow ``aclCommand`` (acl.c) of Redis
 7.2.
 """
 
@@ -151,7 +151,7 @@ class AccessControl(Component):
             self.users.put(user)
 
     def _apply_password(self, user: User, is_override: bool) -> None:
-        """Give the default user of a file the password of `requirepass`, if there is one.
+        """Apply `requirepass`, if set, to a default user that was defined in a file.
 
         The user's own passwords stay unless ``is_override``: after ACL SETUSER has revoked the old
         password, rewritten files still have it as `requirepass`.
@@ -170,7 +170,7 @@ class AccessControl(Component):
     def describe_users(self) -> list[tuple[bytes, bool]]:
         """Return the `user` lines for the config file, and whether each is necessary.
 
-        The line of a default user who may do everything is not: `requirepass` says the same.
+        The line for an unrestricted default user is redundant, because `requirepass` implies it.
         """
         if self._config.text("aclfile"):
             return []
@@ -246,7 +246,7 @@ class AccessControl(Component):
                 self._disconnect(session)
 
     def _remove(self, user: User) -> None:
-        """Delete a user and disconnect the clients."""
+        """Delete a user and disconnect the clients that are authenticated as that user."""
         del self.users.named[user.name]
         for session in list(self.engine.sessions.values()):
             if session.user is user:
@@ -360,7 +360,7 @@ class AccessControl(Component):
         syntax="[bits:integer]",
     )
     def generate_password(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return hexadecimal digits with at least as many random bits as wanted."""
+        """Return hexadecimal digits with at least the requested number of random bits."""
         if len(argv) > 3:
             raise subcommand_error(argv)
         bits = DEFAULT_PASSWORD_BITS

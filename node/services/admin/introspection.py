@@ -270,7 +270,7 @@ class Introspection(Component):
             found = command.keys_with_flags(argv)
         except ValueError:
             found = []
-        # PFMERGE without sources has a key. But like Redis, find none if any range is empty.
+        # PFMERGE without sources has a key. But like Redis, report no keys if any range is empty.
         if spec.key_finder is None and any(_is_beyond(keys, len(argv)) for keys in spec.keys):
             found = []
         if not found and not command.flags & NO_MANDATORY_KEYS:

@@ -120,7 +120,7 @@ class ServerCommands(Component):
 
 
 def _size(given: list[int], width: int, height: int) -> tuple[int, int]:
-    """Return columns and rows: as given or else the defaults, within bounds."""
+    """Return columns and rows: the given values or the defaults, clamped to the limits."""
     if given:
         width = given[0]
     if len(given) > 1:

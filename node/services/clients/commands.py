@@ -179,7 +179,7 @@ class Clients(Component):
         ],
     )
     def list_clients(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a line for each client that the options choose."""
+        """Return a line for each client that matches the filters."""
         sessions = self.engine.sessions
         if len(argv) == 2:
             chosen = list(sessions.values())

@@ -114,7 +114,7 @@ def set_client_name(hub: Hub, session: Session, name: bytes) -> None:
 class Connections(Component):
     """Authentication, and the commands about the connection itself.
 
-    New clients are the default user, whose password is ``requirepass`` at first. HELLO reports
+    New clients start as the default user, whose initial password is ``requirepass``. HELLO reports
     ``mode`` and the result of ``get_role`` as the server's mode and role. A sentinel has no role.
     """
 
@@ -177,7 +177,7 @@ class Connections(Component):
         self._update_gates(session, connection)
 
     def _update_gates(self, session: Session, connection: Connection | None) -> None:
-        """Restrict the client if it must authenticate, or if its user lacks any rights."""
+        """Restrict the client if it must authenticate, or if its user has limited permissions."""
         if session.is_replaying:
             return
         unauthenticated = not session.authenticated and not self._users.default.is_open
@@ -187,7 +187,7 @@ class Connections(Component):
             connection.parser.unauthenticated = unauthenticated
 
     def reset_user(self, session: Session) -> None:
-        """Make the client the default user, who is authenticated if there is no password."""
+        """Switch the client to the default user, authenticated if no password is required."""
         session.user = self._users.default
         session.authenticated = session.user.is_open
         self._update(session)

@@ -1,4 +1,4 @@
-"""The options of CLIENT LIST and CLIENT KILL that choose clients.
+"""The options of CLIENT LIST and CLIENT KILL that filter clients.
 
 Redis 8 has a few of them, and Valkey 9 has all, also in negated forms such as NOT-NAME. A client
 must pass all filters. An option that is repeated replaces the earlier one, but lists of IDs add up,

@@ -70,7 +70,7 @@ class Pause(Component):
         if self.mode == PAUSE_NONE:
             self.engine.guards.add(STAGE_PAUSE, self.guard)
         self._combine()
-        # The rest of a transaction still writes, so it must delete the expired keys that it meets.
+        # The rest of a transaction still writes, so it must delete any expired key it accesses.
         self.engine.propagation.call_after_unit(self._update_expiry)
 
     def _update_expiry(self) -> None:
@@ -174,6 +174,6 @@ class Pause(Component):
         summary="Resumes clients that were paused by CLIENT PAUSE.",
     )
     def unpause(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """End the pause by CLIENT PAUSE. The reply is OK even if there was none."""
+        """End the pause that CLIENT PAUSE started. The reply is OK even if there was none."""
         self.end()
         return OK

@@ -1,7 +1,7 @@
 """The values that INFO reports about the core: server, clients, statistics, processor and memory.
 
 Every client library sends INFO when it connects, so this module is compiled and caches whatever
-seldom changes. Where a pair of field and value is the same object as before, its line of INFO is
+seldom changes. If a (field, value) tuple is the same object as last time, its formatted line is
 reused (:class:`sentrio.node.engine.information.MergedSection`).
 """
 
@@ -450,7 +450,7 @@ class MemoryStats:
         # The command log: bytes not yet written to the AOF, in the replication backlog, and kept
         # beyond the backlog for slow replicas.
         self.aof_buffer = self.backlog = self.backlog_excess = 0
-        self.total = total_memory()  # of the machine
+        self.total = total_memory()  # the machine's RAM
         self._sizes = [
             SizeFields("used_memory"),
             SizeFields("used_memory_rss"),

@@ -356,7 +356,7 @@ class Debugging(Component):
         return OK
 
     def _restart(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Shut down, and let the program start again. The reply is the end of the connection."""
+        """Shut down and restart the process. The connection is closed without a reply."""
         delay = _parse_delay(argv)
         config = self.engine.config
         try:
@@ -373,7 +373,7 @@ class Debugging(Component):
         return NO_REPLY
 
     def _crash_and_recover(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Start again at once. This returns only if it is impossible."""
+        """Restart the process without a shutdown. Raises ReplyError if that fails."""
         delay = _parse_delay(argv)
         for replace_process in self._server.on_crash_request:
             replace_process(delay)
@@ -455,7 +455,7 @@ class Debugging(Component):
         table = databases[number].table
         lengths: list[int] = []
         while len(lengths) < table.size:
-            slot, names = table.keys(len(lengths), 1)  # the first slot that has any
+            slot, names = table.keys(len(lengths), 1)  # the next non-empty slot
             lengths += [0] * (slot - len(lengths) - 1) + [len(names)]
         text = "[Dictionary HT]\n" + describe_table(lengths)
         # Entries with an expiry time are in a list, which has no empty slots.
@@ -507,7 +507,7 @@ class Debugging(Component):
 
 
 def _parse_delay(argv: list[bytes]) -> float:
-    """Return the delay of a restart in seconds, which is given in milliseconds."""
+    """Return the restart delay in seconds. The argument is in milliseconds."""
     return max(0, integer(argv[2])) / 1000 if len(argv) > 2 else 0.0
 
 

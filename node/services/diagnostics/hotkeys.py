@@ -29,7 +29,7 @@ GROUP.container("hotkeys", since="8.6.0", summary="A container for commands that
 
 METRICS: Final = (b"CPU", b"NET")
 MAX_KEYS: Final = 64
-MAX_DURATION_SECONDS: Final = 1_000_000  # seconds
+MAX_DURATION_SECONDS: Final = 1_000_000
 
 HELP: Final = (
     "START METRICS <count> [CPU] [NET] [COUNT <k>] [DURATION <seconds>] [SAMPLE <ratio>]",
@@ -155,7 +155,7 @@ class HotKeys(Component):
             metric = word.upper()
             if metric in request.metrics:
                 raise ReplyError(b"ERR METRICS %b defined more than once!" % metric)
-            if metric in METRICS:  # others may come with later versions
+            if metric in METRICS:  # unknown metrics are ignored: later versions may add some
                 request.metrics.add(metric)
         if len(argv) < end:
             raise ReplyError(b"ERR METRICS count does not match number of metric types provided")
@@ -211,7 +211,7 @@ class HotKeys(Component):
         tips=["request_policy:special"],
     )
     def stop(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Stop measuring. Return null if nothing is measured."""
+        """Stop measuring. Return null if no measurement is active."""
         if not self._active:
             return None
         self._stop()

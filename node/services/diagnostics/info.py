@@ -39,7 +39,7 @@ class CachedInfo:
     ) -> None:
         self.wanted = wanted
         self.text = text
-        self.executed = executed  # including the last INFO that returned this text
+        self.executed = executed  # the command count, including the last INFO served from here
         self.state = state  # of the server, see ``Information._state``
         self.until_ns = until_ns
 

@@ -99,7 +99,7 @@ class TopKeys:
 
 
 class CostTotal:
-    """Microseconds and bytes of some commands."""
+    """The total time in microseconds and traffic in bytes of a set of commands."""
 
     __slots__ = ("time", "bytes")
 
@@ -199,7 +199,7 @@ class KeyCosts:
 
 
 def find_key_layout(command: Command) -> int:
-    """Return where the keys of a command are."""
+    """Return the command's key layout: NO_KEYS, FIRST_KEY_ONLY or ANY_KEYS."""
     spec = command.spec
     if spec.key_finder is None:
         keys = [keys for keys in spec.keys if "not_key" not in keys.flags]

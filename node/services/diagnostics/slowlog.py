@@ -83,10 +83,10 @@ class ThresholdLog:
 
     def __init__(self) -> None:
         self.entries: deque[SlowLogEntry] = deque()
-        self.threshold = -1  # the lowest value that is logged; negative: none is
+        self.threshold = -1  # the lowest value that is logged; negative: logging is off
         self.max_entries = 0  # entries
-        self.max_arguments = 0  # of an entry
-        self.max_bytes = 0  # of an argument
+        self.max_arguments = 0  # per entry
+        self.max_bytes = 0  # per argument
         self._next_id = 0
 
     def add(self, session: Session, argv: list[bytes], value: int, now: float) -> None:
@@ -114,7 +114,7 @@ class ThresholdLog:
             self.entries.pop()
 
     def show(self, count: int) -> Reply:
-        """Return the newest ``count`` entries as GET replies them, or all for -1."""
+        """Return the newest ``count`` entries in the format of GET, or all for -1."""
         return [
             [entry.id, entry.time, entry.value, entry.arguments, entry.address, entry.name]
             for entry in islice(self.entries, len(self.entries) if count == -1 else count)

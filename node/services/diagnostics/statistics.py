@@ -17,7 +17,7 @@ class Rate:
     """The recent growth of a counter: the mean of the last 16 samples, in units per second.
 
     As in Redis's ``trackInstantaneousMetric``, a sample covers about 100 ms, and samples not taken
-    yet count as 0. A late sample fills the places of those that were missed.
+    yet count as 0. A late sample also stands in for the samples that were missed.
     """
 
     __slots__ = ("mean", "_samples", "_at", "_last", "_last_ns")

@@ -34,7 +34,7 @@ GROUP: Final = Group("generic")
 BAD_DATABASE: Final = b"ERR DB index is out of range"
 SAME_OBJECT: Final = b"ERR source and destination objects are the same"
 
-# Redis shares the objects of integers below this one and reports this reference count for them.
+# Redis shares the objects of integers below this limit, and reports SHARED_REFCOUNT for them.
 SHARED_INTEGERS: Final = 10000
 SHARED_REFCOUNT: Final = (1 << 31) - 1
 

@@ -156,7 +156,7 @@ def persist(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _deadline(ctx: Session, name: bytes) -> int:
-    """Return the expiry of ``name`` in Unix milliseconds; -1 if it has none, -2 without the key."""
+    """Return the key's expiry in Unix milliseconds; -1 if it has none, -2 if it is missing."""
     db = ctx.db
     if find_untouched(db, name) is None:
         return -2

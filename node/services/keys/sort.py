@@ -1,6 +1,6 @@
 """SORT: returns the elements of a list, set or sorted set in order, or values that they refer to.
 
-Semantics follow Redis's ``sort.c``. Texts are compared byte by byte, as in the C locale.
+Semantics follow Redis's ``sort.c``. Strings are compared byte by byte, as in the C locale.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def _parse(ctx: Session, argv: list[bytes], *, stores: bool) -> SortOptions:
 
 
 def _may_follow(ctx: Session, argv: list[bytes]) -> bool:
-    """Return whether the client may read any key, since the elements decide which are read."""
+    """Return whether the client may read all keys, as BY and GET patterns require."""
     if not ctx.gate & GATE_RESTRICTED or ctx.running is None:
         return True
     return ctx.user.allows_all_keys(ctx.running, argv)

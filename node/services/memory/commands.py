@@ -1,7 +1,7 @@
 """The MEMORY command: the memory usage of keys and of the server, and the allocator's statistics.
 
-Sizes are those that :mod:`sentrio.node.keyspace.database` accounts: bytes in this process, which
-for small keys are more than in Redis. The replies have the shape of those of ``memoryCommand`` in
+Sizes come from the accounting in :mod:`sentrio.node.keyspace.database`. They are bytes in this
+process, so small keys are larger than in Redis. The reply formats follow ``memoryCommand`` in
 Redis's object.c.
 """
 

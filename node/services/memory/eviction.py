@@ -217,7 +217,7 @@ class Eviction(Component):
     def make_room(self) -> int:
         """Evict keys until usage is within the limit, no key can be evicted, or time is up.
 
-        Returns ENOUGH, NOTHING_EVICTABLE or UNFINISHED.
+        Returns WITHIN_LIMIT, NOTHING_EVICTABLE or UNFINISHED.
         """
         keyspace = self.engine.keyspace
         if keyspace.expiry_inhibitors and self._is_suspended():
@@ -269,7 +269,7 @@ class Eviction(Component):
     # The choice of keys.
 
     def _should_retry(self) -> bool:
-        """Note that a sample had no candidate. Return whether another one may have."""
+        """Count a sample without candidates. Return whether sampling again may find one."""
         for db in self.engine.keyspace.databases:
             if len(db) and (db.volatile or not self._volatile):
                 self._misses += 1

@@ -1,4 +1,4 @@
-"""CLIENT TRACKING and the commands around it: client-side caching.
+"""CLIENT TRACKING and related commands: client-side caching.
 
 :mod:`.invalidations` tracks reads and sends the invalidations. It observes the keyspace only while
 a client that has used tracking is connected. Behaviour follows Redis's tracking.c.
@@ -97,7 +97,7 @@ class TrackingOptions:
         return TRACK_OPTOUT if self.is_optout else TRACK_READ
 
     def check(self, before: int) -> None:
-        """Raise an error if the options do not fit each other, or the client's mode ``before``."""
+        """Raise an error if the options conflict with each other or with the mode ``before``."""
         if self.prefixes and not self.is_bcast:
             raise ReplyError(NO_BCAST)
         if before != TRACK_NOTHING and self.is_bcast != (before == TRACK_PREFIXES):
@@ -111,7 +111,7 @@ class TrackingOptions:
 
 
 class Tracking(Component):
-    """The clients that track keys, and the commands with which they choose them."""
+    """The tracking clients, and the CLIENT subcommands that configure tracking."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
@@ -290,7 +290,7 @@ class Tracking(Component):
         summary="Returns the client ID to which the connection's invalidations are redirected.",
     )
     def find_target(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the client's ID, 0 if there is none, or -1 if the connection tracks no keys."""
+        """Return the redirect target's client ID, 0 if there is none, or -1 if tracking is off."""
         return -1 if ctx.tracker is None else ctx.tracker.target
 
     @GROUP.command(
@@ -302,7 +302,7 @@ class Tracking(Component):
         summary="Returns information about the connection's use of client-side caching.",
     )
     def describe(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the options, the client of redirections as GETREDIR does, and the prefixes."""
+        """Return the tracking flags, the redirect target (as in GETREDIR), and the prefixes."""
         tracker = ctx.tracker
         flags: list[Reply] = [b"off"]
         prefixes: list[Reply] = []

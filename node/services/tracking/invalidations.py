@@ -64,7 +64,7 @@ class Invalidations(KeyspaceObserver):
     # What clients read.
 
     def note_read(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Note the keys of a read-only command, which a client or its script has executed."""
+        """Track the keys of a read-only command that a client or its script has executed."""
         caller = session.caller
         tracker = session.tracker if caller is None else caller.tracker
         if tracker is None:
@@ -185,7 +185,7 @@ class Invalidations(KeyspaceObserver):
 def _find_kind(command: Command) -> int:
     """Return how the keys of a read-only command are found.
 
-    A script reads nothing but what its commands read.
+    A script's declared keys are not tracked, only the keys of the commands that it calls.
     """
     spec = command.spec
     if spec.group == "scripting":

@@ -30,7 +30,7 @@ Readers = TrackingClient | tuple[TrackingClient, ...] | bytearray
 
 
 class TrackedKeys:
-    """The readers of each key. ``items`` is the number of all pairs of a key and a reader."""
+    """The readers of each key. ``items`` is the total number of (key, reader) pairs."""
 
     __slots__ = (
         *("items", "_table", "_key_bytes", "_trackers", "_free"),
@@ -70,14 +70,14 @@ class TrackedKeys:
         return tracker
 
     def leave(self, tracker: TrackingClient) -> None:
-        """Forget a client that has disconnected, as soon as it has been swept from the table."""
+        """Mark a client as disconnected. Its number is reused once a sweep has removed it."""
         tracker.session = None
         self._disconnected.append(tracker)
 
     # Keys.
 
     def add(self, key: bytes, tracker: TrackingClient) -> None:
-        """Note that a client has read a key."""
+        """Record that a client has read a key."""
         found = self._table.get(key)
         if found is None:
             self._table[key] = tracker
@@ -148,7 +148,7 @@ class TrackedKeys:
             number += 8
         return readers
 
-    # Clearing up.
+    # Cleanup.
 
     @property
     def is_swept(self) -> bool:
@@ -156,7 +156,7 @@ class TrackedKeys:
         return not (self._discarded or self._sweeping or self._disconnected)
 
     def sweep(self, count: int) -> None:
-        """Free about ``count`` keys that were removed, or remove disconnected clients from them."""
+        """Free about ``count`` discarded keys, or purge disconnected clients from as many keys."""
         if self._discarded:
             self._discarded[-1].drain(count)
             if not self._discarded[-1].count:

@@ -40,7 +40,7 @@ class TrackedPrefixes:
         return len(self._prefixes)
 
     def follow(self, text: bytes, tracker: TrackingClient) -> None:
-        """Let a client follow a prefix."""
+        """Subscribe a client to a prefix."""
         prefix = self._prefixes.get(text)
         if prefix is None:
             prefix = self._prefixes[text] = Prefix(text)
@@ -49,7 +49,7 @@ class TrackedPrefixes:
         prefix.followers[tracker] = None
 
     def unfollow(self, text: bytes, tracker: TrackingClient) -> None:
-        """Let a client no longer follow a prefix."""
+        """Unsubscribe a client from a prefix."""
         prefix = self._prefixes[text]
         del prefix.followers[tracker]
         if not prefix.followers:
@@ -60,7 +60,10 @@ class TrackedPrefixes:
                 self._lengths = sorted(self._counts)
 
     def note(self, key: bytes, writer: TrackingClient | None) -> Prefix | None:
-        """Note that a key has changed. Return a prefix if it is the first with changed keys."""
+        """Record a changed key under each matching prefix.
+
+        Return the first such prefix if no changes were pending before, otherwise None.
+        """
         first: Prefix | None = None
         size = len(key)
         for length in self._lengths:
