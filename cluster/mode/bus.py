@@ -36,7 +36,7 @@ MAX_UNIDENTIFIED_LINKS: Final = 1000
 # The most bytes that are buffered for an unknown peer, in each direction. A ping with gossip about
 # a thousand nodes fits.
 MAX_UNKNOWN_BYTES: Final = 128 * 1024
-# How long a node that has connected may take to agree on encryption.
+# Timeout for the TLS handshake of an inbound link.
 HANDSHAKE_TIMEOUT_SECONDS: Final = 10.0
 
 
@@ -45,7 +45,7 @@ class BusLink(ClusterLink):
 
     def __init__(self, node: ClusterNode | None, inbound: bool, now: int) -> None:
         super().__init__(node, inbound, now)
-        # Writes to the socket at once, as far as it can. None: not connected, or there is none.
+        # Non-blocking write that returns the bytes written. None: unconnected, or unsupported.
         self.write: Callable[[bytes], int] | None = None
         self.queue: deque[bytes] = deque()  # packets that the writing task has not taken yet
         self.queued = 0  # bytes not written yet, including those that the task is writing
@@ -57,8 +57,8 @@ class BusLink(ClusterLink):
 class Bus:
     """All links of a node.
 
-    ``now`` returns the machine's time. The bus calls ``settled`` after each event that it has
-    reported to the machine.
+    ``now`` returns the machine's time in Unix milliseconds. The bus calls ``after_event`` after
+    reporting an event to the machine.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class Bus:
         after_event: Callable[[], None],
     ) -> None:
         self._network = network
-        # Returns the stream of a node that has connected, encrypted if necessary. Raises OSError.
+        # Wraps an inbound stream in TLS if that is configured. Raises OSError.
         self._secure = secure
         self._log = log
         self._now = now
@@ -149,7 +149,7 @@ class Bus:
         link.scope.cancel()
 
     def _handle_loss(self, link: BusLink) -> None:
-        """Report to the machine that a link is lost, unless the machine has closed it."""
+        """Report a lost link to the machine, unless the machine closed the link itself."""
         if link in self.links:
             self.close(link)
             self.machine.link_lost(link, self._now())
@@ -257,14 +257,14 @@ class Bus:
                     machine.receive(link, packet, self._now())
                     self._after_event()
                 except Exception:
-                    # An error in Sentrio closes this link, which is opened again, and not the node.
+                    # A bug must not crash the node. Close only this link, which will reconnect.
                     self._log.warning(
                         f"Unexpected error in the cluster bus:\n{traceback.format_exc()}"
                     )
                     return
                 if link not in self.links:
                     return
-            # Only messages of PUBLISH are large, and those of unknown nodes are ignored.
+            # Only PUBLISH packets are this large. Skip them if the sender is unknown.
             if splitter.size > MAX_UNKNOWN_BYTES:
                 if splitter.peek_sender() not in machine.state.nodes:
                     splitter.skip()

@@ -100,8 +100,7 @@ class Cluster(Component, Driver):
         for db in self.engine.keyspace.databases:
             db.index_keys(SlotIndex(self.hidden_slots, self._select_foreign))
         self.contents = SlotContents(self.engine)
-        # Added to the monotonic clock to get Unix milliseconds that no step of the wall clock
-        # changes.
+        # Offset from the monotonic clock to Unix milliseconds, unaffected by wall clock jumps.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
         self._next_tick_ns = 0
         self._slots_to_delete = 0  # lost slots, as bits, whose keys have still to be deleted
@@ -185,7 +184,7 @@ class Cluster(Component, Driver):
         return state
 
     def settle(self) -> None:
-        """Let the machine decide what follows from the last events, and have its state saved."""
+        """Run the machine's pending decisions, and schedule a save if its state has changed."""
         machine = self.machine
         machine.settle(self.now())
         self.engine.suspension.defer_if_active(self.settle)  # some decisions wait for a script
@@ -272,8 +271,8 @@ class Cluster(Component, Driver):
             self.file.close()
 
     def tick(self, now_ns: int) -> None:
-        # A task of its own would wake an idle node as often again. The machine's tick is due ten
-        # times a second, or ``hz`` times if that is less (as in Redis).
+        # A separate timer task would double an idle node's wakeups. The machine ticks ten times a
+        # second, or ``hz`` times if that is lower (as in Redis).
         if now_ns < self._next_tick_ns:
             return
         self._next_tick_ns = max(self._next_tick_ns + TICK_NS, now_ns)
@@ -296,7 +295,7 @@ class Cluster(Component, Driver):
         while True:
             await self._deletion_requested.wait()
             self._deletion_requested = trio.Event()
-            # Clients that have waited for the slots' new owner are told of it first.
+            # First redirect the clients that were waiting for the slots' handover.
             await trio.lowlevel.checkpoint()
             while self._slots_to_delete:
                 slots, self._slots_to_delete = self._slots_to_delete, 0
@@ -316,7 +315,7 @@ class Cluster(Component, Driver):
         return myself.is_master and self.state.owners[slot] is not myself
 
     def _check_data(self) -> None:
-        """Compare the loaded keys with the slots, and give the replicas time to compare theirs."""
+        """Check the loaded keys against slot ownership, then wait for replicas to reconnect."""
         self.machine.ownership.verify_with_data(self.contents.used())
         self.machine.failures.await_replicas(self.now())
 
@@ -328,7 +327,7 @@ class Cluster(Component, Driver):
             raise ShutdownRefused
 
     def _recheck_state(self) -> None:
-        """Have the next tick decide again whether the cluster is up."""
+        """Make the next tick re-evaluate whether the cluster is up."""
         self.machine.recheck_state()
         self._server.end_idling()
 
@@ -350,7 +349,7 @@ class Cluster(Component, Driver):
     def replication_port(self, master: ClusterNode) -> int:
         """Return the port at which this node replicates a master.
 
-        A node of Redis 7.0 tells only one of its ports.
+        A Redis 7.0 node announces only one of its ports.
         """
         secure = self._config.boolean("tls-replication")
         return master.client_port(secure) or master.client_port(not secure)
@@ -439,7 +438,7 @@ class Cluster(Component, Driver):
     def _leave_slots(self) -> None:
         """Tell clients that slots have moved to another shard.
 
-        They are unsubscribed from its shard channels, and forget what they have read in its slots.
+        Clients are unsubscribed from the slots' shard channels, and their caches are invalidated.
         """
         moved = self.state.moved
         self.state.moved = 0
@@ -454,9 +453,9 @@ class Cluster(Component, Driver):
         self.redirector.redirect_waiting()
 
     def _select_foreign(self, slots: int) -> int:
-        """Return those slots, as bits, that another shard owns and this node does not import.
+        """Filter a slot mask to the slots that another shard owns and this node is not importing.
 
-        Redis hides their keys since 8.4, too.
+        Redis also hides the keys of such slots, since 8.4.
         """
         myself = self.machine.myself
         rest = slots & ~slot_bits((myself.master or myself).slots)

@@ -56,11 +56,11 @@ FLAGS: Final = {
     "noflags": 0,
 }
 
-# Packets carry epochs up to MAX_EPOCH_OR_OFFSET, but this node may have taken some after that.
+# Packets carry epochs up to MAX_EPOCH_OR_OFFSET, but local bumps may exceed that.
 MAX_STORED_EPOCH: Final = MAX_EPOCH_OR_OFFSET + (1 << 32)
 
-STALE_SLOTS_VAR: Final = "left"  # the variable with State.left
-CLIENT_ADDRESSES_VAR: Final = "reach:"  # begins the variables with what nodes announce to clients
+STALE_SLOTS_VAR: Final = "left"  # the variable that stores State.stale_slots
+CLIENT_ADDRESSES_VAR: Final = "reach:"  # prefix of the variables with announced client addresses
 
 # Valkey's fields of a node, by the names that their content has in ClientAddresses.text.
 VALKEY_FIELDS: Final = {
@@ -70,7 +70,7 @@ VALKEY_FIELDS: Final = {
     "client-tls-port": "tls-port",
 }
 
-JOURNAL_RECORD_BYTES: Final = 1 << 20  # bytes reserved for each of the two notes
+JOURNAL_RECORD_BYTES: Final = 1 << 20  # reserved for each of the two journal records
 MAX_JOURNAL_CONTENT_BYTES: Final = JOURNAL_RECORD_BYTES - 100  # leaves room for the first line
 
 
@@ -191,7 +191,7 @@ def _parse_fields(node: ClusterNode, fields: list[str]) -> None:
         elif key == "tls-port":
             node.tls_port = parse_number(value, MAX_PORT)
         elif key == "tcp-port":
-            # The file was written with `tls-cluster`, so the first port is that for TLS.
+            # The file was written with `tls-cluster`, so the first port is the TLS port.
             node.port, node.tls_port = parse_number(value, MAX_PORT), node.port
         elif key in VALKEY_FIELDS:
             announced.append(f"{VALKEY_FIELDS[key]}={value}")
@@ -257,7 +257,7 @@ class ClusterConfigFile:
     """The file of a running node. Several threads may save; the highest version wins.
 
     A reshard changes thousands of slots in a row, and a client waits for each change. An fsync for
-    each would be slow, so such a change is first *noted* in a journal, ``<file>.notes``, which is
+    each would be slow, so such a change is first written to a journal, ``<file>.notes``, which is
     not synced: it survives a crash of the process, but not of the host. Shortly afterwards the file
     itself is rewritten and the journal removed.
 
@@ -270,25 +270,25 @@ class ClusterConfigFile:
         self.path = str(Path(path).absolute())
         self._files = files
         self._warn = None if warn is None else once_per_text(warn)
-        # Held while the file or a note is replaced, but not while waiting for the disk.
+        # Held while replacing the file or a journal record, but not while syncing.
         self._lock = threading.Lock()
         self._descriptor = -1  # of the file; it holds the lock
-        self._saved = 0  # the number of the content in the file; 0: that of an earlier run
+        self._saved = 0  # version of the file's content; 0: from an earlier run
         self._base = 0  # the checksum of that content
         self._journal_path = f"{self.path}.notes"
-        self._journal_fd = -1  # the descriptor of the notes; -1: there are none
-        self._journaled = 0  # the number of the content in the last note
+        self._journal_fd = -1  # -1: there is no journal
+        self._journaled = 0  # version of the last journal record
         self._journal_content = b""  # that content
-        self._sequence = 0  # counts notes, including those of earlier runs
+        self._sequence = 0  # counts journal records, including those of earlier runs
 
     @property
     def needs_flush(self) -> bool:
-        """Return whether the last note has still to be written to the file."""
+        """Return whether the journal has newer content than the file."""
         return self._journaled > self._saved
 
     @property
     def latest_version(self) -> int:
-        """The number of the newest content, or 0 if nothing has been saved since the start."""
+        """The newest saved or journaled version, or 0 if nothing was saved since startup."""
         return max(self._saved, self._journaled)
 
     def open(self) -> bytes:
@@ -302,7 +302,7 @@ class ClusterConfigFile:
         return self._read_journal() or content
 
     def save(self, content: bytes, number: int, flush: bool = True) -> None:
-        """Write content ``number``, unless a newer one has been written. Raises OSError.
+        """Write version ``number``, unless a newer one has been written. Raises OSError.
 
         Without ``flush`` the content survives a crash of the process, but not yet of the host.
         """
@@ -338,10 +338,10 @@ class ClusterConfigFile:
         # Even if another thread has installed newer content: it may not have synced the folder yet.
         replacement.sync_folder()
 
-    # Notes.
+    # The journal.
 
     def _try_journal(self, content: bytes, number: int) -> bool:
-        """Write a note. Return False if that is impossible: a full disk, or a read-only folder."""
+        """Write a journal record. Return False on failure, such as a full or read-only disk."""
         with self._lock:
             try:
                 if self._journal_fd < 0:
@@ -354,10 +354,10 @@ class ClusterConfigFile:
         return True
 
     def _write_record(self, base: int) -> None:
-        """Write the newest content as a note.
+        """Write the newest content as a journal record.
 
-        It belongs to the current file, and to a file with the checksum ``base``. The previous note
-        stays intact, since a crash may truncate this one.
+        The record is valid for the current file, and for a file with the checksum ``base``. The
+        previous record stays intact, since a crash may truncate the new one.
         """
         self._sequence += 1
         sums = (self._base, base, crc32(self._journal_content))
@@ -366,7 +366,7 @@ class ClusterConfigFile:
         self._files.overwrite(self._journal_fd, head + self._journal_content, place)
 
     def _remove_journal(self) -> None:
-        """Remove the notes if the file is as new."""
+        """Remove the journal if the file has caught up with it."""
         if self._journal_fd >= 0 and self._journaled <= self._saved:
             self._files.close(self._journal_fd)
             self._journal_fd = -1
@@ -374,7 +374,7 @@ class ClusterConfigFile:
                 self._files.remove(self._journal_path)
 
     def _read_journal(self) -> bytes:
-        """Return the content of the last valid note of an earlier run, or nothing."""
+        """Return the content of an earlier run's last valid journal record, or empty bytes."""
         try:
             data = self._files.read_all(self._journal_path)
         except FileNotFoundError:

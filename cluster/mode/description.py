@@ -45,13 +45,13 @@ def describe_node(
 
     ``tls``: name the ports for clients with TLS. ``audience``: the clients that the line is for.
     """
-    # the file has no lines of such nodes, so it must not name them
+    # The file omits nodes in a handshake, so it must not refer to them.
     hidden = HANDSHAKE if aux else 0
     head = node.master
     master = head.name if head is not None and not head.flags & hidden else "-"
     ranges = node.slot_ranges
     if aux and state.unclaimed and node.slot_count:
-        # The file cannot say that the owner no longer claims these slots, so it has them
+        # The file format cannot mark slots that their owner no longer claims, so save them as
         # unassigned.
         bits = slot_bits(node.slots)
         if bits & state.unclaimed:

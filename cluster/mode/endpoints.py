@@ -84,7 +84,7 @@ def choose_host(kind: int, ip: str, hostname: str) -> str | None:
 
 
 def find_internal_address(state: State, session: Session, host: str, port: int) -> tuple[str, int]:
-    """Return where this node reaches a node that a client names by the address announced to it.
+    """Translate a node's client-facing address into the address that nodes use.
 
     Any other address is returned as it is.
     """

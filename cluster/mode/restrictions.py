@@ -60,7 +60,7 @@ def _check_first(command: Command, check: Check) -> None:
 
 
 def _check_select(argv: list[bytes]) -> None:
-    if parse_integer(argv[1]):  # the handler refuses what is not a number
+    if parse_integer(argv[1]):  # the handler rejects non-numeric arguments
         raise ReplyError(b"ERR SELECT is not allowed in cluster mode")
 
 

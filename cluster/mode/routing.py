@@ -85,7 +85,7 @@ class Redirector:
         self._script_slots = 0
 
     def _is_reserved(self, session: Session, slot: int, flags: int) -> bool:
-        """Return whether a script's command is served here, whatever has happened to the slot."""
+        """Return whether a running script may still use the slot, despite topology changes."""
         if session.caller is None or not self._script_slots >> slot & 1:
             return False
         return self._script_writes or (session.modes.read_only and not flags & WRITE)
@@ -208,8 +208,8 @@ class Redirector:
     ) -> Error | None:
         """Route requests for a slot that is being migrated or imported.
 
-        ``several``: they name more than one key. Return SERVE_HERE, an error, or None if the usual
-        rules apply.
+        ``multi_key``: the requests name more than one key. Return SERVE_HERE, an error, or None if
+        the usual rules apply.
         """
         present = missing = 0
         if kind != CHANNELS:
@@ -320,9 +320,9 @@ def _spans_databases(command: Command, argv: list[bytes], db: Database) -> bool:
 
 
 def _ends_asking(session: Session, name: bytes) -> bool:
-    """Return whether this command ends ASKING, which holds for one command or transaction.
+    """Return whether this command clears ASKING, which lasts for one command or transaction.
 
-    For a script it holds while the script runs, which then ends it.
+    During a script the flag stays set, and is cleared when the script ends.
     """
     if session.transaction is None:
         return name not in (b"asking", b"multi") and not name.startswith((b"eval", b"fcall"))

@@ -4,7 +4,7 @@
   :mod:`.machine`). :class:`.bus.Bus` holds them while a thread writes the file.
 - Replies to commands that change the cluster are sent once the change is on disk. The file is
   written once for all clients of a batch.
-- Replies to CLUSTER SETSLOT, ADDSLOTS and DELSLOTS mostly wait only until the change is noted
+- Replies to CLUSTER SETSLOT, ADDSLOTS and DELSLOTS mostly wait only until the change is journaled
   (:class:`.config_file.ClusterConfigFile`), and the disk follows a moment later. A reshard sends
   thousands of these commands.
 """
@@ -50,15 +50,15 @@ class Saver:
         self._urgent = urgent
         self._version = file.latest_version  # of the newest state that is saved or has to be
         self._wanted = trio.Event()  # set when the thread has to write the file
-        self._may_debounce = False  # the state has been noted, so the thread may wait for more
+        self._may_debounce = False  # the state is journaled, so the thread may batch changes
         self._must_save = False  # before the replies of the batch
-        self._must_flush = False  # and to disk, not only to a note
+        self._must_flush = False  # sync the file instead of only journaling
 
     def save_now(self, flush: bool = True) -> None:
         """Write the file before returning. Raises OSError.
 
-        Without ``flush`` the state is only noted. A thread writes it to disk, and packets wait for
-        that.
+        Without ``flush`` the state is only journaled. A thread then syncs the file, and packets are
+        held until it has finished.
         """
         self._version += 1
         machine = self._machine
@@ -74,14 +74,14 @@ class Saver:
     def save_before_reply(self, flush: bool = True) -> None:
         """Have the state saved before the current command's reply is sent.
 
-        Without ``flush`` it is only noted, and on disk a moment later. The state is saved once for
-        all commands of a batch.
+        Without ``flush`` the state is only journaled, and synced a moment later. It is saved once
+        for all commands of a batch.
         """
         self._must_save = True
         self._must_flush = self._must_flush or flush
 
     def save_before_replies(self) -> None:
-        """Save the state if a command of the batch has asked for it. A barrier of the hub."""
+        """Save the state if a command of the batch requested it. Runs as a hub barrier."""
         if not self._must_save:
             return
         self._settle()
@@ -101,7 +101,7 @@ class Saver:
         self._bus.barrier.open(number)
 
     def save_on_shutdown(self) -> None:
-        """Write noted state to the file at shutdown, so that the next start needs no note."""
+        """Write journaled state to the file, so that the next start needs no journal."""
         if self._file.needs_flush:
             try:
                 self.save_now()
@@ -109,7 +109,7 @@ class Saver:
                 self._log.warning(f"Could not save the cluster's state: {explain(error)}")
 
     def tick(self) -> None:
-        """Have a requested save done by the thread if no batch of replies has done it."""
+        """Hand a requested save to the thread if no reply barrier has performed it."""
         if self._must_save:
             self._wanted.set()
 

@@ -1,8 +1,7 @@
 """The keys that this node has in hash slots, in all databases.
 
-Whatever happens to a slot happens to it in every database: it is handed over, imported or deleted
-as a whole. (Clients that ask for the keys of a slot, by CLUSTER GETKEYSINSLOT, get those of their
-own database.)
+A slot is handed over, imported or deleted in all databases together. CLUSTER GETKEYSINSLOT,
+however, lists only the keys of the client's database.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from sentrio.node.server.waiting import wait_for_script
 
 # How many keys are listed or deleted before other tasks run.
 BATCH_KEYS: Final = 300
-# It is faster to look at up to so many slots than to find all that are used.
+# Up to this many slots, checking each is faster than computing the mask of all used slots.
 MAX_PROBED_SLOTS: Final = 64
 
 
@@ -41,7 +40,7 @@ class SlotContents:
         return total
 
     def used(self, slots: int = -1) -> int:
-        """Return which of the slots have keys, both as bits. -1: all slots."""
+        """Filter a bit mask of slots to the nonempty ones. -1 selects all slots."""
         found = 0
         if slots >= 0 and slots.bit_count() <= MAX_PROBED_SLOTS:
             for slot in iterate_slots(slots):

@@ -26,7 +26,7 @@ LIST_BYTES: Final = 88
 ZERO: Final = ord("0")
 ONE: Final = ord("1")
 
-SAMPLES: Final = 16  # of the keys whose memory tells that of a slot
+SAMPLES: Final = 16  # keys sampled to estimate a slot's memory
 
 
 @cache
@@ -45,12 +45,12 @@ class HiddenSlots:
         self._flags = bytearray(SLOTS)
 
     def add(self, slots: int) -> None:
-        """Hide a set of slots from clients."""
+        """Hide the slots in this bit mask."""
         self.bits |= slots
         self._mark(slots, b"\1")
 
     def discard(self, slots: int) -> None:
-        """Reveal slots, as bits."""
+        """Unhide the slots in this bit mask."""
         self.bits &= ~slots
         self._mark(slots, b"\0")
 
@@ -89,7 +89,7 @@ class SlotIndex(KeyIndex):
         hidden_slots: HiddenSlots | None = None,
         select_foreign: Callable[[int], int] = _select_none,
     ) -> None:
-        """``select_foreign`` returns which of some slots another shard serves, both as bits."""
+        """``select_foreign`` filters a bit mask of slots to those that other shards serve."""
         super().__init__()
         self.scan_id = b""
         # The indexes of all databases share this object.
@@ -97,8 +97,8 @@ class SlotIndex(KeyIndex):
         self._select_foreign = select_foreign
         # None for a slot that has no keys. Indexes without any keys share one list.
         self._slots: list[list[Entry] | None] = unused_slots()
-        # A binary number whose bit n tells whether slot n has keys. It is faster to read
-        # than the lists, which counts while clients wait for slots that move.
+        # ASCII digits of a binary number whose bit n is set if slot n has keys. Parsing it is
+        # faster than scanning the lists, which matters while clients wait for a slot handover.
         self._digits = bytearray()
         self._used = 0  # the same as an integer, or -1 if that is out of date
         self._drained = 0  # slots below this one have been freed by drain()
@@ -203,7 +203,7 @@ class SlotIndex(KeyIndex):
         return total
 
     def keys(self, slot: int, limit: int) -> list[bytes]:
-        """Return up to ``most`` keys of a slot, expired ones included."""
+        """Return up to ``limit`` keys of a slot, expired ones included."""
         entries = self._slots[slot]
         return [] if entries is None else [entry.key for entry in entries[:limit]]
 
@@ -212,11 +212,10 @@ class SlotIndex(KeyIndex):
         return self._slots[slot] or []
 
     def scan(self, slot: int, position: int, limit: int) -> tuple[list[bytes], int]:
-        """Return up to ``most`` keys of a slot below ``place``, and the place to continue from.
+        """Return up to ``limit`` keys of a slot below ``position``, and the next position.
 
-        A scan begins with the slot's :meth:`count`, or any larger place, and ends at 0. The keys
-        may change meanwhile: a key only ever moves to a lower place, so each one that exists all
-        the time is returned. It may be returned twice.
+        A scan begins at the slot's :meth:`count` or above, and ends at 0. Keys only ever move to
+        lower positions, so every key that exists throughout the scan is returned, possibly twice.
         """
         entries = self._slots[slot]
         if entries is None:

@@ -21,7 +21,7 @@ SELECT_HEAD: Final = b"*2\r\n$6\r\nSELECT\r\n"
 
 
 class SlotStats:
-    """The costs by slot since they were enabled, the slot was assigned, or CONFIG RESETSTAT.
+    """Per-slot costs since statistics were enabled or reset, or the slot was reassigned.
 
     A script counts for the slot of its keys, and a transaction for that of its commands. The bytes
     sent include messages to the subscribers of shard channels, and what replicas get.
@@ -79,7 +79,7 @@ class SlotStats:
             self._logging = -1
         if nested:  # a script's costs include those of its commands
             return
-        if session.in_exec:  # the meter gives the sizes of a part of EXEC
+        if session.in_exec:  # the meter's sizes refer to EXEC, not to the queued command
             request = request_size(argv)
             reply = session.exec_size - self._replied
             self._replied = session.exec_size
@@ -107,7 +107,7 @@ class SlotStats:
         self.sent[slot] += receivers * request_size([b"smessage", channel, message])
 
     def count_stream(self, wire: bytes) -> None:
-        """Add what replicas get because of the last command. This is a reader of the log."""
+        """Count the bytes replicated for the last command. Called by the command log."""
         slot = self._logging
         self._logging = -1
         if slot >= 0:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class AuthGate:
-    """Tells the router's engine who needs a password, and who has logged in."""
+    """Tells the router's engine whether a password is required, and which clients logged in."""
 
     def __init__(self, dispatcher: Dispatcher, connections: Connections) -> None:
         self._dispatcher = dispatcher
@@ -27,7 +27,7 @@ class AuthGate:
         self._default = dispatcher.engine.users.default
 
     def set_password_required(self, requires_password: bool) -> None:
-        """Require a password if the nodes do. Clients that they have let in without one stay."""
+        """Require a password if the nodes do. Already admitted clients stay authenticated."""
         if self._config.text("requirepass") or self._default.needs_no_password != requires_password:
             return
         self._default.needs_no_password = not requires_password
@@ -39,10 +39,10 @@ class AuthGate:
         self._connections.update_all_gates()
 
     def translate(self, user: bytes, password: bytes) -> tuple[bytes, bytes] | None:
-        """Return what a client's login is at the nodes, or None if `requirepass` rules it out.
+        """Return the credentials to use at the nodes, or None if `requirepass` rejects them.
 
-        The default user's password there is `masterauth`, unless that is another user's. With a
-        name, AUTH also succeeds at nodes that need no password.
+        The default user logs in to the nodes with `masterauth`, unless `masteruser` names another
+        user. AUTH with a user name also succeeds at nodes that require no password.
         """
         config = self._config
         if not config.text("requirepass") or user not in (b"", DEFAULT):
@@ -53,5 +53,5 @@ class AuthGate:
         return DEFAULT, (config.raw_bytes("masterauth") if is_default else b"") or password
 
     def admit(self, session: Session) -> None:
-        """Let a client in whose login a node has accepted."""
+        """Mark a client as authenticated after a node has accepted its credentials."""
         self._connections.log_in(session, self._default)

@@ -59,22 +59,18 @@ TIMEOUT_POSITIONS: Final = {
     b"blmpop": 1,
     b"bzmpop": 1,
 }
-# Commands that can be tried with some of their keys, and their versions that do not block.
+# Blocking pops that can be tried key by key, and their non-blocking equivalents.
 POPS: Final = {
     name: name[1:] for name in (b"blpop", b"brpop", b"bzpopmin", b"bzpopmax", b"blmpop", b"bzmpop")
 }
 MOVES: Final = frozenset((b"lmove", b"blmove", b"rpoplpush", b"brpoplpush"))
-# How long a client waits in addition to its timeout, so that the node says that it is over.
+# Added to a client's timeout, so that the node's timeout normally fires first.
 GRACE_MS: Final = 1000
 MAX_IDLE_POOLS: Final = 64
 REPLICA_POLL_INTERVAL_SECONDS: Final = 0.01
-MAX_WAIT_STEP_SECONDS: Final = (
-    1.0  # that a node waits for replicas at once, since the client may leave
-)
-KEY_POLL_INTERVAL_SECONDS: Final = (
-    0.1  # between two attempts, if the nodes do not tell when keys change
-)
-# WAIT fails if a master that has acknowledged one of the client's writes this recently is lost.
+MAX_WAIT_STEP_SECONDS: Final = 1.0  # longest single WAIT at a node, since the client may disconnect
+KEY_POLL_INTERVAL_SECONDS: Final = 0.1  # used if key tracking is unavailable
+# WAIT fails if a master that acknowledged a write of the client within this time is lost.
 RECENT_WRITE_NS: Final = 60_000_000_000
 UNCONFIRMED: Final = (
     b"-ERR The connection to a master was lost, or the master was replaced, after it had "
@@ -144,7 +140,7 @@ class BlockingRouter:
     def _resolve_ids_and_send(
         self, client: Client, wait: Wait, slot: int, argv: list[bytes], ids: list[tuple[int, int]]
     ) -> None:
-        """Send a blocking command, after replacing XREAD's relative IDs by what they mean now.
+        """Send a blocking command, after resolving XREAD's relative IDs to absolute ones.
 
         Repeated after a failover, ``$`` would skip the entries that were added in between. ``ids``
         has the positions of the keys and IDs that are yet to be replaced.
@@ -158,7 +154,7 @@ class BlockingRouter:
         def take(wire: bytes) -> None:
             if client.session.blocked is not wait:
                 return
-            if wire[0] != ERROR:  # otherwise the user lacks the right, or XREAD fails, too
+            if wire[0] != ERROR:  # on an ACL or type error, send XREAD unchanged
                 seeds = read_items(wire)
                 if not seeds:
                     argv[id_at] = b"0-0"
@@ -182,7 +178,7 @@ class BlockingRouter:
         return client.blocking_pool
 
     def release_pool(self, client: Client) -> None:
-        """Keep the client's borrowed connections for others. Close them if a request waits."""
+        """Return the client's borrowed connections to the idle list, or close them if busy."""
         pool = client.blocking_pool
         if pool is None:
             return
@@ -300,7 +296,7 @@ class _BlockedTask(ABC):
 
 
 class _ReplicaPoll(_BlockedTask):
-    """Asks the owners of slots how many replicas have all writes, until they are enough."""
+    """Polls the masters until enough replicas have acknowledged all writes."""
 
     def __init__(
         self, dispatcher: Dispatcher, client: Client, wait: Wait, slots: list[int]
@@ -315,7 +311,7 @@ class _ReplicaPoll(_BlockedTask):
             self._pools.append(dispatcher.find_pool(client.identity))
 
     async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
-        """Add a node's encoded reply, unless it has failed. Over a shared link it does not wait."""
+        """Append a node's encoded reply, unless it has failed. Never blocks a shared link."""
         words = self._wait.argv[:-1]
         if pool in (self._client.own_pool, self._client.blocking_pool):
             words.append(b"%d" % max(1, min(seconds, MAX_WAIT_STEP_SECONDS) * 1000))
@@ -333,7 +329,7 @@ class _ReplicaPoll(_BlockedTask):
             replies.append(read_items(wire)[0] if is_wrapped else wire)
 
     async def _execute(self) -> None:
-        """Ask until all have enough, or the timeout has passed."""
+        """Poll until every master reports enough replicas, or the timeout expires."""
         argv = self._wait.argv
         deadline = trio.current_time() + (int(argv[-1]) / 1000 or 1e9)
         while True:
@@ -344,7 +340,7 @@ class _ReplicaPoll(_BlockedTask):
                     for pool, slot in product(self._pools, self._slots):
                         nursery.start_soon(self._ask, pool, slot, left, replies)
             if len(replies) < len(self._pools) * len(self._slots):
-                # A master that does not answer vouches for no replica.
+                # A master that does not answer counts as having no up-to-date replicas.
                 replies.append(encode(self._wait.timeout_reply, 2))
             errors = [reply for reply in replies if reply[0] == ERROR]
             if errors:
@@ -381,7 +377,7 @@ class _CrossSlotPop(_BlockedTask):
         command, argv = self._wait.command, self._wait.argv
         identity = self._client.identity
         observer = None
-        is_observed = True  # otherwise the user lacks the right, and the keys are polled
+        is_observed = True  # False: tracking was denied, so the keys are polled
         deadline = trio.current_time() + (self._timeout or 1e9)
         try:
             while True:
@@ -412,11 +408,11 @@ class _CrossSlotPop(_BlockedTask):
                 self._dispatcher.close_pool(observer)
 
     def _wake(self, cause: object) -> None:
-        """Try again, because a key has changed, or its node may no longer tell when it does."""
+        """Retry, because a key has changed or its tracking may have been lost."""
         self._changed.set()
 
     async def _observe(self, observer: Pool, keys: list[bytes]) -> bool:
-        """Ask the owners of keys to tell when one of them changes. Return whether they will."""
+        """Enable tracking of the keys at their owners. Return whether that succeeded."""
         for key in keys:
             request = self._dispatcher.make([b"EXISTS", key], key_slot(key), True)
             if (await self._await(observer, request))[0] == ERROR:
@@ -442,7 +438,7 @@ class _CrossSlotPop(_BlockedTask):
 
     @contextmanager
     def _shielded(self) -> Iterator[None]:
-        """Go on, over the same connections, even if the client leaves."""
+        """Shield from cancellation, and keep the pool open even if the client disconnects."""
         pool = self._pool
         pool.ref_count += 1
         try:
@@ -456,7 +452,7 @@ class _CrossSlotPop(_BlockedTask):
     async def _move(self, command: Command, argv: list[bytes]) -> bytes:
         """Copy an element to the target, and then remove it from the source.
 
-        So none is lost if the router ends in between.
+        In this order, no element is lost if the router crashes in between.
         """
         source, target = argv[1], argv[2]
         out_of, into = b"RIGHT", b"LEFT"
@@ -502,7 +498,7 @@ def _read_timeout(command: Command, argv: list[bytes], now: int) -> int:
         return timeout_ms(argv[position], now)
     at = _find_block(argv)
     timeout = parse_integer(argv[at + 1]) if at else None
-    return timeout if timeout is not None and 0 < timeout < 1 << 40 else 0  # the node judges others
+    return timeout if timeout is not None and 0 < timeout < 1 << 40 else 0  # the node validates it
 
 
 def _find_relative_ids(command: Command, argv: list[bytes]) -> list[tuple[int, int]]:

@@ -51,7 +51,7 @@ class Caching:
         }
 
     def track(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Begin or end to track what the client reads."""
+        """Turn tracking on or off for the client (CLIENT TRACKING)."""
         session = client.session
         if client.count:
             return self._guard.wait_for_replies(client, command, argv)
@@ -76,7 +76,7 @@ class Caching:
         if previous is not None:
             argv = argv + _list_prefixes(previous.argv)  # a server adds the new ones to them
         own_pool = self._track(client, target, argv)
-        # With BCAST, each node reports changes from the start. Otherwise one may judge the options.
+        # With BCAST, all masters must be connected now. Otherwise one node validates the options.
         slots = [slot for slot, _ in self._dispatcher.masters()] if b"BCAST" in options else []
         begin = partial(self._begin, client, wait, previous)
         if not slots:
@@ -118,13 +118,13 @@ class Caching:
             client.dedicated = True
             client.pool_is_current = False
             if client.tracker is not None:
-                client.tracker.on_new_masters()  # those that have failed, when they are back
+                client.tracker.on_new_masters()  # reconnects to failed masters when they return
         if previous is not None:
-            client.note_loss(None)  # what it has read was tracked for the former connections
+            client.note_loss(None)  # tracking of earlier reads ended with the old connections
         session.engine.blocking.end(wait, reply)
 
     def caching(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Send this before the client's next request, which it is about (CLIENT CACHING)."""
+        """Store CLIENT CACHING, to be sent just before the client's next request."""
         if client.dedicated and argv[2].upper() in (b"YES", b"NO"):
             client.caching_request = argv
             client.caching_target = []
@@ -134,7 +134,7 @@ class Caching:
         return NO_REPLY  # the node says what is wrong
 
     def describe(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Let a node describe the client's connection to it."""
+        """Forward CLIENT TRACKINGINFO or CLIENT GETREDIR to a node."""
         self._guard.forward(client, command, argv, NO_SLOT)
         return NO_REPLY
 
@@ -199,14 +199,14 @@ class _UpstreamTracker(ClientTracker):
         if wire.startswith(b"-CLUSTERDOWN"):
             self.on_new_masters()
         else:
-            self._invalidate(INVALIDATE_ALL)  # for the time before the connection
+            self._invalidate(INVALIDATE_ALL)  # changes before the reconnect were not reported
 
     def close(self) -> None:
         if self._redirect_pool is not None:
             self._dispatcher.close_pool(self._redirect_pool)
 
     async def _redirect(self, redirect_pool: Pool, target: UpstreamNode) -> list[bytes]:
-        """Return the request that makes a node send invalidations to its connection in ``ear``."""
+        """Return the CLIENT TRACKING request that redirects invalidations to ``redirect_pool``."""
         answered = trio.Event()
         replies: list[bytes] = []
 
@@ -238,9 +238,9 @@ class _UpstreamTracker(ClientTracker):
             target.send(MESSAGE + (b"$-1\r\n" if keys == b"_\r\n" else keys))
 
     def _restart(self, node: UpstreamNode) -> None:
-        """Track over a new connection to a node, because its invalidations have nowhere to go."""
+        """Reconnect the tracking connection to a node, because its redirect target was lost."""
         own_pool = self._client.own_pool
-        # The dispatcher closes those to other nodes, when they have answered.
+        # The dispatcher closes connections to slotless nodes once they are idle.
         if own_pool is not None and node in own_pool.upstreams:
             if node.is_importing or node in self._dispatcher.owners:
                 own_pool.upstreams[node].fail()

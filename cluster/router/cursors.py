@@ -47,8 +47,8 @@ class ScanStep:
             self._slots = [slot for slot, _ in dispatcher.masters()] or [0]
         self._layout = self._find_layout()
         self._position = self._tag = self._master_index = 0
-        # The reply ends a SCAN. No node redirects that, so only a refresh tells whether slots have
-        # moved: call `confirm` after one.
+        # Set if the reply ends a SCAN. Nodes never redirect SCAN, so refresh the slot map to detect
+        # moved slots, then call `confirm`.
         self.needs_refresh = False
         self.argv = argv
         try:
@@ -65,7 +65,7 @@ class ScanStep:
         return 0 if self._is_keyed else self._dispatcher.find_layout()
 
     def _make_tag(self, master_index: int, position: int) -> int:
-        """Return the tag for a position in the answering process. All have position 0 in common."""
+        """Return the tag for a position in the answering process. Position 0 is valid in any."""
         run_id = self._dispatcher.origin.run_id if position else ""
         count = len(self._slots)
         return (
@@ -91,7 +91,7 @@ class ScanStep:
         return self._write(master_index, position, elements)
 
     def confirm(self, wire: bytes) -> bytes:
-        """Return the revised reply, but go on if it is the last one and slots have just moved."""
+        """Return the rewritten reply, or restart a finished SCAN if slots have just moved."""
         if not self.needs_refresh or self._find_layout() == self._layout:
             return wire
         return self._write(0, 0, read_items(wire)[1])

@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
 
-# How often the nodes are asked, in seconds: if all is well, and at most unless a request waits.
+# The normal interval between slot map refreshes, and the minimum unless a request is waiting.
 REFRESH_INTERVAL_SECONDS: Final = 5.0
 MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
 AUTH_CHECK_INTERVAL_SECONDS: Final = (
-    1.0  # at most this often, a new connection tells whether they need a password
+    1.0  # minimum interval between checks whether the nodes require a password
 )
 
 NO_ACCESS: Final = (
@@ -110,7 +110,7 @@ class Discovery:
         return bool(listed & self._masters) or 2 * len(listed & self._members) >= len(self._members)
 
     async def run(self) -> None:
-        """Ask the nodes again and again."""
+        """Refresh the slot map periodically and on demand."""
         dispatcher = self._dispatcher
         try:
             while True:
@@ -159,7 +159,7 @@ class Discovery:
                 if is_healthy:
                     self._apply_view(target, view, slots)
                     return
-                # A node without a majority may know only what was.
+                # A node in a minority partition may have a stale view.
                 fallback_view = fallback_view or (target, view, slots)
             if target in self._probes:
                 self._probes[target] = self._probes.pop(target)  # all others are asked before it
@@ -177,7 +177,7 @@ class Discovery:
                 self._on_auth_check(await probe.requires_password())
 
     def _log_error(self, target: UpstreamNode, error: Unreachable) -> None:
-        """Log a fault once, unless it is that of a node that is merely down."""
+        """Log an error once. After startup, a node that is merely down is not logged."""
         if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode):
             if self._logged_errors.get(target) != str(error):
                 self._logged_errors[target] = str(error)
@@ -190,7 +190,7 @@ class Discovery:
             probe.close()
 
     def _apply_view(self, asked: UpstreamNode, view: View, reply: Reply) -> None:
-        """Take over a node's replies to CLUSTER NODES and CLUSTER SLOTS."""
+        """Apply a node's replies to CLUSTER NODES and CLUSTER SLOTS."""
         dispatcher = self._dispatcher
         lines = view.lines.values()
         masters = {line.id for line in lines if line.slots}
@@ -237,7 +237,7 @@ class Discovery:
         by_name = any(line.hostname == found[line.id].host for line in lines if line.id in found)
         listed = set(found.values())
         unlisted: list[UpstreamNode] = []
-        # A failed node may have left its address to another one, whose state then counts.
+        # Another node may have taken a failed node's address. The live node's state wins.
         for line in sorted(lines, key=lambda line: "fail" not in line.flags):
             if line.id in found or not line.is_usable:
                 continue

@@ -1,18 +1,18 @@
 """Sends requests to the owners of their slots, and follows slots that move.
 
-Redirections never reach a client. A request is sent again if it surely was not executed: after
-MOVED, ASK and TRYAGAIN, and if the connection broke before it was sent. Of requests that may have
-been executed, only those are repeated that change nothing.
+Redirections never reach a client. A request is resent if it certainly was not executed: after
+MOVED, ASK and TRYAGAIN, or if the connection broke before it was sent. A request that may have been
+executed is resent only if it is read-only.
 
-**Scripts** can end with any error, also with one that looks like a redirection. So for them only
-the nodes' own texts count, and only addresses that the nodes have named before: a connection begins
-with a client's password.
+**Scripts** can return any error, including a fake redirection. So their errors are matched against
+the server's exact texts, and redirects are followed only to known addresses, because a new
+connection would send the client's password there.
 
 **Order.** The requests of one client for one key are executed in the order in which it sent them.
 
 - One connection keeps the order by itself, until the node refuses a request. Our nodes then refuse
   the following ones, too (`node/engine/proxies.py`), and all are repeated together.
-- A request that a later one has overtaken all the same is not repeated (:mod:`.ordering`).
+- A request that a later one has nevertheless overtaken is not retried (:mod:`.ordering`).
 - While a request waits, or is at another node than the slot's owner, later ones for its slot are
   held.
 
@@ -52,9 +52,9 @@ if TYPE_CHECKING:
 RETRY_DELAY_NS: Final = 10_000_000
 # A failure this long after the previous one restarts the retry deadline.
 RETRY_RESET_NS: Final = 5_000_000_000
-# A node that has lost its slots has this long to answer what it got before.
+# Time for a node that has lost its slots to answer the requests still in flight.
 DRAIN_TIMEOUT_NS: Final = 1_000_000_000
-# For this long after the nodes were asked, requests for all masters rely on their answer.
+# Broadcasts reuse a slot map up to this age without refreshing it.
 MAX_TOPOLOGY_AGE_NS: Final = 100_000_000
 
 UNBOUND: Final = b"-CLUSTERDOWN Hash slot not served\r\n"
@@ -87,7 +87,7 @@ REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")
 CUSTOM_ERROR_COMMANDS: Final = frozenset(
     (b"eval", b"evalsha", b"eval_ro", b"evalsha_ro", b"fcall", b"fcall_ro", b"debug")
 )
-# How the nodes' errors in NOT_EXECUTED go on, where an application may use the same code.
+# The servers' texts for NOT_EXECUTED errors, to tell them from script errors with the same code.
 SERVER_ERROR_PATTERN: Final = re.compile(
     rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on)"
     rb"|CLUSTERDOWN (The cluster is down|Hash slot not served)"
@@ -158,19 +158,15 @@ class Dispatcher:
         self.to_flush: list[Upstream] = []  # connections that have requests to send
         self.was_open = False  # a node has accepted a connection without a password
         self.origin = UNKNOWN  # the server whose replies are being passed on
-        self.refusal = b""  # the error for all requests, while no node tells the router the owners
+        self.refusal = b""  # the error for all requests while no slot map is available
         self.connect = connect  # begins to open a connection
         self.refresh_soon = refresh_soon  # asks again who owns the slots
-        self._on_delay = on_delay  # a hold with a time has been added
-        self._on_masters = on_masters  # there are masters that are new
+        self._on_delay = on_delay  # called when a hold with a retry time is added
+        self._on_masters = on_masters  # called when new masters appear
         self._serial = 0  # that of the last request
         self._delayed: list[Hold] = []  # holds that end at a time
-        self._refreshed_ns = (
-            -MAX_TOPOLOGY_AGE_NS
-        )  # when the nodes were last asked who owns the slots
-        self.refresh_waiters: list[
-            Callable[[], None]
-        ] = []  # called when they have been asked again
+        self._refreshed_ns = -MAX_TOPOLOGY_AGE_NS  # when the slot map was last refreshed
+        self.refresh_waiters: list[Callable[[], None]] = []  # called after the next refresh
         self._layout = -1  # see `find_layout`; negative until it is needed
         hub.barriers.add(BARRIER_ROUTER, self.flush)
 
@@ -197,13 +193,13 @@ class Dispatcher:
         on_loss: Callable[[UpstreamNode], None] | None = None,
         on_move: Callable[[int], None] | None = None,
     ) -> Pool:
-        """Return new connections for one client alone. The caller has to close them."""
+        """Return a new private pool. The caller must close it."""
         pool = Pool(self, identity, on_push, on_loss, on_move)
         self.pools[pool] = None
         return pool
 
     def close_pool(self, pool: Pool) -> None:
-        """Close all connections of a pool, unless it is kept. Requests without a reply get none."""
+        """Close a pool, or defer that while it is referenced. Pending requests get no reply."""
         if self.shared.get(pool.identity.key) is pool:
             del self.shared[pool.identity.key]
         pool.close_requested = True
@@ -275,7 +271,7 @@ class Dispatcher:
         return slot
 
     def delay(self, pool: Pool, request: Request, error: bytes, is_outage: bool = False) -> None:
-        """Send a request again in a moment. If its time is up, ``fault`` is its reply.
+        """Retry a request after a short delay, or reply with ``error`` if its deadline passed.
 
         ``is_outage``: it waits because its shard has no master.
         """
@@ -300,7 +296,7 @@ class Dispatcher:
         self.refresh_soon()
 
     def _drop(self, request: Request) -> bool:
-        """Drop a request that no node has, if its client has given it up. Return whether so."""
+        """Drop an unsent request if its client has abandoned it. Return whether it was dropped."""
         sender = request.sender
         if sender is None:
             return False
@@ -347,7 +343,7 @@ class Dispatcher:
         return bool(self._delayed)
 
     def release(self, hold: Hold) -> None:
-        """End one of a hold's reasons. After the last, send its requests in their order."""
+        """Clear one of a hold's conditions. After the last, send its requests in order."""
         hold.reasons -= 1
         if hold.reasons or hold.pool.holds.get(hold.slot) is not hold:
             return
@@ -497,7 +493,7 @@ class Dispatcher:
         self._reassign({slot: target})
 
     def _reassign(self, owners: dict[int, UpstreamNode | None]) -> None:
-        """Note new owners. Hold a slot's requests while its old owner has earlier ones."""
+        """Record new owners. Hold a slot's requests until its old owner has answered."""
         self._layout = -1
         lost: dict[UpstreamNode, set[int]] = {}
         for slot, target in owners.items():
@@ -536,7 +532,7 @@ class Dispatcher:
 
     @property
     def is_topology_fresh(self) -> bool:
-        """True if the nodes have just been asked who owns the slots."""
+        """True if the slot map was refreshed within MAX_TOPOLOGY_AGE_NS."""
         return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS
 
     def refresh(self, callback: Callable[[], None]) -> None:
@@ -562,7 +558,7 @@ class Dispatcher:
         return [(slot, target) for target, slot in found.items()]
 
     def find_layout(self) -> int:
-        """Return a checksum of which slots have the same owner, whoever that is."""
+        """Return a checksum of how slots are grouped by owner, ignoring the owners' identities."""
         if self._layout < 0:
             firsts: dict[UpstreamNode | None, int] = {}
             slots = [firsts.setdefault(owner, slot) for slot, owner in enumerate(self.owners)]

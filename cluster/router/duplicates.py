@@ -12,7 +12,7 @@ from collections import deque
 from typing import Final
 
 MAX_DELAY_NS: Final = 2_000_000_000
-"""How much later than at one node a message is expected to arrive at another."""
+"""The maximum expected delay between a message's arrival at two nodes."""
 MAX_REMEMBERED: Final = 256
 
 

@@ -35,9 +35,9 @@ from sentrio.node.server.connection import Connection
 if TYPE_CHECKING:
     from sentrio.cluster.router.parts import RouterParts
 
-# A client must wait before more of its requests are sent if it has not read this many bytes of
-# replies, or if its *window* of requests without a reply is full. The size of a reply is not known
-# in advance, so the window follows that of its last replies.
+# A client's further requests are held back if it has not read this many bytes of
+# replies, or if its *window* of unanswered requests is full. Reply sizes are unknown in advance, so
+# the window adapts to the size of recent replies.
 MAX_UNREAD_BYTES: Final = 1024 * 1024
 WINDOW_BYTES: Final = 4 * 1024 * 1024
 INITIAL_WINDOW: Final = 64
@@ -51,7 +51,7 @@ HANDLER_KIND: Final = 11  # by a function of its own
 NO_SLOT: Final = -1
 MULTI_SLOT: Final = -2
 
-# Commands that are about one node, or change a connection to it, which other clients use, too.
+# Commands that concern a single node, or would change the state of a shared connection.
 UNSHAREABLE: Final = frozenset(
     (
         *(b"asking", b"client|pause", b"client|unpause", b"cluster|syncslots", b"hotkeys|get"),
@@ -72,10 +72,10 @@ class ClientTracker:
         """Prepare new connections."""
 
     def recover(self, is_loss: bool) -> None:
-        """Act on a lost connection, or on a slot that has left one: changes may go unreported."""
+        """Handle a lost connection or a moved slot, after which invalidations may be missed."""
 
     def on_new_masters(self) -> None:
-        """Act on masters that are new."""
+        """Handle the appearance of new masters."""
 
     def close(self) -> None:
         """Stop tracking."""
@@ -156,7 +156,7 @@ class Client(Sender):
 
     @property
     def identity(self) -> Identity:
-        """As whom, and with which protocol and database, the client's requests are executed."""
+        """The credentials, protocol and database with which the client's requests are executed."""
         session = self.session
         return Identity(self.user, self.password, session.protocol, session.db.index)
 
@@ -169,7 +169,7 @@ class Client(Sender):
             self.caching_request = []
 
     def note_loss(self, target: UpstreamNode | None) -> None:
-        """Note that its own connection to a node has ended, or with None all of them."""
+        """Record the loss of the client's private connection to a node (None: to all nodes)."""
         owners = self.pool.dispatcher.owners
         for slot in self.watched:
             if target is None or owners[slot] is target:
@@ -178,7 +178,7 @@ class Client(Sender):
             self.tracker.recover(True)
 
     def note_move(self, slot: int) -> None:
-        """Note that a slot has left a node to which it has a connection of its own."""
+        """Record that a slot has left a node to which the client has a private connection."""
         if slot in self.watched:
             self.watch_lost = True
         if self.tracker is not None:
@@ -188,10 +188,10 @@ class Client(Sender):
 class RouterGuard:
     """Routes the requests of all clients of the router.
 
-    handlers    how commands are routed that need more than one reply of one node, by name. The
+    handlers    routing functions by command name, for commands that need special handling. The
                 names of subcommands begin with that of the container.
-    fallback    routes the requests of all other clients of a node, and those that the node can
-                execute itself. None: this server is no node.
+    fallback    the node's own guard, for its other clients and for requests that the node can
+                execute itself. None on a standalone router.
     """
 
     __slots__ = (
@@ -457,11 +457,11 @@ class RouterGuard:
             )
             return False
         client.is_fenced = True
-        client.pool_is_current = False  # keeps the next request off the short way
+        client.pool_is_current = False  # keeps the next request off the fast path
         return True
 
     def _wait_window(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Begin with the request again when the window is empty, and adapt it to the replies."""
+        """Retry the request once the window has drained, and resize the window to the replies."""
         count, received = client.count, client.received
         deferred = _DeferredRequest(client, self.block(client, command, argv))
 
@@ -474,7 +474,7 @@ class RouterGuard:
         return NO_REPLY
 
     def _wait_drained(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Begin with the request again when the client has read its replies."""
+        """Retry the request once the client has read its replies."""
         wait = self.block(client, command, argv)
         client.session.on_drained = _DeferredRequest(client, wait).resume
         return NO_REPLY

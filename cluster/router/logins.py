@@ -27,17 +27,17 @@ if TYPE_CHECKING:
 
 DENIED: Final = b"-NOPERM"
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
-# Errors that say nothing of the user's rights.
+# Transient errors, which say nothing about the user's permissions.
 UNAVAILABLE: Final = (b"BUSY ", b"LOADING ", b"CLUSTERDOWN ", b"MASTERDOWN ", b"TRYAGAIN ")
-# Errors about the user or its password, which another attempt does not end.
+# Authentication and ACL errors, which a retry cannot fix.
 AUTH_ERRORS: Final = (DENIED, b"-NOAUTH", b"-WRONGPASS")
 NO_LOGIN: Final = b"-NOAUTH Authentication required.\r\n"
 CERTIFICATE_USER: Final = (
     b"NOAUTH This client is the user '%b' by its certificate, which a router cannot show to other "
     b"nodes. Send AUTH with the user's name and password, or use the nodes' own ports."
 )
-# An argument that no subcommand of CLIENT accepts, so that it only tells whether the user may
-# call it, and the errors that mean yes. All others, such as that for too many clients, mean no.
+# An argument that no CLIENT subcommand accepts, used to test a permission without side effects.
+# ARGUMENT_ERRORS mean that the command is permitted. Any other error counts as a denial.
 INVALID_ARGUMENT: Final = b"?"
 ARGUMENT_ERRORS: Final = (
     b"-ERR No such client",
@@ -49,8 +49,8 @@ ARGUMENT_ERRORS: Final = (
 class Logins:
     """Chooses the identity of each client.
 
-    Without a ``door``, this server is a node with users of its own. Its engine authenticates
-    clients, and the router only notes their credentials for requests to other nodes.
+    Without an ``auth_gate``, this server is a node with its own users. Its engine authenticates
+    clients, and the router only records their credentials for requests to other nodes.
     """
 
     def __init__(self, guard: RouterGuard, auth_gate: AuthGate | None) -> None:
@@ -69,7 +69,7 @@ class Logins:
         }
 
     def authenticate(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Let a node check the password, even if others have used it before (AUTH)."""
+        """Verify the credentials at a node, even if a pool for them already exists (AUTH)."""
         if len(argv) > 3:
             return None
         if client.count:
@@ -144,14 +144,14 @@ class Logins:
         identity: Identity,
         request: list[bytes],
     ) -> None:
-        """Take on an identity if a node accepts a request with it."""
+        """Switch the client to ``identity`` if a node accepts ``request`` under it."""
         pool = self._dispatcher.find_pool(identity)
         wait = self._guard.block(client, command, argv)
         settle = partial(self._finish_login, client, wait, pool)
         self._guard.ask(pool, request, client.home_slot, settle, True, client)
 
     def _finish_login(self, client: Client, wait: Wait, pool: Pool, wire: bytes) -> None:
-        """Take on the identity of ``pool``, or reply with the node's error."""
+        """Switch the client to the identity of ``pool``, or reply with the node's error."""
         session = client.session
         count = len(session.engine.keyspace.databases)
         if wire[0] != ERROR and pool.identity.db >= count:
@@ -262,8 +262,8 @@ class Logins:
             if is_allowed:
                 pool.permissions.add(permission)
             elif permission == b"multi":
-                # If MULTI failed for a passing reason, the requests that the client has pipelined
-                # behind it would be executed singly.
+                # Allow MULTI after a transient error. Otherwise the commands pipelined behind it
+                # would run outside a transaction.
                 is_allowed = wire.removeprefix(ABORTED).lstrip(b"-").startswith(UNAVAILABLE)
         if not is_allowed:
             session.engine.blocking.end(wait, Encoded(wire))

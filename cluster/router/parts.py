@@ -1,4 +1,4 @@
-"""The parts of a router to which its guard hands the requests that it cannot simply forward."""
+"""The router's handlers for requests that its guard cannot simply forward."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The router's own connection to a node, over which it asks who the node is and what it knows."""
+"""The router's control connection to a node, used to query its identity and cluster view."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class ForeignNode(Unreachable):
 class UpstreamProbe:
     """Asks the node at one address, and keeps ``target.silent_since_ns`` up to date.
 
-    ``is_ours`` tells whether a node's view describes the router's cluster.
+    ``is_ours`` returns whether a node's view describes the router's cluster.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class UpstreamProbe:
         self._lock = trio.Lock()
         self._is_open = False
         self._process = UNKNOWN  # at the other end of the open connection, once it is checked
-        self._checks = 0  # how many have begun
+        self._checks = 0  # identity checks started so far
         self._outcome: ServerInstance | Unreachable = UNKNOWN  # of the last one
 
     @property
@@ -70,9 +70,9 @@ class UpstreamProbe:
         self._process = UNKNOWN
 
     async def refresh(self) -> tuple[View, Reply, bool]:
-        """Return the node's CLUSTER NODES and CLUSTER SLOTS, and whether it considers all well.
+        """Return the node's CLUSTER NODES and CLUSTER SLOTS, and whether cluster_state is ok.
 
-        Raises Unreachable, also as LoginDenied and Foreign.
+        Raises Unreachable, or its subclasses LoginDenied and ForeignNode.
         """
         async with self._lock:
             nodes, slots, about = await self._ask(
@@ -97,10 +97,10 @@ class UpstreamProbe:
     async def identify(self) -> ServerInstance:
         """Return the server that is at the address now. Raises like :meth:`refresh`.
 
-        UNKNOWN: it is running a script, and does not say who it is.
+        Returns UNKNOWN if the node is busy with a script and cannot be identified.
 
         A connection that was opened before this call, and is still open, leads to that server.
-        Callers that wait at the same time share one question.
+        Concurrent callers share one query.
         """
         wanted = self._checks + 1
         async with self._lock:

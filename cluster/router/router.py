@@ -1,4 +1,4 @@
-"""The component that makes a server a router: connections to the nodes, and the time of retries."""
+"""The router component: opens connections to the nodes, and schedules retries."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from sentrio.node.services.clients.connection import Connections
 
 READ_BYTES: Final = 4096
-MIN_POOL_LIMIT: Final = 16  # whose connections stay open without clients
+MIN_POOL_LIMIT: Final = 16  # shared pools allowed before unused ones are closed
 ROUTER_REQUESTS: Final = frozenset((b"router", b"default", b"all", b"everything"))  # of INFO
 # Commands that the router executes, including their subcommands.
 LOCAL: Final = frozenset(
@@ -65,9 +65,9 @@ class Router(Component):
         connections: Connections | None = None,
         route: Guard | None = None,
     ) -> None:
-        """``entries`` are nodes from which the router learns of the others.
+        """``seeds`` are the nodes from which the router discovers the cluster.
 
-        A router of its own passes its ``connections``, whose clients the nodes authenticate. A node
+        A standalone router passes ``connections``, and the nodes authenticate its clients. A node
         passes ``route``, its guard for the clients at its other ports.
         """
         super().__init__(server.engine)
@@ -157,7 +157,7 @@ class Router(Component):
             self._close_unused()
 
     def _close_unused(self) -> None:
-        """Close the connections of users, passwords and databases that no client has any more."""
+        """Close the shared pools whose identity no client uses any more."""
         dispatcher = self.dispatcher
         used = {client.pool.identity.key for client in self._list_clients()}
         for key, pool in list(dispatcher.shared.items()):
@@ -222,7 +222,7 @@ class Router(Component):
         self._nursery.start_soon(self._open, upstream)
 
     async def _open(self, upstream: Upstream) -> None:
-        """Connect to a node, check who it is, and greet it. Then the hub serves the connection."""
+        """Connect to a node, verify its identity, and pass the connection to the hub."""
         target = upstream.target
         try:
             stream = await self._network.connect(
@@ -268,10 +268,10 @@ def _close(stream: Any) -> None:
 
 
 async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
-    """Send what a connection begins with. Return the first error, or nothing.
+    """Send the connection's setup requests. Return the first error, or empty bytes.
 
-    That is at least HELLO, which every user may send. A proxy in front of a dead node, such as
-    Docker's, accepts connections, too, and writes that were sent there could not be repeated.
+    HELLO is always sent, to prove that the node is alive. A proxy such as Docker's accepts
+    connections for a dead node, and writes sent there could not be retried safely.
     """
     pool = upstream.pool
     requests = pool.identity.handshake_requests(upstream.process) + pool.setup_requests
@@ -280,7 +280,7 @@ async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
     is_anonymous = not (pool.identity.user or pool.identity.password)
     is_plain = len(requests) == 1 and pool.identity.protocol == 2
     if is_anonymous and pool.dispatcher.engine.config.boolean("tls-cluster"):
-        requests.insert(0, [b"RESET"])  # or our certificate might make the clients its user
+        requests.insert(0, [b"RESET"])  # undoes an automatic login by the router's certificate
     replies = await _exchange(stream, upstream, requests)
     # With BCAST, messages may follow at once. The splitter keeps the beginning of the last one.
     for wire in replies[len(requests) :]:
@@ -295,9 +295,9 @@ async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
 
 
 async def _serve_urgent(stream: trio.abc.Stream, upstream: Upstream) -> None:
-    """Send those queued requests that it takes to kill a script, and pass on their replies.
+    """Send only the queued requests needed to kill a script, and pass on their replies.
 
-    The node is busy with one, and has not said who it is. So the connection is good for no others.
+    A node that is busy with a script cannot be identified, so no other request may be sent to it.
     """
     while not upstream.is_closed:
         request = next(filter(_is_urgent, upstream.queue), None)

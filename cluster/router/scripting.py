@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 # How long Lua runs before the router does other work.
 TIME_SLICE_NS: Final = 5_000_000
-# The texts that are kept for EVALSHA. Of others, a node may know the text.
+# Limits of the script cache for EVALSHA. Evicted scripts may be fetched from a node.
 MAX_CACHED_SCRIPTS: Final = 1000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 KILLED: Final = b"ERR Script killed by user with SCRIPT KILL."
@@ -89,7 +89,7 @@ class RemoteRunner(Runner):
             b"script|kill": self.interrupt,
         }
 
-    # Commands. The nodes' replies tell whether the user may call them.
+    # Reply filters. A successful reply from the nodes shows that the user is permitted.
 
     def load(self, argv: list[bytes], wire: bytes) -> bytes:
         """Remember a script that all nodes have got (SCRIPT LOAD)."""
@@ -107,7 +107,7 @@ class RemoteRunner(Runner):
     def interrupt(self, argv: list[bytes], wire: bytes) -> bytes:
         """End the router's script if no node runs one (SCRIPT KILL).
 
-        It may have written: such a script is not atomic in any case.
+        Unlike on a node, this is allowed after writes, since the script is not atomic anyway.
         """
         if self.run is None or not wire.startswith(b"-NOTBUSY"):
             return wire
@@ -185,7 +185,7 @@ class RemoteRunner(Runner):
         return Error(explain_failure(script, result)) if type(result) is tuple else result
 
     def pause(self) -> bytes | None:
-        """Let the server do other work, because Lua has been running for long."""
+        """Yield to the server after a time slice. Return an error if the script must stop."""
         client, wait = self._waiting[0]
         self._start(self._continue)
         self._main.switch()
@@ -212,7 +212,7 @@ class RemoteRunner(Runner):
         return text
 
     def _find_text(self, digest: bytes) -> bytes | None:
-        """Return a script's text. Valkey's nodes and ours tell those that this router forgot."""
+        """Return a script's source from the cache, or from a node by SCRIPT SHOW."""
         text = self._texts.get(digest)
         if text is None:
             wire = self._ask([b"SCRIPT", b"SHOW", digest], NO_SLOT, True)

@@ -1,4 +1,4 @@
-"""Takes requests apart that concern several slots or all nodes, and merges the replies.
+"""Splits multi-slot and broadcast requests, and merges the replies.
 
 Which requests can be taken apart, and how replies are merged, follows from the command's tips,
 which COMMAND shows: ``request_policy`` and ``response_policy``. The parts are executed one by one,
@@ -43,7 +43,7 @@ Parts = list[tuple[int, list[bytes]]]
 NULLS: Final = (b"$-1\r\n", b"_\r\n")
 ALL_NODES: Final = "request_policy:all_nodes"
 ALL_SHARDS: Final = "request_policy:all_shards"
-# Commands for all masters that these execute while a script is running.
+# Broadcast commands that masters accept even while a script is running.
 URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
 # Commands for all masters that are not about their data, so that failed ones can be left out.
 BEST_EFFORT: Final = frozenset((b"info", b"pubsub", b"script"))
@@ -74,7 +74,7 @@ class ReplyCollector:
             return
         self.parts = [part for part in self.parts if part != SKIPPED] or [SKIPPED]
         errors = [part for part in self.parts if part[0] == ERROR]
-        # Of the nodes that are told to kill a script, the one that runs it has the telling error.
+        # For SCRIPT KILL, prefer the error of the node that is running the script.
         errors.sort(key=lambda error: error.startswith(b"-NOTBUSY"))
         if errors and (not self.one_success_suffices or len(errors) == len(self.parts)):
             self.on_end(errors[0])
@@ -178,7 +178,8 @@ class Splitting:
         dispatcher = self._dispatcher
         pool = client.pool
         if is_urgent:
-            # On the usual connections it may follow a script. A node that runs one refuses SELECT.
+            # A shared connection may be stuck behind the script. Use database 0, because a busy
+            # node refuses SELECT.
             identity = Identity(client.user, client.password, client.session.protocol, 0)
             pool = dispatcher.open_pool(identity)
         batch, index = client.add()
@@ -265,7 +266,7 @@ def _is_best_effort(command: Command) -> bool:
 
 
 def _changes_settings(command: Command) -> bool:
-    """Return whether it matters if a node misses a request. Clients load a missing script again."""
+    """Return whether a broadcast changes node settings. Clients reload missing scripts."""
     tips = command.spec.tips
     is_report = "nondeterministic_output" in tips
     return ALL_NODES in tips and not is_report and not command.name.startswith(b"script|")

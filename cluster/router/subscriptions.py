@@ -5,7 +5,7 @@ channels and patterns, one to the owner of each shard channel, and one to each m
 events, which only the node of the key publishes. These connections use RESP3, where messages are
 marked as such.
 
-The router confirms a subscription when the nodes have.
+The router confirms a subscription once the nodes have confirmed it.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.session import Session
 
-# How the channels of keyspace events begin, and the patterns that are taken to be meant for them.
+# Prefixes that identify keyspace event channels, and patterns meant to match them.
 EVENT_CHANNELS: Final = (b"__keyspace@", b"__keyevent@")
 EVENT_PATTERNS: Final = b"__key"
-# Always allowed, and answered even if nothing else is.
+# HELLO needs no permission and always gets a reply, so it marks the end of a request group.
 TERMINATOR: Final = [b"HELLO"]
 
 
@@ -70,7 +70,7 @@ class Subscriptions:
             client.user,
             client.password,
         ):
-            self._dispatcher.close_pool(pubsub_pool)  # the nodes have to judge by the new login
+            self._dispatcher.close_pool(pubsub_pool)  # the nodes must check the new user's ACL
             client.pubsub_pool = None
             self._open(client)
             self.resubscribe(client)
@@ -165,7 +165,8 @@ class Subscriptions:
             and previous is not client.pubsub_node
             and previous in pubsub_pool.upstreams
         ):
-            # Messages would come twice from two nodes. The loss moves all subscriptions here.
+            # Two nodes would deliver duplicates. Failing the old connection resubscribes at the new
+            # node.
             pubsub_pool.upstreams[previous].fail()
 
     def _recover(self, client: Client, duplicates: Duplicates, target: UpstreamNode) -> None:
@@ -212,7 +213,7 @@ class Subscriptions:
         for slot in self._find_slots(word, name):
             if client.pubsub_pool is not None:
                 request = self._make(client, slot, [word, name])
-                # Without an pub/sub node, it follows the request that is looking for one.
+                # Without a pub/sub node yet, follow the pending request that will choose one.
                 request.any_node = slot == NO_SLOT and client.pubsub_node is None
                 self._dispatcher.send(client.pubsub_pool, request)
 
@@ -253,9 +254,9 @@ class Subscriptions:
             )
 
     def _retry_until_subscribed(self, client: Client, word: bytes, errors: list[bytes]) -> None:
-        """Go on until the cluster has recovered, however long that takes.
+        """Retry the subscriptions until the cluster has recovered, without a timeout.
 
-        A client is disconnected if a node refuses it, for lack of a right or of room.
+        Any other error, such as an ACL denial or too many clients, disconnects the client.
         """
         session = client.session
         if not all(error.startswith(b"-CLUSTERDOWN") for error in errors):
@@ -300,7 +301,7 @@ def _list_names(session: Session, word: bytes) -> dict[bytes, None]:
 
 
 def _count(session: Session, word: bytes) -> int:
-    """Return the number that a confirmation tells."""
+    """Return the subscription count for a confirmation message."""
     if word in (b"ssubscribe", b"sunsubscribe"):
         return len(session.subscriptions.shard_channels)
     return session.subscriptions.count

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 # Errors that EXEC passes on without saying that the transaction was discarded.
 PASSTHROUGH_ERRORS: Final = (b"-EXECABORT", UNCERTAIN, DISCARDED, *NOT_EXECUTED)
-# Commands about the connection, which the router's clients do not share with a node.
+# Commands that depend on connection state, and so cannot run on a shared connection.
 CONNECTION_COMMANDS: Final = frozenset(
     (
         *(b"auth", b"client", b"hello", b"psubscribe", b"punsubscribe", b"select", b"ssubscribe"),
@@ -171,7 +171,7 @@ class TransactionRouter:
     # Execution.
 
     def queue(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Refuse a command as a node does, if it can be executed in no transaction."""
+        """Return CROSSSLOT for a multi-slot command that cannot be split, or None to queue it."""
         if self._guard.find_slot(command, argv) == MULTI_SLOT:
             if self._splitting.split_by_slot(command, argv) is None:
                 return CROSS_SLOT

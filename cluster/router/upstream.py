@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from sentrio.node.system.wire import Wire
 
 READ_BYTES: Final = 64 * 1024
-# So many requests are sent before the end of the batch, so that the node need not wait for it.
+# Flush at this many queued requests, so that the node can start before the batch ends.
 FLUSH_THRESHOLD: Final = 128
 # How many answered requests are removed from a list at once.
 MAX_ANSWERED: Final = 1024
@@ -107,7 +107,7 @@ class Sender(Promises):
         self.wrote: dict[UpstreamNode, int] = {}
 
     def admit(self, size: int) -> bool:
-        """Return whether so many bytes of one reply may be held. If not, disconnect the client."""
+        """Return whether a reply of ``size`` bytes may be buffered, or disconnect the client."""
         if size <= LARGE_REPLY:
             return True
         session = self.session
@@ -265,7 +265,7 @@ class Hold:
 
 
 class Identity:
-    """What requests need to have in common to share connections."""
+    """The credentials, protocol and database that requests sharing a connection must match."""
 
     __slots__ = ("user", "password", "protocol", "db")
 
@@ -417,7 +417,7 @@ class Upstream:
         self._sent: list[Request] = []
         self._answered: i64 = 0
         self._removed = 0  # how many requests have left `_sent`
-        # Holds that wait for this connection, each until it has answered so many requests.
+        # Holds, each with the count of answered requests at which it is released.
         self._holds: list[tuple[int, Hold]] = []
         self.last_read_ns = 0  # when the node last sent anything, or had nothing to answer
         self.release: Callable[[], None] | None = None  # closes what else belongs to the socket
@@ -443,7 +443,7 @@ class Upstream:
         return slots | {request.slot for request, _ in self.refused}
 
     def hold_slot(self, slot: int) -> None:
-        """Hold the slot's further requests until this connection has answered those that it has."""
+        """Hold the slot's new requests until this connection's current ones are answered."""
         hold = self.pool.hold(slot)
         hold.reasons += 1
         self._holds.append((self._removed + len(self._sent) + len(self.queue), hold))
@@ -485,7 +485,7 @@ class Upstream:
             self.dispatcher.to_flush.append(self)
 
     def begin(self, sock: socket.socket, wire: Wire) -> None:
-        """Use the socket, which is connected and greeted."""
+        """Start using the socket, whose handshake is complete."""
         self.sock = sock
         self.target.is_lost = False
         self._wire = wire
@@ -548,7 +548,7 @@ class Upstream:
         try:
             sent = wire.send(unsent)
         except (BlockingIOError, InterruptedError):
-            return  # replies must be read all the same, or the node stops reading, too
+            return  # keep reading replies, or the node will stop reading requests
         self._unsent = unsent[sent:] if sent < len(unsent) else None
         if self._unsent is None:
             self.dispatcher.hub.poller.modify(self._fd, READABLE)
@@ -601,7 +601,7 @@ class Upstream:
             self._release_answered()
 
     def _limit_reply(self) -> None:
-        """Keep no more of the incomplete reply if its client will not get it."""
+        """Discard the incomplete reply if it will not be delivered to a client."""
         splitter = self.splitter
         if splitter.is_push or self._answered == len(self._sent):
             return
@@ -627,7 +627,7 @@ class Upstream:
             self.release()
 
     def fail(self) -> None:
-        """Close the connection because it is broken, and find another way for its requests."""
+        """Close the broken connection, and reroute its requests."""
         if not self.is_closed:
             self.target.is_lost = self.sock is None
             if self.sock is not None:

@@ -41,7 +41,7 @@ class Watchdog:
         self._asking: set[UpstreamNode] = set()
 
     def tick(self, now_ns: int) -> None:
-        """Probe the owners of slots that are silent, and each second the nodes that are quiet."""
+        """Probe silent masters every tick, and nodes with stalled connections every second."""
         dispatcher = self._dispatcher
         suspects = {target for target in dispatcher.targets.values() if target.silent_since_ns}
         if suspects:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.history import History
     from sentrio.node.replication.link import MasterLink
 
-# Between two acknowledgements. The periodic work, which makes them due, may be early.
+# Interval between acknowledgements. Just under a second, because ticks may come early.
 ACK_INTERVAL_NS: Final = 950_000_000
 KEEPALIVE: Final = b"\n"  # sent instead while the data is loaded
 
@@ -43,7 +43,7 @@ class AckSender:
     def __init__(self, link: MasterLink, history: History, aof: AppendOnlyFile) -> None:
         # The master supports only SYNC, and is sent no offsets.
         self.is_pre_psync = False
-        self._first_ack_due = False  # the next acknowledgement is sent even so
+        self._first_ack_due = False  # send the next acknowledgement even if `is_pre_psync`
         self._link = link
         self._history = history
         self._aof = aof
@@ -96,8 +96,8 @@ class AckSender:
         try:
             sent = sock.send(data)
         except OSError:
-            # The task tries again, and handles a broken connection. An encrypted one may have taken
-            # the data in part, and then wants the same again.
+            # The task retries, and handles a broken connection. After a partial write, TLS requires
+            # a retry with the same data.
             self._unsent = data
             self._wanted.set()
             return

@@ -1,8 +1,8 @@
-"""What a replica tells a master about its data before an automatic resync (REPLCONF HISTORY).
+"""The position that a replica reports to its master before an automatic resync (REPLCONF HISTORY).
 
-This is an extension of Sentrio. The master answers OK if it may replace the data, and BEHIND if it
-has restarted without them or has only taken their master's address (:mod:`.restart`). Redis and
-Valkey answer that the option is unknown.
+This is a Sentrio extension. The master replies OK if the resync is safe, and BEHIND if it has
+restarted without the replica's data or has merely taken over the real master's address
+(:mod:`.restart`). Redis and Valkey reject the option as unknown.
 """
 
 from __future__ import annotations

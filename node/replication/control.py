@@ -1,4 +1,4 @@
-"""What the parts of replication may ask of the component that they belong to."""
+"""The interface through which the parts of replication call their owning component."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Protocol
 
 
 class ReplicationControl(Protocol):
-    """The server's role and its link to a master, both of which depend on the parts that ask."""
+    """Controls the server's role and its master link, without a circular dependency."""
 
     @property
     def is_connected(self) -> bool:

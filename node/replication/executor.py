@@ -37,9 +37,9 @@ DISK_WARNING_INTERVAL_NS: Final = 10_000_000_000
 
 
 def propagation_error_behavior(config: Config) -> str:
-    """Return what follows if a command of the master fails here.
+    """Return the effective ``propagation-error-behavior``.
 
-    Nothing does on a writable replica, whose data may differ anyway.
+    A writable replica ignores errors, since its data may differ anyway.
     """
     if not config.boolean("replica-read-only"):
         return IGNORE
@@ -49,7 +49,7 @@ def propagation_error_behavior(config: Config) -> str:
 class StreamExecutor:
     """The stream of one connection, which ``session`` executes.
 
-    ``end`` exits the process at once with an exit code; a test's may return. ``on_failure`` is
+    ``end`` exits the process at once with an exit code, but may return in tests. ``on_failure`` is
     called for each command that fails.
     """
 

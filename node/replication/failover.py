@@ -138,7 +138,7 @@ class Failover(Component):
         self._end = ctx.now + request.timeout if request.timeout else 0
         self.state = WAITING
         self._log.notice(f"FAILOVER requested to {self._describe_target()}.")
-        # Or writes would be paused for up to a second.
+        # Otherwise writes would stay paused for up to a second, until the next periodic ACK.
         self._master_side.acknowledgements.request_acks()
         self._pause.begin(PAUSE_WRITE, FOREVER, BY_FAILOVER)
         return OK

@@ -39,7 +39,7 @@ _HARMLESS: Final = (
     *(b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted", b"-BEHIND"),
     b"-MISCONF",  # a master whose disk fails may soon be replaced, and can still send its data
 )
-# Errors in reply to PSYNC that are no reason for SYNC, after which the master would get no offsets.
+# Transient errors in reply to PSYNC. They must not cause a fallback to SYNC, which has no offsets.
 _TRANSIENT: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
 _IDENTITY: Final = "CLUSTER MYID"
 _CLAIM: Final = "REPLCONF history"
@@ -125,9 +125,9 @@ class ReplicaHandshake:
         self.outcome: Outcome | None = None
         # PSYNC has been sent.
         self.psync_sent = False
-        # The master has judged the claim, and has found that it lacks nothing.
+        # The master has accepted the claim: it has all of the replica's data.
         self.is_approved = False
-        self.is_denied = False  # the master wants a password, or another one
+        self.is_denied = False  # the password is missing or wrong
         self.log_lines: list[str] = []  # lines for the log; the caller takes them out
         self._info = info
         self._id = id
@@ -169,7 +169,7 @@ class ReplicaHandshake:
         claim = self._info.claim
         if claim is None or request == _CLAIM:
             return self._send_psync()
-        # Only now, since the claim would stop a node that is not this replica's master.
+        # Sent after the identity check, since a claim can make the wrong node withhold its data.
         self._outstanding.append(_CLAIM)
         return encode_request([b"REPLCONF", b"history", claim.encode()])
 

@@ -1,4 +1,4 @@
-"""The history that a server's data belongs to, and who can continue it (PSYNC2 of Redis).
+"""A server's replication history, which decides if a partial resync is possible (Redis's PSYNC2).
 
 A history is a sequence of bytes, the replication stream, with a replication ID of 40 hexadecimal
 digits. A server with the ID R and the offset N has exactly the data that the first N bytes of the
@@ -95,7 +95,7 @@ class History:
 
     @property
     def counted_id(self) -> bytes:
-        """The replication ID, or b"" while the data have no position that a file may name."""
+        """The replication ID to store in files, or b"" if the data has no valid offset."""
         return b"" if self.backlog is None or self.lacks_data else self.id
 
     @property
@@ -176,7 +176,7 @@ class History:
         return id == self.id or id in self._former
 
     def is_since_start(self, id: bytes) -> bool:
-        """Return whether that history is the current one, or an earlier one since the start."""
+        """Return whether ``id`` is the current replication ID, or one used since startup."""
         is_loaded = self.loaded is not None and id == self.loaded.id
         return id == self.id or (id in self._former and not is_loaded)
 

@@ -184,7 +184,7 @@ class MasterLink:
         # Data extends the deadline of `_timeout_scope` only after this time: every 100 ms, because
         # doing so for each chunk would cost too much.
         self._next_timeout_reset_ns = 0
-        self._reader_halted = trio.Event()  # set when the reader has stopped by itself
+        self._reader_halted = trio.Event()  # set when the reader stops on a pause or a failure
 
     # Queries.
 
@@ -392,7 +392,7 @@ class MasterLink:
         except TransferError:
             pass  # has been logged
         except ResyncRefused:
-            # The data is the newest that exist, so it must not count as too old for a promotion.
+            # This replica has the newest data, so it must not count as too stale for promotion.
             self.down_since = int(self._clock.wall())
         except Exception:
             # Retry, and keep serving clients: the next attempt may succeed.

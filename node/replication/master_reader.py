@@ -6,13 +6,13 @@ breaks, and when a pause stops the stream. Without a socket that the hub can rea
 and passes the data to :meth:`MasterReader.take`.
 
 A busy master sends a small chunk after every few writes. Waking up for each would cost several
-times what executing it costs. So while chunks follow each other closely, the hub delays the next
-read by up to a millisecond. It does not while this server's own clients send requests, which may
-read what the master has just written, nor after the master has requested an acknowledgement, since
-a client is blocked in WAIT.
+times more than executing it. So while chunks arrive in quick succession, the hub delays the next
+read by up to a millisecond. There is no delay while this server's own clients are active, since
+they may read what the master has just written, or after REPLCONF GETACK, since a client is then
+blocked in WAIT.
 
-While this server's own clients are idle, the process also avoids interrupting others on the same
-machine, above all its master (:mod:`sentrio.node.system.scheduling`).
+While this server's own clients are idle, the process also avoids preempting other processes on the
+same machine, especially its master (:mod:`sentrio.node.system.scheduling`).
 """
 
 from __future__ import annotations

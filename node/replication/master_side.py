@@ -119,7 +119,7 @@ class MasterSide(Component):
         # The soft output limit in bytes (0: none), and how long a replica may exceed it.
         self._soft_limit = 0
         self._soft_ms = 0
-        self._seconds = 0  # number of its runs; decides when to send PING
+        self._seconds = 0  # runs of the once-a-second work; decides when to send PING
         # Monotonic time since which there has been no replica, for repl-backlog-ttl. Meaningless
         # while there is one.
         self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
@@ -169,7 +169,7 @@ class MasterSide(Component):
         self._feed.append(wire)
 
     def request_takeover(self, replica: Replica) -> None:
-        """Ask a replica in a cluster to start an election at once. The others ignore that."""
+        """Ask a replica in a cluster to start an election at once. Other replicas ignore it."""
         words = [b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", replica.node_id]
         self._feed.append_control(encode_request(words))
         self._feed.flush()  # the server may end before the hub's next batch
@@ -486,9 +486,9 @@ class MasterSide(Component):
         return 0.0 if synchronizing else MAX_IDLE_SECONDS
 
     def _check_lag(self, replica: Replica) -> None:
-        """Disconnect a replica for which the backlog has to keep more than the output limits.
+        """Disconnect a replica whose unsent backlog exceeds the output buffer limits.
 
-        The hub applies them to data that is queued for a connection.
+        The hub enforces these limits only on data already queued for the connection.
         """
         if not WAIT_BGSAVE_END <= replica.state <= CATCHING_UP:
             return
@@ -574,7 +574,7 @@ class MasterSide(Component):
             good = self.acknowledgements.count_good()
             fields.append(("min_slaves_good_slaves", good))
         now = self.engine.keyspace.now
-        # As in Redis, a replica that waits for nothing is counted, but not listed.
+        # As in Redis, a replica whose sync failed to start is counted, but not listed.
         listed = [each for each in self._feed.replicas.values() if each.state != UNKNOWN]
         for number, replica in enumerate(listed):
             lag = now // 1000 - replica.session.last_read_ms // 1000 if replica.streaming else 0

@@ -38,7 +38,7 @@ class SnapshotOptions:
         self.valkey = False
 
     def is_compatible(self, other: SnapshotOptions, has_deadlines: bool) -> bool:
-        """Return whether one snapshot suits both, given whether such fields are in it."""
+        """Return whether one snapshot suits both. ``has_deadlines``: it has expiring fields."""
         if has_deadlines and self.valkey != other.valkey:
             return False
         return self.data == other.data and self.functions == other.functions

@@ -147,7 +147,7 @@ class Replication(Component):
         Its offset still shows that it is newer than the data of a replica that left long ago.
         """
         if self.history.lacks_data:
-            return {}  # or a restart would take them for the master's
+            return {}  # otherwise a restart would mistake this data for the master's
         if self.history.backlog is None:
             return {b"repl-offset": b"%d" % self.history.offset} if self.history.offset else {}
         # 0 on a master, whose stream begins with SELECT.
@@ -187,7 +187,7 @@ class Replication(Component):
         self.master_side.role_changed()
 
     def _restore_position(self, id: bytes, offset: int, failures: int) -> None:
-        """Note the position of the data that were loaded at start, and count on from its offset."""
+        """Record the position of the data loaded at startup, and continue from its offset."""
         history = self.history
         history.loaded = Position(id, offset)
         history.join(history.id, offset)

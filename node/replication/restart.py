@@ -1,10 +1,10 @@
 """A master that has restarted withholds its data while a replica has more.
 
-After a restart without files, or from older ones, a replica may have the only copy of acknowledged
-writes. It says so before it resyncs (:mod:`.claim`), and is then promoted. Until that has happened
-this master refuses all commands that need data: it would give wrong replies, and its writes would
-be lost. Its reply to PING is one for which sentinels consider it down. Having become a replica, it
-goes on refusing until it has the new master's data.
+After a restart without files, or from outdated files, a replica may have the only copy of
+acknowledged writes. The replica reports its position before it resyncs (:mod:`.claim`), and is then
+promoted. Until then, this master refuses all commands that need data: its replies would be wrong,
+and its writes would be lost. It answers PING with an error that makes sentinels consider it down.
+After its demotion, it keeps refusing until it has the new master's data.
 
 Replicas need a moment to reconnect. So a master under sentinels also withholds its data for the
 first seconds, as a master in a cluster does by its own rule.
@@ -36,7 +36,7 @@ RECONNECT_NS: Final = 2 * SECOND_NS
 CLAIM_VALIDITY_NS: Final = 10 * SECOND_NS
 """How long a claim holds unless it is repeated. The replica may be gone for good."""
 ESTABLISHED_NS: Final = 60 * SECOND_NS
-"""After so long, a master that has accepted writes no longer yields to a replica that returns."""
+"""After this uptime, a master that has accepted writes ignores the claims of returning replicas."""
 
 # Of all errors, most client libraries retry after this one.
 WITHHELD: Final = Error(
@@ -69,8 +69,8 @@ class Restart(Component):
         self._loaded_ns = 0
         self._loaded_dirty = 0
         self._waits = False  # replicas are given time to reconnect
-        self._awaits_resync = False  # it has been replaced for lack of data, and is a replica
-        # The replicas that have more data, by name, and when each last said so, monotonic.
+        self._awaits_resync = False  # demoted for lack of data, and not yet resynced
+        # Replicas with more data, by name, with the monotonic time of each one's last claim.
         self._claims: dict[str, int] = {}
         server.loaded_hooks.append(self._begin)
         role.on_change.append(self._end)

@@ -1,12 +1,12 @@
 """A replica keeps its data if its master has restarted without them.
 
-Redis's replicas resync from whatever answers at their master's address. Under sentinels or in a
-cluster, this one refuses an automatic resync that would lose changes, and so gets promoted. A
-resync is not automatic if an operator, a sentinel or the cluster has chosen the master since the
-link was last up.
+A Redis replica resyncs from any server at its master's address. Under sentinels or in a cluster, a
+Sentrio replica refuses an automatic resync that would lose changes, so that it can be promoted
+instead. A resync is not automatic if an operator, a sentinel or the cluster has chosen the master
+since the link was last up.
 
-A master of Sentrio judges the replica's claim itself (:mod:`.restart`). Any other master has
-restarted if it offers another history that is shorter than the replica's.
+A Sentrio master checks the replica's claim itself (:mod:`.restart`). Any other master is assumed to
+have restarted if it offers a different history that is shorter than the replica's.
 """
 
 from __future__ import annotations

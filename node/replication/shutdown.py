@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 SECOND_NS: Final = 1_000_000_000
-ELECTION_NS: Final = 5 * SECOND_NS  # after which the replica gives up
+ELECTION_NS: Final = 5 * SECOND_NS  # the replica's election times out after this
 
 
 class Shutdown(Component):
@@ -138,7 +138,7 @@ class Shutdown(Component):
     def _find_candidates(self, request: ShutdownRequest) -> list[Replica]:
         """Return the replicas that could take over once they have all data.
 
-        There are none if any replica has not told its node ID: it would not understand the request.
+        There are none if any replica has not sent its node ID: it would not understand the request.
         """
         replicas = self._master_side.replicas
         if not request.failover or self._role.is_replica:

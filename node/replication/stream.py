@@ -35,7 +35,7 @@ class StreamParser:
         # The incomplete request after these, and its length so far.
         self._rest: list[bytes] = []
         self._rest_size = 0
-        self._wanted = 0  # bytes that it has at least: do not parse before
+        self._wanted = 0  # its minimum total length; parsing waits for that many bytes
         # Where the returned requests end in `data`; None: their lengths tell.
         self._ends: list[int] | None = None
 

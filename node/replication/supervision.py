@@ -1,4 +1,4 @@
-"""Whether anything would promote a replica if its master failed: sentinels, or a cluster.
+"""Detects whether sentinels or a cluster would promote a replica if its master failed.
 
 Sentinels subscribe to their hello channel on every server that they monitor. A server that restarts
 needs to know about them before they have reconnected, so it keeps an empty file in ``dir`` for as

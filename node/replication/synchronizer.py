@@ -199,7 +199,7 @@ class Synchronizer:
             assert sync is not None
             try:
                 sent = await sync.relay(self._feed.limit)
-                self._feed.output_bytes += sent  # which has grown in the meantime
+                self._feed.output_bytes += sent  # added after the await, during which it changes
             except OSError as error:
                 self._log.warning(
                     f"Diskless rdb transfer, read error sending DB to replicas: {error.strerror}"

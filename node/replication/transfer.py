@@ -55,7 +55,7 @@ class Transfer:
     """One full resync, on one connection.
 
     ``receive`` awaits more bytes from the connection. ``leave`` is called just before the old data
-    is deleted: until then, another attempt may still use them for a partial resync.
+    is deleted: until then, another attempt may still use that data for a partial resync.
     """
 
     __slots__ = (

@@ -119,12 +119,12 @@ class ClusterCommands(ClusterFamily):
             restrict_commands(self.engine)
             return
         for command in self.engine.table.walk():
-            # These two also serve clients that follow the redirects of a plain replica.
+            # READONLY and READWRITE also apply to standalone replicas (CLIENT CAPA redirect).
             if command.spec.group == GROUP.name and command.name not in (b"readonly", b"readwrite"):
                 command.handler = _refuse_clients if command.name in REPLICATED else _refuse
 
     def _changed(self, flush: bool = True) -> Status:
-        """Return OK, to be sent once the change is on disk, or noted without ``flush``."""
+        """Return OK, sent once the change is synced to disk (without ``flush``: journaled)."""
         cluster = self._mode
         cluster.machine.recheck_state()
         cluster.saver.save_before_reply(flush)
@@ -260,7 +260,7 @@ class ClusterCommands(ClusterFamily):
             if not add:
                 state.unassign(slot)
                 continue
-            # The operator who assigns the slot has decided which node's keys count.
+            # An explicit assignment by the operator ends any import of the slot.
             state.importing.pop(slot, None)
             state.assign(slot, state.myself)
         # Not flushed, as with SETSLOT: repairing a cluster takes a command for each slot.
@@ -327,10 +327,10 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(
                 b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
             )
-        # A reshard sends this command thousands of times, so most changes are noted and flushed a
-        # moment later. If the host crashes before that, the change is lost. No other node knows of
-        # it by then, and the other nodes and the operator's tool restore it. A new epoch or role is
-        # flushed before the reply, and so is that a slot's keys no longer count as outdated.
+        # A reshard sends this command thousands of times, so most changes are journaled and synced
+        # a moment later. A host crash in between loses the change, but no other node has seen it
+        # yet, and gossip or the operator's tool restores it. Changes to the epoch, the role or the
+        # set of stale slots are synced before the reply.
         is_new = (state.current_epoch, state.stale_slots) != (epoch, outdated)
         return self._changed(flush=is_new or state.myself.is_replica)
 
@@ -514,7 +514,7 @@ class ClusterCommands(ClusterFamily):
         if not word and (master.failed or master.link is None or not master.link.open):
             raise ReplyError(b"ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
         if word == b"force" and cluster.lacks_data():
-            raise ReplyError(NO_DATA)  # without FORCE, the failover waits for them
+            raise ReplyError(NO_DATA)  # without FORCE, the failover waits for the data
         if word != b"takeover" and cluster.has_diverged():
             raise ReplyError(DIVERGED)
         if word == b"takeover":
@@ -645,14 +645,14 @@ def _refuse(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _refuse_clients(ctx: Session, argv: list[bytes]) -> Reply:
-    """Ignore the command if it comes from a master, for which an error means that data differ."""
+    """Refuse the command, unless it is replayed: an error there would signal divergence."""
     return OK if ctx.is_replaying else _refuse(ctx, argv)
 
 
 def _drop_timeout(argv: list[bytes]) -> list[bytes]:
     """Return a SETSLOT without Valkey's option TIMEOUT.
 
-    It limits how long the command waits for the replicas. Here, they learn of slots by gossip.
+    The option limits the wait for replicas. Sentrio's replicas learn slot owners by gossip instead.
     """
     at = 4 if argv[3].lower() == b"stable" else 5
     args = ArgumentCursor(argv, at)

@@ -1,4 +1,4 @@
-"""DEBUG subcommands about the cluster bus, by which tests of failovers disturb a node.
+"""DEBUG subcommands that inject cluster bus faults, for failover tests.
 
 They have the behaviour of cluster_legacy.c in Redis 8.
 """

@@ -60,5 +60,5 @@ def expand_ranges(bounds: list[bytes]) -> list[int]:
             )
         slots += range(first, last + 1)
         if len(slots) > 2 * SLOTS:
-            break  # some are named twice, which the caller reports
+            break  # there must be duplicates, which the caller reports
     return slots

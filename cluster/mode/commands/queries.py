@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
-# Tools look at a node while it loads its data, too.
+# Administration tools also query nodes that are still loading.
 ADMIN_QUERY: Final = "admin loading stale"
 QUERY: Final = "loading stale"
 
@@ -43,7 +43,7 @@ ENDPOINTS: Final = {
 
 
 class ClusterQueries(ClusterFamily):
-    """The subcommands that change nothing. ``redirector`` has the preferred type of endpoint."""
+    """Read-only subcommands. ``redirector`` supplies the preferred endpoint type."""
 
     def __init__(
         self, engine: Engine, cluster: Cluster | None, redirector: Redirector | None

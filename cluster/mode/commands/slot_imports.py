@@ -73,7 +73,7 @@ class SlotImportCommands(ClusterFamily):
         "CANCEL <ID task-id:string | ALL> | STATUS <ID task-id:string | ALL>>",
     )
     def migration(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the name of a move, the number of those cancelled, or a map for each."""
+        """Return a task ID (IMPORT), a count (CANCEL), or a map for each migration (STATUS)."""
         cluster = self._mode
         word = argv[2].upper()
         if word == b"IMPORT":
@@ -101,7 +101,7 @@ class SlotImportCommands(ClusterFamily):
         ]
 
     def _import(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Reply when the source has begun, with the name that both nodes give the move."""
+        """Start an import. The reply is the migration's name, sent once the source connects."""
         if len(argv) % 2 == 0:
             raise arity_error(b"cluster|migration")
         slots = _read_slots(argv[3:])
@@ -141,7 +141,7 @@ class SlotImportCommands(ClusterFamily):
 
 
 def _read_slots(bounds: list[bytes]) -> int:
-    """Return slots as bits, given as pairs of a first and a last one. Raises ReplyError."""
+    """Parse pairs of first and last slots into a bit mask. Raises ReplyError."""
     slots = 0
     numbers = [parse_slot(bound) for bound in bounds]
     for first, last in sorted(slot_moves.parse_ranges(numbers)):

@@ -1,4 +1,4 @@
-"""CLUSTER subcommands for atomic slot migration: those of Valkey 9.
+"""Valkey 9's CLUSTER subcommands for atomic slot migration.
 
 Behaviour and texts follow Valkey 9.1.
 """
@@ -34,8 +34,8 @@ GROUP: Final = Group("cluster")
 
 ADMIN: Final = "admin stale no_async_loading"
 NAME_LENGTH: Final = 40
-FINISH_LENGTH: Final = 9  # of the message that tells replicas how an import has ended
-# Messages between the two nodes of a migration, which end it if they come at the wrong time.
+FINISH_LENGTH: Final = 9  # argument count of SYNCSLOTS FINISH, sent to replicas
+# Control messages between source and target. An out-of-order message fails the migration.
 MESSAGES: Final = (
     *(b"ACK", b"SNAPSHOT-EOF", b"REQUEST-PAUSE", b"PAUSED", b"REQUEST-FAILOVER"),
     b"FAILOVER-GRANTED",
@@ -70,7 +70,7 @@ class SlotMoveCommands(ClusterFamily):
         "[<start-slot:integer end-slot:integer> ...] NODE node-id:string> ...]",
     )
     def migrate(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK at once. GETSLOTMIGRATIONS tells the result. An error changes nothing."""
+        """Return OK at once. GETSLOTMIGRATIONS shows the result. An error changes nothing."""
         cluster = self._mode
         wanted: list[tuple[list[tuple[int, int]], ClusterNode]] = []
         taken = 0
@@ -214,7 +214,7 @@ class SlotMoveCommands(ClusterFamily):
         return NO_REPLY
 
     def _establish(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Begin an import. The client's further commands are those of its source."""
+        """Begin an import. The connection then carries the source's data."""
         cluster = self._mode
         migration = self._migration
         assert migration is not None
@@ -235,7 +235,7 @@ class SlotMoveCommands(ClusterFamily):
         return NO_REPLY
 
     def _observe(self, ctx: Session, word: bytes, argv: list[bytes]) -> Reply:
-        """Follow an import of this replica's master, or one that the append-only file tells of."""
+        """Track an import replayed from the master's stream or from the append-only file."""
         cluster = self._mode
         moves = cluster.machine.slot_moves
         if word == b"ESTABLISH":

@@ -39,7 +39,7 @@ BAD_LIMIT: Final = b"ERR Limit has to lie in between 1 and 16384 (maximum number
 
 
 class SlotStatsCommand(ClusterFamily):
-    """The command, and what it needs to be measured."""
+    """Implements CLUSTER SLOT-STATS, and installs the hooks that collect its metrics."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class SlotStatsCommand(ClusterFamily):
         node: NodeComponents,
     ) -> None:
         super().__init__(engine, cluster)
-        self._metrics: list[bytes] = [KEYS]  # what replies contain
+        self._metrics: list[bytes] = [KEYS]  # the metrics included in replies
         self._stats: SlotStats | None = None  # None while neither time nor bytes are measured
         if cluster is None:
             return
@@ -89,7 +89,7 @@ class SlotStatsCommand(ClusterFamily):
             self._stats.reset()
 
     def _forget(self, slots: int) -> None:
-        """Forget the costs of slots, as bits, that have another owner now."""
+        """Reset the statistics of reassigned slots, given as a bit mask."""
         if self._stats is not None:
             self._stats.forget(slots)
 
@@ -128,7 +128,7 @@ class SlotStatsCommand(ClusterFamily):
         return self._describe([slots[at] for at in order[:limit]], ctx.protocol)
 
     def _measure(self, metric: bytes, slots: list[int]) -> list[int]:
-        """Return one figure of each slot."""
+        """Return the value of one metric for each slot."""
         stats = self._stats
         if metric == KEYS or metric == b"memory-bytes":
             values = [0] * len(slots)

@@ -89,8 +89,8 @@ class SlotCommands(ClusterFamily):
     def list_keys(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return up to ``count`` keys of the client's database.
 
-        If database 0 has none left of a migrating slot, a tool that knows only that database has
-        finished. Then the keys of the other databases move first
+        A resharding tool that handles only database 0 takes an empty reply to mean that the slot
+        has been migrated. So the keys of the other databases are migrated before that reply is sent
         (:mod:`..migration.other_databases`).
         """
         cluster = self._mode
@@ -140,7 +140,8 @@ class SlotCommands(ClusterFamily):
         elif chosen is not None and chosen != at:
             raise ReplyError(b"ERR Cursor slot mismatch with SLOT argument")
         if matching is not None and matching != at:
-            # All keys that match are in another slot: before, after, or in none that is wanted.
+            # Only one other slot can match. Skip ahead to it, unless it is behind the cursor or
+            # excluded by SLOT.
             is_over = matching < at or (chosen is not None and chosen != matching)
             return [ZERO_CURSOR if is_over else _first_cursor(matching), []]
         if at < 0:
@@ -167,7 +168,7 @@ class SlotCommands(ClusterFamily):
     ) -> tuple[list[bytes], bytes]:
         """Return up to ``count`` keys of slots up to ``last``, and the cursor to continue from.
 
-        It is empty after the last key. ``place`` is where to begin in the first slot.
+        The cursor is empty after the last key. ``position`` is the start within the first slot.
         """
         found: list[bytes] = []
         position = position or index.count(slot)
@@ -208,7 +209,7 @@ class SlotCommands(ClusterFamily):
         if len(argv) == 4 and argv[3].lower() not in (b"async", b"sync"):
             raise ReplyError(SYNTAX_ERROR)
         if slot in cluster.hidden_slots:
-            return OK  # the keys that it gets are still those of its owner
+            return OK  # the slot is being imported, so its keys belong to the source
         if ctx.deny_blocking or self._nursery is None or contents.count([slot]) <= BATCH_KEYS:
             contents.delete_now([slot], announce=True)
             ctx.propagate_nothing()  # the deletions are logged, which every replica understands
@@ -314,7 +315,7 @@ def _first_cursor(slot: int) -> bytes:
 
 
 def _parse_cursor(cursor: bytes, index: SlotIndex) -> int:
-    """Return the place in the slot from which to continue, or 0 for its beginning."""
+    """Return the position in the slot from which to continue, or 0 for its beginning."""
     parts = cursor.split(b"-")
     position = parse_integer(parts[2]) if len(parts) == 3 else None
     if position is None:

@@ -31,10 +31,10 @@ SlotOwners: TypeAlias = tuple[SlotRanges, list[NodeEndpoint]]
 """Slots, and the nodes that serve them: the master first."""
 
 ShardMember: TypeAlias = tuple[NodeEndpoint, int, bool, int, bytes]
-"""A node of a shard: its place, TLS port, whether it is a master, its offset and its health."""
+"""A shard's node: its endpoint, TLS port, whether it is a master, its offset and its health."""
 
 MAX_CACHED_AUDIENCES: Final = 16
-"""For how many audiences replies are kept."""
+"""The maximum number of audiences with cached replies."""
 
 
 class _Replies:
@@ -61,8 +61,8 @@ class TopologyEncoder:
     def __init__(self, state: State, own_offset: Callable[[], int]) -> None:
         self._state = state
         self._own_offset = own_offset
-        self._uniform = _Replies()  # for all clients, if all get the same
-        self._by_audience: dict[str, _Replies] = {}  # the one that was made last comes last
+        self._uniform = _Replies()  # used when no node announces client-specific addresses
+        self._by_audience: dict[str, _Replies] = {}  # oldest first
 
     def _replies_for(self, audience: Subnet | None) -> _Replies:
         if audience is None:

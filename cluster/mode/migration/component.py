@@ -1,10 +1,9 @@
 """The component for atomic slot migration: connections and the child around the state machine.
 
 Both ends of a move are clients of the hub (:mod:`sentrio.cluster.machine.slot_moves` has the
-protocol). The source connects to the target. When the target has agreed, the hub serves this
-connection like one of a replica: the output of a forked child first, then the changes of the slots
-from the command log, one chunk for each batch. On the target, the source is a client whose commands
-pass no guards, and whose first error ends the move.
+protocol). The source connects to the target. Once the target accepts, the source feeds it like a
+replica: first a forked child's snapshot, then the changes to the slots. The target executes these
+commands like those of a master, and the first error fails the move.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.mode.component import Cluster
     from sentrio.node.server.server import Server
 
-# How often to look whether the child has exited once it has written everything.
+# Poll interval for the child's exit, after its output has ended.
 EXIT_POLL_SECONDS: Final = 0.001
 # How long clients are served before a fork. After a checkpoint, trio may run the hub last.
 FORK_DELAY_SECONDS: Final = 0.001
@@ -125,14 +124,14 @@ class SlotMigration(Component, MigrationDriver):
     def _spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
         """Start a task, unless the server is stopping.
 
-        It ends all connections then, and with them the moves.
+        A stopping server closes all connections, which ends the moves anyway.
         """
         if self._nursery is not None:
             self._nursery.start_soon(work, *arguments)
 
     def tick(self, now_ns: int) -> None:
         if self._server.loading and not self._was_loading:
-            self._indexes.clear()  # a full resync replaces the data, even if there were none
+            self._indexes.clear()  # a full resync replaces the data, even an empty dataset
         self._was_loading = self._server.loading
         self.keep_alive(now_ns)
         self._start_snapshot()
@@ -141,7 +140,7 @@ class SlotMigration(Component, MigrationDriver):
 
     def keep_alive(self, now_ns: int) -> None:
         for number, move in self._senders.items():
-            # Keys count, too: a source sends no messages among them, and may have many.
+            # Any input shows liveness: the source sends no control messages during the snapshot.
             silence = self.engine.keyspace.now - self.engine.sessions[number].last_read_ms
             move.last_received_at = max(
                 move.last_received_at, self._cluster.now() - max(silence, 0)
@@ -153,7 +152,7 @@ class SlotMigration(Component, MigrationDriver):
     # Connections.
 
     def find_move(self, session: Session) -> SlotMove | None:
-        """Return the move that a client is the other side of, or None."""
+        """Return the move whose peer is this session, or None."""
         return self._senders.get(session.id)
 
     def session_closed(self, session: Session) -> None:
@@ -191,7 +190,7 @@ class SlotMigration(Component, MigrationDriver):
         self._serve(connection.session, move)
 
     def _serve(self, session: Session, move: SlotMove) -> None:
-        """Let the target's messages, and what it is sent, pass through the hub."""
+        """Register the target's session as a replica, and set up the export."""
         session.client_class = CLASS_REPLICA
         session.authenticated = True
         self.engine.client_stats.recount(session)
@@ -317,7 +316,7 @@ class SlotMigration(Component, MigrationDriver):
         self._cluster.settle()
 
     def _flush_all(self) -> None:
-        """Pass on the changes of a batch. A barrier of the hub."""
+        """Send the changes of a batch to all targets. Runs as a hub barrier."""
         for export in list(self._exports.values()):
             if export.has_log:
                 self._flush(export)
@@ -384,7 +383,7 @@ class SlotMigration(Component, MigrationDriver):
     # The target: data that clients do not see yet.
 
     def admit(self, session: Session, move: SlotMove) -> None:
-        """Execute the commands of a source from now on."""
+        """Treat the session as a migration's source, and execute its commands like a master's."""
         session.from_master = True
         session.set_gate(GATE_IMPORT, True)
         session.set_gate(GATE_REPLY, True)

@@ -27,7 +27,7 @@ class Rejected(Exception):
 
 
 class MigrationDialer:
-    """Opens connections, as replication does: with its address, its port, its user and its TLS."""
+    """Opens connections with replication's source address, port, credentials and TLS."""
 
     def __init__(self, server: Server, cluster: Cluster) -> None:
         self._tls = server.tls
@@ -84,7 +84,7 @@ def find_login(config: Config) -> list[bytes]:
 
 
 async def _check_identity(stream: trio.abc.Stream, node: ClusterNode, role: str) -> None:
-    """Raise Rejected if another node answers. One that refuses to tell its ID is believed."""
+    """Raise Rejected if the peer has the wrong node ID. An error reply passes the check."""
     name = await _exchange(stream, encode_requests([IDENTIFY]))
     if isinstance(name, str) and name != node.name:
         raise Rejected(f"The node at the address of the {role} is {name}, not {node.name}")

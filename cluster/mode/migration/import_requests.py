@@ -17,7 +17,7 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.protocol.slots import find_ranges
 
-SOURCE_TIMEOUT_SECONDS: Final = 5.0  # seconds from the source's consent to its connection
+SOURCE_TIMEOUT_SECONDS: Final = 5.0  # from the source's OK until it must connect
 SOURCE_TIMED_OUT: Final = Error(b"ERR The source node has agreed, but not connected. See its log.")
 
 
@@ -38,7 +38,7 @@ class ImportRequest:
 
 
 class ImportRequests:
-    """All requests without an answer. ``nursery`` is where they wait for one."""
+    """The pending import requests. ``nursery`` runs their tasks."""
 
     def __init__(self, engine: Engine, dialer: MigrationDialer) -> None:
         self.nursery: trio.Nursery | None = None

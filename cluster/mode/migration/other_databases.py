@@ -36,9 +36,9 @@ class OtherDatabases:
     def move(self, session: Session, slot: int) -> bool:
         """Begin to move a slot's keys, or a part of them, to the node that imports it.
 
-        Return False if there are none, or the slot is not migrating. Otherwise the caller postpones
-        its request. That is executed again when the keys have moved, and should then call this
-        method again. Raises ReplyError if they could not be moved.
+        Return False if there are no such keys, or the slot is not migrating. Otherwise the caller
+        must postpone its request, and call this method again when the request is retried. Raises
+        ReplyError if the previous attempt failed.
         """
         if slot in self._moving:
             return True

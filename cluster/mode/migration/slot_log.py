@@ -1,4 +1,4 @@
-"""The changes of some slots: a reader of the command log that leaves out all others.
+"""A command log reader that collects only the changes to certain slots.
 
 The command log is shared by all its readers, and knows no slots. So its requests are parsed again,
 once for each batch. MULTI and EXEC are left out: until the slots have moved as a whole, no client
@@ -47,7 +47,7 @@ class SlotLog:
         self._wake = wake
         self._unparsed: list[bytes] = []  # what the log has passed on since the last take()
         self._db = b""  # the database that the log has selected
-        self._sent_db = b""  # the one that the changes taken so far have selected
+        self._sent_db = b""  # the database last selected in the output of take()
 
     def begin(self) -> None:
         """Collect all further changes."""

@@ -16,7 +16,7 @@ WRITING_SCRIPTS: Final = frozenset((b"eval", b"evalsha", b"fcall"))
 
 
 class SlotPause:
-    """The guard that postpones them. It is installed only during a pause."""
+    """The guard that postpones writes to paused slots. It is installed only during a pause."""
 
     __slots__ = ("slots", "_engine", "_redirector")
 
@@ -26,7 +26,7 @@ class SlotPause:
         self._redirector = redirector
 
     def set(self, slots: int) -> None:
-        """Postpone writes to exactly these slots. Resume the other ones that were postponed."""
+        """Pause writes to exactly these slots, and resume writes to any others."""
         before = self.slots
         self.slots = slots
         if slots and not before:
@@ -39,8 +39,8 @@ class SlotPause:
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone a request that may change one of the slots.
 
-        Commands that change all data may as well. So may every script but the read-only forms:
-        whatever keys it declares, it can write those of other slots, or call FLUSHALL.
+        That includes keyless writes such as FLUSHALL, and all scripts but the read-only forms: a
+        script can write to other slots than those of its declared keys.
         """
         if session.gate & GATE_NO_KEYSPACE or session.from_master or session.wake is None:
             return None
