@@ -16,7 +16,7 @@ from types import ModuleType
 from typing import Final
 
 _LIBRARY = "sentrio__mypyc"
-# pytest imports its plugin in every project, also where no test needs a server.
+# pytest imports its plugin in every project, even where no test needs a server.
 _PLUGIN = "sentrio.testing"
 
 
@@ -44,7 +44,7 @@ class CoreFinder:
         self.is_loaded = False
 
     def load(self) -> None:
-        """Load the library, and learn from it which modules it has."""
+        """Load the library, and record which modules it contains."""
         self.is_loaded = True
         for name in dir(import_module(_LIBRARY)):
             if name.startswith("init_"):

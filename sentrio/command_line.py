@@ -45,7 +45,7 @@ class _Server(CliCommand):
 class _Programs(CliGroup):
     """The group of all commands."""
 
-    # Where each command is that other modules declare, and the first paragraph of its help page.
+    # Lazily imported commands: the module, the attribute, and the short help.
     elsewhere: ClassVar = {
         "chaos": (
             "sentrio.cluster.operator.chaos.command",

@@ -20,15 +20,15 @@ from sentrio.node.protocol.ports import MAX_PORT
 
 MAX_NETWORKS: Final = 32  # of one server
 MAX_HOST_LENGTH: Final = 255
-SAME: Final = "*"  # in a route: the address or port that the server has anyway
+SAME: Final = "*"  # in a route: the server's own address or port
 IPV4_BITS: Final = 32
 IPV6_BITS: Final = 128
 
 _HOST_CHARACTERS: Final = frozenset(
     "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz.:-_%"
 )
-_MAPPED: Final = 0xFFFF  # what precedes an IPv4 address in an IPv6 address that stands for it
-# How many addresses of clients an Audiences remembers.
+_MAPPED: Final = 0xFFFF  # the prefix of an IPv4-mapped IPv6 address
+# The maximum number of client addresses that an Audiences caches.
 _MAX_CACHED_HOSTS: Final = 1000
 
 
@@ -105,7 +105,7 @@ def parse_routes(words: Sequence[str]) -> list[Route]:
     """Parse ``CIDR ENDPOINT PORT [TLS-PORT]``, repeated. Return the most specific networks first.
 
     ``*`` stands for the server's own address or port. Without TLS-PORT, PORT is for all clients.
-    Of two routes for the same network the last one counts. Raises InvalidAddress.
+    If a network has two routes, the last wins. Raises InvalidAddress.
     """
     found: dict[str, Route] = {}
     at = 0
@@ -152,7 +152,7 @@ def parse_port(text: str) -> int:
 
 
 def is_ip(text: str, bits: int) -> bool:
-    """Return whether a text is an IP address with so many bits, and names no interface."""
+    """Return whether a text is an IP address of the given width, without a zone ID."""
     try:
         place = ipaddress.ip_address(text)
     except ValueError:
@@ -178,7 +178,7 @@ class ClientAddresses:
         self.port = port
         self.tls_port = tls_port
         self.routes = tuple(routes)
-        # All of it as one word, by which two of them can be compared. Empty: nothing is announced.
+        # All fields as one word, used for comparison. Empty if nothing is announced.
         self.text = self._format()
 
     def _format(self) -> str:

@@ -34,7 +34,7 @@ class ReplySplitter:
     def __init__(self) -> None:
         self.size = 0
         self._parts: list[bytes] = []  # the beginning of an incomplete reply
-        self._substitute = b""  # what is returned in place of that reply. Empty: it is kept.
+        self._substitute = b""  # replaces that reply if it was discarded; otherwise empty
         self._rest = b""  # an incomplete line, which follows the parts
         self._missing: i64 = 0  # elements of the incomplete reply that have not begun yet
         self._skip: i64 = 0  # bytes of the last element that are yet to come

@@ -169,7 +169,7 @@ VARYING: Final = -1
 MIXED: Final = -2
 BULK_HEADS: Final = [b"$%d\r\n" % n for n in range(CACHED_LENGTHS)]
 _INTEGERS: Final = [b":%d\r\n" % n for n in range(CACHED_LENGTHS)]
-# The parts of larger numbers: all but the last three digits, and these.
+# The parts of larger numbers: the leading digits, and the last three digits.
 _LEADING_DIGITS: Final = [b":%d" % n for n in range(1000)]
 _LAST_DIGITS: Final = [b"%03d\r\n" % n for n in range(1000)]
 

@@ -1,19 +1,19 @@
-"""Servers, sentinels and clusters for tests, with the failures in them (`docs/testing.md`).
+"""Servers, sentinels and clusters for tests, with fault injection (`docs/testing.md`).
 
-pytest finds the fixtures `sentrio_server`, `sentrio_sentinels` and `sentrio_cluster` by itself.
-These are the same objects without pytest:
+pytest discovers the fixtures `sentrio_server`, `sentrio_sentinels` and `sentrio_cluster` itself.
+The same objects also work without pytest.
 
-```python
-from sentrio.testing import Cluster
+Example::
 
-with Cluster() as cluster:
-    client = cluster.client()
-    with cluster.master_of("order:1").killed():
-        client.set("order:1", "paid")
-```
+    from sentrio.testing import Cluster
+
+    with Cluster() as cluster:
+        client = cluster.client()
+        with cluster.master_of("order:1").killed():
+            client.set("order:1", "paid")
 
 `Server`, `Sentinels` and `Cluster` are groups of `ServerProcess`, which also works alone and with
-any program. A fork server starts all processes, and a `Proxy` injects the network's faults.
+any program. A fork server starts all processes, and a `Proxy` injects network faults.
 """
 
 from __future__ import annotations

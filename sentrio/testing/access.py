@@ -1,4 +1,4 @@
-"""How clients reach the servers of a fixture: with a password, with TLS, or without both."""
+"""How clients reach the servers of a fixture: with a password, with TLS, or with neither."""
 
 from __future__ import annotations
 
@@ -21,9 +21,7 @@ REPLY_TIMEOUT: Final = 20.0
 
 
 class Access:
-    """The password of all servers, or an empty text, and the file with the authority that has
-    issued their certificates, or None without TLS.
-    """
+    """The servers' password ("" for none) and their CA certificate file (None without TLS)."""
 
     def __init__(self, password: str = "", authority: Path | None = None) -> None:
         self.password = password
@@ -42,7 +40,7 @@ class Access:
         user = f":{quote(self.password, safe='')}@" if self.password else ""
         if self.authority is None:
             return f"redis://{user}{HOST}:{port}/0"
-        # Celery insists on the first of these.
+        # Celery requires `ssl_cert_reqs`.
         options = urlencode({"ssl_cert_reqs": "required", "ssl_ca_certs": str(self.authority)})
         return f"rediss://{user}{HOST}:{port}/0?{options}"
 

@@ -20,7 +20,7 @@ from sentrio.testing.ports import HOST
 PAUSE: Final = 0.05
 """Seconds between two attempts."""
 ATTEMPTS: Final = 600
-"""How often clients of sentinels and clusters try again: long enough for a failover on a slow
+"""The retry limit of sentinel and cluster clients: enough for a failover on a slow
 machine.
 """
 
@@ -30,9 +30,9 @@ _OLDER: Final = {"cluster_error_retry_attempts": ATTEMPTS} if _IS_OLD else {}
 
 
 class MasterConnection(redis.sentinel.SentinelManagedConnection):
-    """A connection to the master that the sentinels name now.
+    """A connection to the master that the sentinels currently report.
 
-    redis-py would try a command again on the server that has just failed.
+    redis-py would otherwise retry a command on the server that has just failed.
     """
 
     def send_packed_command(self, command: Any, check_health: bool = True) -> None:
@@ -42,7 +42,7 @@ class MasterConnection(redis.sentinel.SentinelManagedConnection):
 
 
 class AsyncMasterConnection(redis.asyncio.sentinel.SentinelManagedConnection):
-    """The same for asyncio."""
+    """The asyncio version of :class:`MasterConnection`."""
 
     async def send_packed_command(self, command: Any, check_health: bool = True) -> None:
         """Send a command, if necessary on a new connection."""
@@ -52,11 +52,11 @@ class AsyncMasterConnection(redis.asyncio.sentinel.SentinelManagedConnection):
 
 
 class EncryptedMasterConnection(MasterConnection, redis.SSLConnection):
-    """The same with TLS."""
+    """A :class:`MasterConnection` over TLS."""
 
 
 class AsyncEncryptedMasterConnection(AsyncMasterConnection, redis.asyncio.SSLConnection):
-    """The same with TLS for asyncio."""
+    """An :class:`AsyncMasterConnection` over TLS."""
 
 
 Addresses = Sequence[tuple[str, int]]

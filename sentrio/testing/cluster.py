@@ -28,9 +28,14 @@ NODE_TIMEOUT_MS: Final = 2000
 
 
 class Shard(FaultTarget):
-    """A master, its replicas and its slots, as they were when the test asked for them.
+    """A master, its replicas and its slots, as of the time of the lookup.
 
     Bit n of ``slots`` is set if the shard has slot n.
+
+    Example::
+
+        with cluster.shard_of("order:1").killed():
+            ...  # the master and all its replicas are down
     """
 
     def __init__(
@@ -53,12 +58,12 @@ class Shard(FaultTarget):
 class Cluster(ServerGroup[ClusterNode]):
     """Masters that share the keys, their replicas, and sentinels that replace failed masters.
 
-    ```python
-    with Cluster(shards=3, replicas=1) as cluster:
-        client = cluster.client()
-        with cluster.master_of("order:1").killed():
-            client.set("order:1", "paid")  # as soon as the replica has taken over
-    ```
+    Example::
+
+        with Cluster(shards=3, replicas=1) as cluster:
+            client = cluster.client()
+            with cluster.master_of("order:1").killed():
+                client.set("order:1", "paid")  # as soon as the replica has taken over
 
     ``replicas`` is the number for each shard. Without sentinels (``sentinels=0``), the nodes elect
     new masters themselves. :class:`ServerGroup` describes the other arguments, and :meth:`of` how
@@ -83,20 +88,20 @@ class Cluster(ServerGroup[ClusterNode]):
         self._shard_count = shards
         self._replica_count = replicas
         self._sentinel_count = sentinels
-        self._first_slots: set[int] = set()  # of each shard of a fixture
-        self._last_view: View | None = None  # of any node, when the cluster was last checked
+        self._first_slots: set[int] = set()  # the initial slot set of each shard of a fixture
+        self._last_view: View | None = None  # one node's view at the last health check
 
     # Forming a cluster from files.
 
     def _prepare_fixture(self, command: Command) -> None:
         """Write the nodes' files as if the cluster had existed before.
 
-        So the nodes know each other from the start. What remains are two seconds in which a master
-        refuses requests after its start, as in Redis.
+        The nodes then know each other at startup. The only delay is the two seconds for which a
+        master refuses requests after its start, as in Redis.
         """
         directives = {
             "cluster-node-timeout": NODE_TIMEOUT_MS,
-            # The sentinels decide about failovers.
+            # The sentinels decide when to fail over.
             "cluster-replica-no-failover": bool(self._sentinel_count),
             # Tests expect that a shard keeps its replicas.
             "cluster-allow-replica-migration": False,
@@ -143,10 +148,15 @@ class Cluster(ServerGroup[ClusterNode]):
 
         masters    how many of the first nodes share the slots, or the number of slots of each
         replicas   maps the index of each replica to that of its master
-        stripes    divides each share into so many ranges of equal width, which alternate with those
-                   of the other masters, as after rebalancing
+        stripes    divides each share into this many ranges of equal width, which alternate with
+                   those of the other masters, as after rebalancing
 
         Other nodes become masters without slots. Raises TimeoutError.
+
+        Example::
+
+            with Cluster.of([NODE] * 4) as cluster:
+                cluster.form(3, {3: 0})  # three masters, and a replica of the first
         """
         if isinstance(masters, int):
             share = SLOTS // masters
@@ -202,7 +212,7 @@ class Cluster(ServerGroup[ClusterNode]):
     def _list_running(self) -> list[ClusterNode]:
         return [node for node in self.nodes if node.is_running]
 
-    # The state of the whole.
+    # Cluster health.
 
     def _check_whole(
         self, nodes: Sequence[ClusterNode], sentinels: Sequence[SentinelProcess]
@@ -266,7 +276,7 @@ class Cluster(ServerGroup[ClusterNode]):
         return self._list_shards(self._find_node().view())
 
     def _list_shards(self, view: View) -> list[Shard]:
-        # Which of a node's ports is in its line depends on TLS, but there is only one for the bus.
+        # Match by bus port, because the client port in CLUSTER NODES depends on TLS.
         nodes = {node.bus_port: node for node in self.nodes}
         lines = view.lines.values()
         shards = []
@@ -292,12 +302,19 @@ class Cluster(ServerGroup[ClusterNode]):
         return [node for shard in self.shards for node in shard.replicas]
 
     def shard_of(self, key: str | bytes) -> Shard:
-        """Return the shard that has a key, or would have it."""
+        """Return the shard that owns a key's slot. Raises NotWhole if no node is available."""
         slot = self._find_node().call("CLUSTER", "KEYSLOT", key)
         return next(shard for shard in self.shards if shard.slots >> slot & 1)
 
     def master_of(self, key: str | bytes) -> ClusterNode:
-        """Return the master of a key's shard."""
+        """Return the master of a key's shard.
+
+        Raises NotWhole if no node is available.
+
+        Example::
+
+            cluster.master_of("order:1").call("GET", "order:1")
+        """
         return self.shard_of(key).master
 
     def replica_of(self, key: str | bytes) -> ClusterNode:
@@ -315,12 +332,19 @@ class Cluster(ServerGroup[ClusterNode]):
                 return node
         raise LookupError(f"No running master claims slot {slot}.")
 
-    # What operators do.
+    # Operator actions.
 
     def failover(self, key: str) -> None:
-        """Let a replica take over from the master of a key's shard, which loses no write.
+        """Promote a replica of a key's shard with CLUSTER FAILOVER, without losing writes.
 
         Return when everything is whole.
+
+        Raises LookupError if the shard has no replica, TimeoutError if the replica is not promoted,
+        and NotWhole if the cluster does not recover.
+
+        Example::
+
+            cluster.failover("order:1")
         """
         replica = self.replica_of(key)
         replica.call("CLUSTER", "FAILOVER")
@@ -331,6 +355,12 @@ class Cluster(ServerGroup[ClusterNode]):
         """Move slots with their keys to another master, while clients use them.
 
         ``slots`` is one slot, or several: ``range(0, 100)``. Return when everything is whole.
+
+        Raises ToolError if a migration fails, and NotWhole if the cluster does not recover.
+
+        Example::
+
+            cluster.reshard(range(0, 100), to=cluster.masters[1])
         """
         from sentrio.testing.resharding import move_slots
 
@@ -343,15 +373,19 @@ class Cluster(ServerGroup[ClusterNode]):
     def client(self, **options: Any) -> redis.cluster.RedisCluster:
         """Return a new redis-py client for the cluster.
 
-        ``options`` are those of `redis.cluster.RedisCluster`. By default, the client tries long
-        enough for a failover.
+        ``options`` are those of `redis.cluster.RedisCluster`. By default, the client retries long
+        enough to survive a failover.
+
+        Example::
+
+            cluster.client(decode_responses=True).set("order:1", "paid")
         """
         from sentrio.testing import clients
 
         return clients.connect_to_cluster(self._addresses, self.access, options)
 
     def async_client(self, **options: Any) -> redis.asyncio.RedisCluster:
-        """Return the same for asyncio."""
+        """Return a new asyncio client for the cluster. See :meth:`client`."""
         from sentrio.testing import clients
 
         return clients.connect_to_cluster_async(self._addresses, self.access, options)
@@ -362,7 +396,7 @@ class Cluster(ServerGroup[ClusterNode]):
 
 
 def summarize_topology(view: View) -> frozenset[tuple[object, ...]]:
-    """Return the parts of a node's view on which all nodes must agree in the end."""
+    """Return the parts of a node's view on which all nodes must eventually agree."""
     return frozenset(
         (
             *(line.id, line.host, line.port, line.bus_port, line.hostname, *line.fields),

@@ -15,6 +15,11 @@ class ClusterNode(ServerProcess):
 
     ``bus_port`` is where other nodes connect. The members below query the node each time,
     and raise OSError if it does not answer.
+
+    Example::
+
+        node = cluster.masters[0]
+        assert node.is_master and node.is_up
     """
 
     def __init__(
@@ -44,7 +49,7 @@ class ClusterNode(ServerProcess):
         return node_id
 
     def view(self) -> View:
-        """Return what the node knows of its cluster: the parsed reply to CLUSTER NODES."""
+        """Return the node's view of the cluster: the parsed reply to CLUSTER NODES."""
         return parse_view(self.call("CLUSTER", "NODES"))
 
     def myself(self) -> NodeLine:

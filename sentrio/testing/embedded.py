@@ -1,9 +1,10 @@
 """Our node in the test's process: a thread with an event loop of its own.
 
-It is ready in a few hundredths of a second, and the test can debug it. It changes nothing that the
-process has only once: the working directory, signals, the process title, the environment, limits,
-the settings of the cyclic collector. Any number of nodes may run, beside trio or asyncio in the
-main thread.
+It is ready in a few hundredths of a second, and the test can debug it. It leaves process-wide state
+alone: the working directory, signals, the process title, the environment, limits, the settings of
+the cyclic collector. Any number of nodes may run, beside trio or asyncio in the main thread.
+
+Example::
 
     with EmbeddedNode(folder, ["--appendonly", "yes"]) as node:
         client = redis.Redis(port=node.port)
@@ -11,10 +12,10 @@ main thread.
 What differs from a node in a process of its own:
 
 - A fork of a process with several threads may hang, and macOS may end it. So BGSAVE and
-  BGREWRITEAOF write their file at once, and clients wait meanwhile.
+  BGREWRITEAOF write their file synchronously, which blocks clients.
 - With `appendfsync always`, a full disk ends the node, but not the process.
   :meth:`EmbeddedNode.stop` reports it.
-- All threads share the interpreter's lock, so a node waits while the test computes.
+- All threads share the GIL, so a node waits while the test computes.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class EmbeddedNode:
     folder   its data and its `log`; relative paths of directives start there. It must exist
     words    directives, as on the command line: ``["--appendonly", "yes"]``
     port     where it listens on 127.0.0.1; 0: a free port, which it keeps
-    files    its file system; set ``files.full`` to let all writes fail
+    files    its file system; set ``files.full`` to make all writes fail
     """
 
     def __init__(self, folder: Path, words: Sequence[str] = (), port: int = 0) -> None:
@@ -105,7 +106,7 @@ class EmbeddedNode:
         self._started.wait()
         if self._error is not None:
             self._report("could not start")
-        # At the interpreter's end, a thread must not run any more.
+        # The thread must have stopped before the interpreter shuts down.
         atexit.register(self._stop_silently)
 
     def stop(self) -> None:
@@ -141,7 +142,7 @@ class EmbeddedNode:
                 server = self._compose(listener)
                 trio.run(self._serve, server)
         except BaseException as error:
-            # Nurseries put the error into groups.
+            # Nurseries wrap the error in exception groups.
             while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
                 error = error.exceptions[0]
             self._error = error
@@ -186,7 +187,7 @@ class EmbeddedNode:
 
 
 class ThreadChild(ForkChild):
-    """Does the work of a forked child at once, in the server's thread."""
+    """Does the work of a forked child synchronously, in the server's thread."""
 
     def __init__(self, server: Server, files: FolderFiles) -> None:
         super().__init__(server)
@@ -244,13 +245,13 @@ class ThreadChild(ForkChild):
 
 
 class ThreadNetwork(SystemNetwork):
-    """The machine's network, with a socket for clients that listens already."""
+    """The machine's network, with a client socket that is already listening."""
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener: socket.socket | None = listener
 
     def listen(self, host: str, port: int, backlog: int) -> list[socket.socket]:
-        """Return the socket that listens already, and later new ones. Raises OSError."""
+        """Return the existing listener on the first call, then new sockets. Raises OSError."""
         listener, self._listener = self._listener, None
         if listener is not None:
             return [listener]
@@ -258,7 +259,7 @@ class ThreadNetwork(SystemNetwork):
 
 
 class FolderFiles(DiskFullFiles):
-    """Files whose relative paths start in a folder, since the process has another one.
+    """Files whose relative paths resolve against the node's folder, not the working directory.
 
     full   the disk is full: all writes fail
     """
@@ -322,7 +323,7 @@ class FolderFiles(DiskFullFiles):
 
     @contextmanager
     def as_child(self) -> Iterator[None]:
-        """Let the thread do a child's work. Closing the parent's end of a pipe has no effect."""
+        """Act as a forked child within the block. Closing a pipe has no effect there."""
         self._in_child = True
         try:
             yield
@@ -351,7 +352,7 @@ class FolderFiles(DiskFullFiles):
 
 
 class Failed(BaseException):
-    """The node must not execute anything more. In a process of its own, it would exit."""
+    """Stops an embedded node at the point where a standalone process would exit."""
 
 
 def _end(server: Server, code: int) -> NoReturn:

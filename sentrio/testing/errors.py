@@ -8,8 +8,8 @@ class StartFailed(Exception):
 
 
 class NotWhole(Exception):
-    """The servers of a group do not work together. The message says what is missing."""
+    """A group of servers is not healthy. The message says what is missing."""
 
 
 class Unsupported(Exception):
-    """A fault is not possible with this server. The message says what it would take."""
+    """A fault is not possible with this server. The message says what it requires."""

@@ -1,12 +1,13 @@
 """Faults of a server's machine: a full disk, and a clock that jumps.
 
-Each begins and ends by a call, while the server runs. For our nodes and sentinels, both are
+Both can be switched on and off while the server runs. For our nodes and sentinels, both are
 possible everywhere, if they are started with the variables that `prepare_clock` returns. For a
 redis-server or valkey-server:
 
 - A full disk needs Linux, and a process that ignores SIGXFSZ. Python ignores it, and whatever
   Python forks inherits that; only `subprocess` restores the signal, unless it is called with
-  `restore_signals=False`. The process cannot write to a log file either, but to a pipe.
+  `restore_signals=False`. The process cannot write to a log file either, though it can write to a
+  pipe.
 - A shifted clock needs libfaketime, and the variables that `prepare_clock` returns. Debian's
   redis-server 7.0 does not start with it, because it shares its jemalloc.
 """
@@ -45,9 +46,9 @@ FOLDERS: Final = ("/opt/homebrew/lib", "/usr/local/lib", "/usr/lib")
 
 
 def fill_disk(pid: int, folder: Path | None = None) -> None:
-    """Let all writes of a server to its files fail. Raises NotPossible.
+    """Make all file writes of a server fail. Raises NotPossible.
 
-    ``folder`` is that of one of our servers, which was started with the variables of
+    Pass ``folder`` only for a Sentrio server that was started with the variables of
     `prepare_clock`.
     """
     if folder is None:
@@ -57,7 +58,7 @@ def fill_disk(pid: int, folder: Path | None = None) -> None:
 
 
 def free_disk(pid: int, folder: Path | None = None) -> None:
-    """Let a server write again. It may have ended."""
+    """Undo :func:`fill_disk`. The server may already have exited."""
     if folder is None:
         disk.free_disk(pid)
     else:
@@ -67,7 +68,7 @@ def free_disk(pid: int, folder: Path | None = None) -> None:
 def prepare_clock(folder: Path, *, ours: bool) -> dict[str, str]:
     """Return the environment variables with which a server's clock can be shifted.
 
-    Those of our servers also prepare them for `fill_disk`.
+    For Sentrio servers, the variables also enable `fill_disk`.
 
     ``folder`` is the server's own, and ``ours`` is true for our nodes and sentinels. Raises
     NotPossible if another server would need libfaketime, which is not installed.
@@ -100,8 +101,8 @@ def is_prepared(variables: Mapping[str, str]) -> bool:
 def shift_clock(folder: Path, seconds: float, *, wait: bool = True) -> None:
     """Shift the clock of a prepared server to the future, or, if negative, to the past.
 
-    With 0 the clock is right again. The shift has taken effect on return, unless ``wait`` is false:
-    so a caller that shifts several clocks has to wait only for the last one.
+    A shift of 0 seconds restores the clock. The shift has taken effect on return, unless ``wait``
+    is false: so a caller that shifts several clocks has to wait only for the last one.
     """
     file = folder / CLOCK_NAME
     aside = file.with_suffix(".new")

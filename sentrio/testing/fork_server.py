@@ -42,7 +42,7 @@ RECEIVE_BYTES: Final = 65536
 class ForkServer:
     """Starts and ends processes. Its public methods are the requests of the protocol.
 
-    ``folder`` is removed in the end, and others that it is told of. Exit codes are those of
+    ``folder`` and all folders passed to :meth:`adopt` are removed on exit. Exit codes are those of
     `subprocess`: minus the signal for a killed process.
     """
 
@@ -75,7 +75,7 @@ class ForkServer:
         _import_program("node")
 
     def adopt(self, folder: str) -> None:
-        """Remove another folder in the end, too."""
+        """Register another folder for removal on exit."""
         self._folders.append(folder)
 
     def spawn(
@@ -90,7 +90,7 @@ class ForkServer:
     def fork(
         self, words: Sequence[str], folder: str, log: str, variables: Mapping[str, str]
     ) -> int:
-        """Do the same for `sentrio node`, `sentinel` or `router`, without a new Python."""
+        """Like :meth:`spawn`, but fork `sentrio node`, `sentinel` or `router` without exec."""
         run = _import_program(words[0])
         return self._start(partial(_run_program, run, words, variables), folder, log)
 
@@ -189,7 +189,8 @@ def _run_child(main: Callable[[], int], folder: str, log: str) -> NoReturn:
 
 
 def _execute(command: Sequence[str], variables: Mapping[str, str]) -> NoReturn:
-    # Python also ignores SIGXFSZ. That stays so, or a full disk (`.faults`) would kill the server.
+    # Python also ignores SIGXFSZ. Keep it ignored, or a full disk (`.faults`) would kill the
+    # server.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     os.execvpe(command[0], [*command], variables)
 
@@ -197,7 +198,8 @@ def _execute(command: Sequence[str], variables: Mapping[str, str]) -> NoReturn:
 def _run_program(
     run: Callable[[Sequence[str]], int], words: Sequence[str], variables: Mapping[str, str]
 ) -> int:
-    # Only what differs: setproctitle finds the command line from the variables' addresses.
+    # Set only the changed variables: setproctitle finds the command line from the variables'
+    # addresses.
     os.environ.update(variables.items() - os.environ.items())
     # DEBUG RESTART starts a new Python with these words.
     sys.argv = [str(Path(__file__).parents[1] / "__main__.py"), *words]

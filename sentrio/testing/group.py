@@ -46,11 +46,11 @@ MAX_POLL_INTERVAL: Final = 0.05
 DOWN_AFTER_MS: Final = 1000
 FAILOVER_TIMEOUT_MS: Final = 10_000
 PERIODS: Final = {"info-period": 500, "publish-period": 200}
-"""How often the sentinels of fixtures ask for the servers' roles, and announce themselves, in
+"""The intervals at which fixture sentinels send INFO and hello messages, in
 milliseconds. Tests wait for both; the defaults are up to 10 seconds.
 """
 MAX_DISCONNECTIONS: Final = 3
-"""How often emptying the servers begins again because a connection was closed."""
+"""How many times `empty` retries because a connection was closed."""
 REPLICA_TIMEOUT_MS: Final = 1000
 """How long replicas may take to apply what an emptied master has sent them."""
 SYNC_AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
@@ -74,16 +74,16 @@ class ServerGroup(FaultTarget, Generic[N]):
     In trio and asyncio, use `async with`. ``nodes`` are the data servers, and ``sentinels`` those
     that monitor them. A group is made in one of two ways:
 
-    - The constructor describes a *fixture*. It works when it has started, keeps its data in
+    - The constructor describes a *fixture*. It is ready for use once started, keeps its data in
       append-only files, allows all faults because it is behind a proxy, and can be emptied.
-    - :meth:`of` takes the command of each server. The servers start as they are configured and do
-      not know each other, for tests of how they are joined, of mixed programs, and for benchmarks.
+    - :meth:`of` takes the command of each server. The servers start unconnected, as configured. Use
+      this to test cluster formation or mixed programs, and for benchmarks.
 
     The constructor's arguments:
 
     directives   for the configuration of all data servers: ``{"maxmemory": "10mb"}``
     password     `requirepass` of all servers
-    tls          whether all connections are encrypted, with certificates of the fixture's own
+    tls          whether all connections are encrypted, with certificates that the fixture generates
     engine       `sentrio`, `embedded` (in a thread of this process), the name or path of a
                  redis-server or valkey-server, or a whole command: ``[sys.executable, "mine.py"]``
     """
@@ -112,10 +112,10 @@ class ServerGroup(FaultTarget, Generic[N]):
         self._is_fixture = True
         self._is_graceful = False
         self._name = "node"
-        self._common_words: Sequence[str] = ()  # of all data servers
-        self._folder: Path | None = None  # of a fixture that has started
+        self._common_words: Sequence[str] = ()  # arguments for all data servers
+        self._folder: Path | None = None  # set when a fixture starts
         self._encryption: Directives = {}  # for nodes and sentinels with TLS
-        self._replica_count = 0  # of each master of a fixture
+        self._replica_count = 0  # replicas per master in a fixture
         self._settings: dict[N, dict[str, str]] = {}  # as they were at the start
         self._users: dict[N, str] = {}
 
@@ -130,14 +130,14 @@ class ServerGroup(FaultTarget, Generic[N]):
     ) -> Self:
         """Return a group with a server for each command, none of which has started.
 
-        ``directives`` are words for the command lines of all, also of those added later. They must
-        configure the ``password``, with which the group logs in. If ``graceful``, :meth:`stop`
+        ``directives`` are command-line arguments for all servers, including any added later. They
+        must configure the ``password``, with which the group logs in. If ``graceful``, :meth:`stop`
         terminates the servers instead of killing them.
 
-        ```python
-        with Cluster.of([NODE, NODE, ["valkey-server"]], "--appendonly", "yes") as cluster:
-            cluster.form(2, {2: 0})  # two masters, and Valkey as the replica of the first
-        ```
+        Example::
+
+            with Cluster.of([NODE, NODE, ["valkey-server"]], "--appendonly", "yes") as cluster:
+                cluster.form(2, {2: 0})  # two masters, and Valkey as the replica of the first
         """
         group = cls(password=password)
         group._is_fixture, group._is_graceful = False, graceful
@@ -171,7 +171,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Return the data server with this port. Raises KeyError."""
         return {node.port: node for node in self.nodes}[port]
 
-    # What groups differ in.
+    # Hooks for subclasses.
 
     @abc.abstractmethod
     def _prepare_fixture(self, command: Command) -> None:
@@ -179,10 +179,10 @@ class ServerGroup(FaultTarget, Generic[N]):
 
     @abc.abstractmethod
     def _check_whole(self, nodes: Sequence[N], sentinels: Sequence[SentinelProcess]) -> None:
-        """Raise NotWhole or ErrorReply unless these servers, the available ones, work together."""
+        """Raise NotWhole or ErrorReply unless the given (available) servers are healthy."""
 
     def _has_first_shape(self) -> bool:
-        """Return whether a whole fixture has the topology with which it has started."""
+        """Return whether a healthy fixture still has its initial topology."""
         return True
 
     # Start and end.
@@ -265,7 +265,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         return node
 
     def _adopt(self, server: ServerProcess) -> None:
-        """Make a new server a member. Those of a fixture are prepared for all faults."""
+        """Make a new server a member. In a fixture, also prepare it for all faults."""
         server.group, server.access = self, self.access
         if not self._is_fixture:
             return
@@ -329,10 +329,15 @@ class ServerGroup(FaultTarget, Generic[N]):
     # Waiting.
 
     def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
-        """Wait until the servers work together. Raises NotWhole after ``timeout`` seconds.
+        """Wait until the group is whole (healthy). Raises NotWhole after ``timeout`` seconds.
 
         Servers that are killed, paused or cut off do not count. So within the block of such an
         outage, this waits for the failover.
+
+        Example::
+
+            with cluster.masters[0].killed():
+                cluster.wait_until_whole()  # a replica has been promoted
         """
         problem = ""
         try:
@@ -351,8 +356,8 @@ class ServerGroup(FaultTarget, Generic[N]):
     ) -> None:
         """Wait as :func:`.wait_until` does. Raises TimeoutError.
 
-        The condition also does not hold while a server that it asks does not answer (OSError), or
-        does not know yet what it looks up (LookupError).
+        ``timeout`` is in seconds. The condition also counts as false if it raises OSError (a server
+        does not reply) or LookupError (a server lacks the information so far).
         """
 
         def holds() -> object:
@@ -367,7 +372,7 @@ class ServerGroup(FaultTarget, Generic[N]):
             raise
 
     def _describe_state(self) -> str:
-        """Return what helps to understand a timeout."""
+        """Return diagnostics to attach to a timeout error."""
         return self._find_problem() or "The servers work together."
 
     def _find_problem(self) -> str:
@@ -381,7 +386,7 @@ class ServerGroup(FaultTarget, Generic[N]):
     def _ask(self, servers: Iterable[P], *requests: Request) -> dict[P, list[Reply]]:
         """Send the same requests to several servers at once, and return the replies of each.
 
-        Errors are values. Raises NotWhole if a server does not answer.
+        Error replies are returned, not raised. Raises NotWhole if a server does not answer.
         """
         asked, replies, problem = [], {}, ""
         for server in servers:
@@ -403,10 +408,10 @@ class ServerGroup(FaultTarget, Generic[N]):
     # Between tests.
 
     def empty(self) -> None:
-        """Make a fixture as it was at first, in some milliseconds: no data, functions and scripts,
-        the first directives, and all servers at work.
+        """Reset a fixture to its initial state, usually within milliseconds.
 
-        Roles may have changed. If a test has changed slots or users, all servers restart. Raises
+        Data, functions and scripts are flushed, the configuration is restored, and all faults end.
+        Roles are not restored. If a test has changed slots or users, all servers restart. Raises
         NotWhole, StartFailed, ErrorReply and OSError if the test has left them beyond repair.
         """
         for server in self.members:
@@ -424,7 +429,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         return self._reset()
 
     def _reset(self) -> None:
-        # Some settings would prevent the rest.
+        # Some settings would make the commands below fail.
         for node, (_, settings) in self._ask(self.nodes, ("CLIENT", "UNPAUSE"), SETTINGS).items():
             self._restore_settings(node, parse_pairs(settings))
         requests = (
@@ -436,7 +441,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         )
         is_as_new = self._has_first_shape()
         for node, (flushed, _, _, users, _) in self._ask(self.nodes, *requests).items():
-            # Replicas get this from their masters.
+            # Replicas reply READONLY, and receive the flush from their masters.
             if isinstance(flushed, ErrorReply) and flushed.code != "READONLY":
                 raise flushed
             is_as_new = is_as_new and str(users) == self._users[node]

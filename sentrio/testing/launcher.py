@@ -28,7 +28,7 @@ class Launcher:
 
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="sentrio-testing-"))
-        """Has the folders of all servers."""
+        """The parent of all server folders."""
         self._owner = os.getpid()
         self._lock = threading.Lock()
         self._channel, theirs = socket.socketpair()
@@ -44,7 +44,7 @@ class Launcher:
             )
         self.pid = self._process.pid
         self._answers = self._channel.makefile("rb")
-        self._unread = 0  # answers to requests that did not wait for them
+        self._unread = 0  # pending replies to `_notify` requests
         atexit.register(self.close)
 
     @cached_property
@@ -55,7 +55,7 @@ class Launcher:
         return proxy
 
     def preload(self) -> None:
-        """Let the fork server import our node, without waiting for it."""
+        """Ask the fork server to import the node's modules, without waiting."""
         self._notify("preload")
 
     def launch(

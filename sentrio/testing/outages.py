@@ -1,4 +1,4 @@
-"""The faults of servers, each from its beginning to its end."""
+"""Server faults, as context managers that inject a fault and later remove it."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ class Outage(abc.ABC):
     It lasts as long as a `with` block, or in trio and asyncio an `async with` block, or from
     :meth:`begin` to :meth:`end`. If a test does not end it, the fixture does.
 
-    ```python
-    outage = cluster.masters[0].killed()
-    outage.begin()
-    ...
-    outage.end()
-    ```
+    Example::
+
+        outage = cluster.masters[0].killed()
+        outage.begin()
+        ...
+        outage.end()
     """
 
     isolates = True
-    """Whether the others have to do without these servers."""
+    """Whether the fault makes these servers unavailable to the rest of the group."""
 
     def __init__(self, target: FaultTarget) -> None:
         self.servers: Final = list(target.members)
@@ -68,7 +68,7 @@ class Outage(abc.ABC):
         self._target.wait_until_whole()
 
     def repair(self) -> None:
-        """Remove the fault without waiting for its consequences. It may have ended before."""
+        """Remove the fault if it is still active, without waiting for recovery."""
         if any(self in server.outages for server in self.servers):
             for server in self.servers:
                 server.outages.remove(self)
@@ -104,9 +104,7 @@ class Suspension(Outage):
 
 
 class Cut(Outage):
-    """No bytes pass between the servers and others. Without ``others``, these are all, and all
-    clients.
-    """
+    """A network partition from ``others``; by default, from all other servers and all clients."""
 
     def __init__(self, target: FaultTarget, others: Iterable[FaultTarget]) -> None:
         super().__init__(target)
@@ -177,7 +175,7 @@ class ClockShift(Outage):
     def __init__(self, target: FaultTarget, seconds: float) -> None:
         super().__init__(target)
         self._seconds = seconds
-        # The variables of the servers that have to be restarted with others.
+        # The original environment of each server that needs a restart to shift its clock.
         self._originals = {
             server: server.variables for server in self.servers if not is_prepared(server.variables)
         }
@@ -193,7 +191,7 @@ class ClockShift(Outage):
 
     def _remove(self) -> None:
         self._shift(0)
-        # The library that shifts the clock of real servers also makes them slower.
+        # Restart without libfaketime, which slows Redis and Valkey down.
         self._restart(self._originals)
 
     def _shift(self, seconds: float) -> None:
@@ -219,7 +217,7 @@ def kill_all(servers: Iterable[ServerProcess]) -> None:
 
 
 def start_all(servers: Iterable[ServerProcess]) -> None:
-    """Start those servers that do not run, and wait until they answer. Raises StartFailed."""
+    """Start the servers that are not running, and wait until they answer. Raises StartFailed."""
     stopped = [server for server in servers if not server.is_running]
     for server in stopped:
         server.launch()

@@ -1,8 +1,8 @@
 """Which server a connection comes from: the process that owns its other end.
 
-The proxy has to know the sender of each connection. The protocols do not tell it reliably: a
+The proxy has to know the sender of each connection. The protocols do not identify it reliably: a
 replica names its port only after a few requests, a sentinel names only its run ID, MIGRATE names
-nothing, and TLS hides the rest. `bind-source-addr` would tell it by the address, but macOS has
+nothing, and TLS hides the rest. `bind-source-addr` would identify it by address, but macOS has
 only one loopback address, and MIGRATE ignores the directive. The operating system always knows, and
 so this works alike for our servers, Redis and Valkey.
 
@@ -37,7 +37,7 @@ _INODE_AT: Final = 84
 
 
 class NoOwners(Exception):
-    """The system does not tell which process has a connection. The message says what is missing."""
+    """The process that owns a connection cannot be found. The message says what is missing."""
 
 
 class LinuxOwners:
@@ -91,7 +91,7 @@ class LinuxOwners:
         return int.from_bytes(answer[_INODE_AT : _INODE_AT + 4], sys.byteorder)
 
     def _list_sockets(self, listening: int) -> set[int]:
-        """Return the sockets of the process that has this one."""
+        """Return the sockets of the process that owns the ``listening`` inode."""
         sockets = _read_sockets(self._processes.get(listening, ""))
         if listening in sockets:
             return sockets
@@ -104,7 +104,7 @@ class LinuxOwners:
 
 
 def _read_sockets(process: str) -> set[int]:
-    """Return the inodes of the process's sockets; none if it has ended or belongs to others."""
+    """Return the inodes of the process's sockets; none if it has ended or is another user's."""
     found: set[int] = set()
     folder = f"/proc/{process}/fd"
     with suppress(OSError):

@@ -17,7 +17,7 @@ MAX_ERROR_CHARACTERS: Final = 200
 
 
 class FixturePool:
-    """Has one fixture of each kind, which starts when a test first needs it."""
+    """Holds one fixture of each kind, which starts when a test first needs it."""
 
     def __init__(self) -> None:
         self._groups: dict[type, ServerGroup[Any]] = {}
@@ -26,7 +26,7 @@ class FixturePool:
     def acquire(self, kind: type[G]) -> Iterator[G]:
         """Provide a fixture to one test, as if it were new.
 
-        If an earlier test has broken it so that it cannot be repaired, this is a new one.
+        If an earlier test has broken the fixture beyond repair, a new fixture replaces it.
         """
         group = self._groups.get(kind)
         if group is not None:

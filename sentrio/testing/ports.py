@@ -5,7 +5,7 @@ Linux). Such a connection could take a port before the server listens on it.
 
 A reservation keeps a port while its server is down. It is a socket that is bound to the port and
 does not listen: a server can still listen there, but other test processes find the port in use.
-That needs Linux. Everywhere, each worker of pytest-xdist picks from a share of its own.
+That needs Linux. On all systems, each pytest-xdist worker picks from its own subset of ports.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from typing import Final
 HOST: Final = "127.0.0.1"
 SINGLE_PORTS: Final = range(22000, 30400)
 FIRST_PORTS: Final = range(10500, 11900)
-"""Where ranges begin. They stay clear of the single ports, also 10,000 and 20,000 higher."""
+"""First ports of ranges. Ranges avoid SINGLE_PORTS, even at offsets of 10,000 and 20,000."""
 
 _reserved: dict[int, socket.socket] = {}
 _lock = threading.Lock()
 
 
 def free_port() -> int:
-    """Return a free port. It is returned again only after all others. Raises OSError."""
+    """Return a free port. Ports are handed out round-robin. Raises OSError."""
     port = reserve_port()
     release_port(port)
     return port
@@ -75,7 +75,7 @@ def is_free(port: int) -> bool:
 
 
 def _bind(port: int) -> socket.socket | None:
-    """Return a socket that is bound to the port, or None if another one is."""
+    """Return a socket that is bound to the port, or None if the port is in use."""
     holder = socket.socket()
     try:
         holder.bind((HOST, port))

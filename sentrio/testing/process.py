@@ -38,7 +38,7 @@ STOP_TIMEOUT: Final = 15.0
 POLL_INTERVAL: Final = 0.004
 MAX_START_ATTEMPTS: Final = 20
 MAX_LOG_CHARACTERS: Final = 3000
-"""How much of the end of a log errors and reports show."""
+"""The length of the log tail shown in errors and reports."""
 CRASH_MARKER: Final = "=== SENTRIO BUG REPORT START"
 
 launched: list[ServerProcess] = []
@@ -51,15 +51,15 @@ class ServerProcess(FaultTarget):
 
     ``command`` is the program: by default our node, or a redis-server, a valkey-server, or anything
     that accepts their arguments. ``directives`` are further words of its command line. Persistence
-    is off unless they configure it. The process does not outlive the one that has started it.
+    is off unless they configure it. The process does not outlive the test process.
 
-    ```python
-    with ServerProcess(["valkey-server"], "--appendonly", "yes") as server:
-        server.call("SET", "greeting", "hello")
-        server.kill()
-        server.start()
-        assert server.call("GET", "greeting") == "hello"
-    ```
+    Example::
+
+        with ServerProcess(["valkey-server"], "--appendonly", "yes") as server:
+            server.call("SET", "greeting", "hello")
+            server.kill()
+            server.start()
+            assert server.call("GET", "greeting") == "hello"
 
     Changes to these attributes take effect at the next start:
 
@@ -97,7 +97,7 @@ class ServerProcess(FaultTarget):
         self.log_path = self.folder / "log"
         self.config_file: Path | None = None
         self.enter_network: Callable[[], AbstractContextManager[object]] = nullcontext
-        """Is entered to open a connection, for a server in another network namespace."""
+        """A context manager for opening connections to a server in another network namespace."""
         self.proxy: Proxy | None = None
         self.outages: list[Outage] = []
         """The faults that have begun and not ended."""
@@ -160,7 +160,7 @@ class ServerProcess(FaultTarget):
         self._announce()
 
     def _announce(self) -> None:
-        """Configure the server to tell others the proxy's ports."""
+        """Configure the server to announce the proxy's ports."""
         self.directives += ["--replica-announce-ip", self.ip]
         self.directives += ["--replica-announce-port", str(self.port)]
 
@@ -181,7 +181,7 @@ class ServerProcess(FaultTarget):
         return tuple(self.command) == EMBEDDED
 
     def configure(self, *lines: str) -> Path:
-        """Append lines to the server's configuration file, which it then has, and return its path.
+        """Append lines to the server's config file, creating it if needed, and return its path.
 
         What the server saves there, as for CONFIG REWRITE, still applies after a restart.
         """
@@ -203,7 +203,7 @@ class ServerProcess(FaultTarget):
 
     @property
     def pid(self) -> int:
-        """The ID of the process, another one after each start; 0 before the first."""
+        """The process ID, which changes with each start; 0 before the first."""
         return self._handle.pid if self._handle else 0
 
     @property
@@ -226,9 +226,10 @@ class ServerProcess(FaultTarget):
     def start(self, timeout: float = TIMEOUT) -> Self:
         """Start the process, and wait until it answers with its data loaded. Raises StartFailed.
 
-        A server that has ended can start again, with the same port and folder.
+        ``timeout`` is in seconds. A server that has exited can start again, with the same port and
+        folder.
         """
-        # By default, a cluster's bus has a port that the kernel may assign to a connection.
+        # The default cluster bus port may be in use as an ephemeral port, so try other ports.
         may_move = self._handle is None and self.proxy is None
         for _ in range(MAX_START_ATTEMPTS - 1 if may_move else 0):
             try:
@@ -283,12 +284,15 @@ class ServerProcess(FaultTarget):
         return True
 
     def send_signal(self, number: int, *, to_children: bool = False) -> None:
-        """Send a signal to the process if it runs, and optionally to those that it has forked."""
+        """Send a signal to the process if it runs, and optionally to its children."""
         if self._handle:
             self._handle.send_signal(number, to_children)
 
     def wait_for_exit(self, timeout: float = TIMEOUT) -> int:
-        """Wait until the process has ended, and return :attr:`exit_code`. Raises TimeoutError."""
+        """Wait until the process has ended, and return :attr:`exit_code`. Raises TimeoutError.
+
+        ``timeout`` is in seconds.
+        """
         for _ in poll(timeout, POLL_INTERVAL):
             if (code := self.exit_code) is not None:
                 return code
@@ -385,7 +389,7 @@ class ServerProcess(FaultTarget):
         return clients.connect(self.port, self.access, {"host": self.host, **options})
 
     def async_client(self, **options: Any) -> redis.asyncio.Redis:
-        """Return the same for asyncio."""
+        """Return a new asyncio client. ``options`` are those of `redis.asyncio.Redis`."""
         from sentrio.testing import clients
 
         return clients.connect_async(self.port, self.access, {"host": self.host, **options})
@@ -408,6 +412,10 @@ class ServerProcess(FaultTarget):
 
         The request bypasses the proxy, and waits while the server is starting or loading its data.
         Raises ErrorReply, and OSError if the server does not answer.
+
+        Example::
+
+            assert server.call("SET", "greeting", "hello") == "OK"
         """
         for _ in poll(TIMEOUT, POLL_INTERVAL):
             try:
@@ -430,7 +438,10 @@ class ServerProcess(FaultTarget):
         return parse_info(self.call("INFO", *sections))
 
     def wait_until_synchronized(self, timeout: float = TIMEOUT) -> None:
-        """Wait until this replica has its master's data. Raises TimeoutError."""
+        """Wait until this replica has its master's data. Raises TimeoutError.
+
+        ``timeout`` is in seconds.
+        """
         wait_until(
             lambda: self.info("replication").get("master_link_status") == "up",
             f"the link of {self.name} to its master",
@@ -455,7 +466,7 @@ class ServerProcess(FaultTarget):
             self.group.wait_until_whole(timeout)
 
     def set_disk_full(self, is_full: bool) -> None:
-        """Let all writes to files fail, or succeed again. Raises NotPossible."""
+        """Make all file writes fail, or succeed again. Raises NotPossible."""
         if self._handle is None or isinstance(self._handle, ProcessHandle):
             change = faults.fill_disk if is_full else faults.free_disk
             change(self.pid, self.folder if faults.is_prepared(self.variables) else None)
@@ -466,10 +477,10 @@ class ServerProcess(FaultTarget):
 class RouterProcess(ServerProcess):
     """`sentrio router` in front of the cluster of these nodes. See :class:`ServerProcess`.
 
-    ```python
-    with RouterProcess(cluster.nodes) as router:
-        router.call("MSET", "a", 1, "b", 2)
-    ```
+    Example::
+
+        with RouterProcess(cluster.nodes) as router:
+            router.call("MSET", "a", 1, "b", 2)
     """
 
     def __init__(
@@ -486,7 +497,8 @@ class RouterProcess(ServerProcess):
 def list_logs(servers: Iterable[ServerProcess]) -> list[tuple[str, str]]:
     """Return a title and the recent log of each server, for the report of a failure.
 
-    Servers that have ended may be the cause, and come first. Those without a log share a title.
+    Servers that have ended may be the cause, and come first. Running servers with no output share
+    one entry.
     """
     silent, found = [], []
     for server in sorted(servers, key=lambda server: server.is_running):

@@ -10,7 +10,7 @@ from typing import Final
 
 from sentrio.testing.errors import StartFailed
 
-# -P: the installed program, also if the working directory has a folder of that name.
+# -P: the installed program, even if the working directory has a folder of that name.
 SENTRIO: Final = (sys.executable, "-P", "-m", "sentrio")
 NODE: Final = (*SENTRIO, "node")
 SENTINEL: Final = (*SENTRIO, "sentinel")
@@ -28,7 +28,7 @@ _default_engine = ""
 
 
 def set_default_engine(engine: str) -> None:
-    """Choose the engine of servers that name none. This overrides `SENTRIO_ENGINE`."""
+    """Choose the engine of servers that do not specify one. This overrides `SENTRIO_ENGINE`."""
     global _default_engine
     _default_engine = engine
 

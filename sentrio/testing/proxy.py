@@ -13,10 +13,12 @@ these ports, too.
 Clients pass through the proxy as well, so that a test can cut them off. That adds 40 microseconds
 to a GET. Valkey 9.1 could give them other ports than nodes (`cluster-announce-client-port`), but
 neither Redis nor sentinels can. The servers' own ports remain open, and no fault affects them:
-there, a test can ask a server what it thinks while it is cut off.
+there, a test can query a server while it is cut off.
 
 Two things differ from a direct connection. A server sees the proxy's port as that of its client.
 And when a server has ended, new connections to it are reset instead of refused.
+
+Example::
 
     with Proxy() as proxy:
         port, bus_port = proxy.add("a", [7000, 17000])
@@ -60,7 +62,7 @@ main()
 
 
 class ProxyError(Exception):
-    """The proxy cannot do what it was told. The message says why."""
+    """The proxy could not carry out a request. The message says why."""
 
 
 class ConnectionCounts(NamedTuple):
@@ -73,8 +75,16 @@ class ConnectionCounts(NamedTuple):
 class Proxy:
     """Forwards the connections to any number of servers, and injects faults into them.
 
-    Servers have any names that the caller gives them. All methods take about a millisecond, and
-    have taken effect when they return. Threads may call them at once.
+    The caller chooses the server names. All methods take about a millisecond, and
+    have taken effect when they return. They are thread-safe.
+
+    Example::
+
+        with Proxy() as proxy:
+            (port,) = proxy.add("a", [7000])
+            fault = proxy.slow(["a"], 50)  # 50 ms in each direction
+            ...
+            proxy.heal(fault)
     """
 
     def __init__(self, *options: str) -> None:
@@ -140,8 +150,8 @@ class Proxy:
         target_host   the server's address. If it has a loopback address of its own, connections
                       from there count as the server's, and keep their source address
         window        the bytes of the receive buffers towards the server; 0: the kernel's default
-        lifetimes     a number for each of the first connections: the proxy closes it after so many
-                      bytes from the server; 0: never
+        lifetimes     a number for each of the first connections: the proxy closes it after this
+                      many bytes from the server; 0: never
 
         Raises ProxyError if a port is in use.
         """
@@ -166,7 +176,7 @@ class Proxy:
         self._request("throttle", server=server, rate=rate)
 
     def count(self, server: str) -> ConnectionCounts:
-        """Return what has happened to the connections to a server so far."""
+        """Return a server's connection and disconnection counts so far."""
         return ConnectionCounts(*self._request("count", server=server))
 
     def remove(self, server: str) -> None:
@@ -181,7 +191,7 @@ class Proxy:
         clients: bool = False,
         refuse: bool = False,
     ) -> int:
-        """Let no bytes pass between these servers and others. Return the fault's number.
+        """Block all traffic between these servers and others. Return the fault's number.
 
         ``others`` are all other servers by default, and with ``clients`` also all clients. A group
         may contain CLIENTS. Servers of the same group still reach each other.
@@ -207,7 +217,7 @@ class Proxy:
         return self._begin(side, others, clients=clients, delay=milliseconds / 1000)
 
     def heal(self, fault: int | None = None) -> None:
-        """End a fault, or all of them. It may have ended before."""
+        """End a fault, or all faults if ``fault`` is None. Ending a fault twice is harmless."""
         self._request("heal", number=fault)
 
     def _begin(
@@ -245,14 +255,14 @@ class Proxy:
 class ProxiedPort:
     """One port of a server behind a proxy of its own, for the faults of a single link.
 
-    Only those who are given ``port`` connect through it. The options are those of
+    Only connections to ``port`` go through the proxy. The options are those of
     :meth:`Proxy.add`.
 
-    ```python
-    with ProxiedPort(master.port) as link:
-        replica.call("REPLICAOF", "127.0.0.1", link.port)
-        link.hold()
-    ```
+    Example::
+
+        with ProxiedPort(master.port) as link:
+            replica.call("REPLICAOF", "127.0.0.1", link.port)
+            link.hold()
     """
 
     _SERVER: Final = "server"
@@ -272,7 +282,7 @@ class ProxiedPort:
         self._proxy.close()
 
     def hold(self) -> None:
-        """Let no bytes pass until :meth:`heal`. Connections stay open, and buffers fill up."""
+        """Block all traffic until :meth:`heal`. Connections stay open, and buffers fill up."""
         self._proxy.cut([self._SERVER], clients=True)
 
     def refuse(self) -> None:
@@ -280,7 +290,7 @@ class ProxiedPort:
         self._proxy.cut([self._SERVER], clients=True, refuse=True)
 
     def heal(self) -> None:
-        """Forward again."""
+        """End all faults, and resume forwarding."""
         self._proxy.heal()
 
     def disconnect(self) -> None:
@@ -292,5 +302,5 @@ class ProxiedPort:
         self._proxy.throttle(self._SERVER, rate)
 
     def count(self) -> ConnectionCounts:
-        """Return what has happened to the connections so far."""
+        """Return the connection and disconnection counts so far."""
         return self._proxy.count(self._SERVER)

@@ -1,7 +1,7 @@
 """The proxy's process: forwards the connections of a cluster, and holds them back.
 
 One loop in one thread. As long as no fault is in force, a connection costs two system calls for
-each chunk in each direction, without a look at where it comes from.
+each chunk in each direction, and its sender is not looked up.
 
 A cut does what a broken network does: connections stay open and silent, and what was sent arrives
 after the cut, unless its sender has given up. The kernel accepts new connections before the proxy
@@ -33,7 +33,7 @@ from typing import IO, Any, Final
 from sentrio.testing.owners import NoOwners, open_owners, read_lsof, start_lsof
 
 CLIENTS: Final = ""
-"""The name that stands for all that are not servers of the proxy."""
+"""The name that stands for every peer that is not a registered server."""
 HOST: Final = "127.0.0.1"
 
 IN: Final = select.POLLIN
@@ -44,9 +44,9 @@ does not report it, connections that were opened during a cut and given up still
 """
 
 CHUNK_BYTES: Final = 256 * 1024
-"""The most bytes that wait in a direction without a delay."""
+"""The maximum bytes buffered per direction when there is no delay."""
 MAX_DELAYED_BYTES: Final = 8 * 1024 * 1024
-"""The most bytes that wait in a direction with a delay."""
+"""The maximum bytes buffered per direction during a delay."""
 RESET: Final = struct.pack("ii", 1, 0)
 """The value of SO_LINGER with which closing a socket resets the connection."""
 
@@ -54,7 +54,7 @@ MAX_FILES: Final = 10240
 """The limit of open files that the process asks for. macOS allows no more."""
 
 PORTABLE: Final = "--portable"
-"""The option that prevents the use of what only Linux has, for tests."""
+"""The option that disables Linux-only features, for tests."""
 
 FREE: Final = 0
 HELD: Final = 1
@@ -95,7 +95,7 @@ class NetworkFault:
         self.refuse = refuse
 
     def hits(self, one: str, other: str) -> bool:
-        """Return whether the fault is between these two."""
+        """Return whether the fault affects traffic between the two named peers."""
         return self._separates(one, other) or self._separates(other, one)
 
     def _separates(self, one: str, other: str) -> bool:
@@ -123,11 +123,11 @@ class LinkEnd:
         self.descriptor = sock.fileno()
         self.link = link
         self.react = react  # called with what the poller reports
-        self.events = 0  # what the poller shall report
+        self.events = 0  # the event mask registered with the poller
         self.receive = sock.recv_into
         self.send = sock.send
-        self.rest = b""  # is being sent to this end
-        self.queue: deque[tuple[float, bytes]] = deque()  # will be sent: when, and what
+        self.rest = b""  # the unsent remainder of the current chunk
+        self.queue: deque[tuple[float, bytes]] = deque()  # delayed chunks: (due time, data)
         self.queued = 0  # bytes in the queue
         self.waking = False  # the proxy will call `release`
         self.finished = False  # nothing more can be read from this end
@@ -238,14 +238,14 @@ class LinkEnd:
             self.fail()
 
     def finish(self) -> None:
-        """Tell this end that nothing more comes."""
+        """Signal EOF to this end by shutting down writing."""
         self.closing = True
         with suppress(OSError):
             self.sock.shutdown(socket.SHUT_WR)
         self.link.watch()
 
     def fail(self) -> None:
-        """Give up sending to this end, which has gone. What it has sent before still counts."""
+        """Stop sending to this disconnected end. Data received from it is still forwarded."""
         self.closing = True
         self.rest = b""
         self.queue.clear()
@@ -337,7 +337,7 @@ class ProxyLink:
         self.close()
 
     def watch(self) -> None:
-        """Let the poller report what this connection can use now."""
+        """Update the poller's event masks to match the connection's state."""
         near, far = self.near, self.far
         if self.closed:
             return
@@ -462,19 +462,19 @@ class ProxyServer:
         self._poller.register(descriptor, IN)
 
     def unregister(self, sock: Closable) -> None:
-        """Close what is registered."""
+        """Remove a socket from the poller, and close it."""
         del self._handlers[sock.fileno()]
         self._poller.unregister(sock.fileno())
         self.close_later(sock)
 
     def close_later(self, sock: Closable) -> None:
-        """Close a socket when all events of this round are handled, one of which may name it."""
+        """Close a socket after this poll round, since pending events may refer to it."""
         self._closed.append(sock)
 
     def watch(self, end: LinkEnd, events: int) -> None:
         """Report these events of a connection from now on.
 
-        Without any, the socket is forgotten: the poller would report its end again and again.
+        With no events, the socket is unregistered, or the poller would keep reporting its hangup.
         """
         if events == end.events:
             return
@@ -564,7 +564,7 @@ class ProxyServer:
     # Faults.
 
     def _apply_faults(self, links: Iterable[ProxyLink]) -> None:
-        """Apply all faults to connections whose sender is known, and look for the others'."""
+        """Apply all faults to connections with a known sender, and identify the other senders."""
         if self.faults:
             self._identify()
         for link in links:
@@ -693,7 +693,7 @@ class ControlSocket:
 
 
 def main() -> None:
-    """Run the proxy. It ends when its standard input does, so it does not outlive its starter."""
+    """Run the proxy. It ends when its standard input does, so it does not outlive its parent."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the tests, which then clean up
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

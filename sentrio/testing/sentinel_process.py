@@ -18,10 +18,10 @@ class SentinelProcess(ServerProcess):
     ``statements`` are lines of the file, without the word `sentinel`. ``periods`` are set by
     SENTINEL DEBUG after each start, in milliseconds: ``{"ping-period": 100}``.
 
-    ```python
-    with SentinelProcess(statements=[f"monitor shop 127.0.0.1 {master.port} 1"]) as sentinel:
-        assert sentinel.master_port("shop") == master.port
-    ```
+    Example::
+
+        with SentinelProcess(statements=[f"monitor shop 127.0.0.1 {master.port} 1"]) as sentinel:
+            assert sentinel.master_port("shop") == master.port
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class SentinelProcess(ServerProcess):
             self.call("SENTINEL", "DEBUG", name, milliseconds)
 
     def master_port(self, service: str) -> int:
-        """Return the port of the master that this sentinel tells its clients."""
+        """Return the port of the master that this sentinel reports to clients."""
         return int(self.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service)[1])
 
     def describe_master(self, service: str) -> dict[str, str]:
@@ -61,7 +61,7 @@ class SentinelProcess(ServerProcess):
     def describe_shards(self, service: str) -> dict[str, dict[str, Any]]:
         """Return the fields of each shard in SENTINEL CLUSTER, by the shard's name.
 
-        `master` has the fields of a node, and `replicas` is a list of such.
+        `master` has the fields of a node, and `replicas` is a list of such field sets.
         """
         return parse_shards(self.call("SENTINEL", "CLUSTER", service))
 

@@ -22,19 +22,19 @@ if TYPE_CHECKING:
 class Sentinels(ServerGroup[ServerProcess]):
     """A master, its replicas, and sentinels that replace the master when it fails.
 
-    ```python
-    with Sentinels(replicas=1) as shop:
-        client = shop.client()
-        with shop.master.killed():
-            client.set("greeting", "hello")  # as soon as a replica has taken over
-    ```
+    Example::
 
-    :class:`ServerGroup` describes the other arguments. With any programs, step by step:
+        with Sentinels(replicas=1) as shop:
+            client = shop.client()
+            with shop.master.killed():
+                client.set("greeting", "hello")  # as soon as a replica has taken over
 
-    ```python
-    with Sentinels.of([["redis-server"], NODE]) as shop:
-        shop.form().monitor([["redis-sentinel"], SENTINEL, SENTINEL], down_after_ms=500)
-    ```
+    :class:`ServerGroup` describes the other arguments. Use :meth:`of` to mix programs.
+
+    Example::
+
+        with Sentinels.of([["redis-server"], NODE]) as shop:
+            shop.form().monitor([["redis-sentinel"], SENTINEL, SENTINEL], down_after_ms=500)
     """
 
     _node_type = ServerProcess
@@ -55,7 +55,7 @@ class Sentinels(ServerGroup[ServerProcess]):
 
     def _create_node(self, command: Command, *directives: str) -> ServerProcess:
         node = super()._create_node(command, *directives)
-        node.configure()  # sentinels let servers save their roles in the file
+        node.configure()  # sentinels persist role changes with CONFIG REWRITE
         return node
 
     def _prepare_fixture(self, command: Command) -> None:
@@ -65,7 +65,7 @@ class Sentinels(ServerGroup[ServerProcess]):
         sentinels = self._create_sentinels([SENTINEL] * self._sentinel_count)
         ids = {sentinel: os.urandom(20).hex() for sentinel in sentinels}
         for sentinel in sentinels:
-            # They would find the replicas and each other by themselves, but only in some seconds.
+            # Automatic discovery of replicas and other sentinels would take several seconds.
             sentinel.add_statements(
                 f"myid {ids[sentinel]}",
                 *(f"known-replica {self.service} {node.ip} {node.port}" for node in replicas),
@@ -143,7 +143,17 @@ class Sentinels(ServerGroup[ServerProcess]):
         raise NotWhole("No sentinel is available")
 
     def failover(self) -> None:
-        """Let the sentinels replace the master, which runs, and wait until everything is whole."""
+        """Force a failover with SENTINEL FAILOVER, and wait until the group is whole.
+
+        Raises ErrorReply if the sentinel refuses, TimeoutError if no replica is promoted, and
+        NotWhole if the group does not recover.
+
+        Example::
+
+            old = shop.master
+            shop.failover()
+            assert shop.master is not old
+        """
         before = self.master
         self._find_sentinel().call("SENTINEL", "FAILOVER", self.service)
         self.wait_until(lambda: self.master is not before, "a new master")
@@ -152,14 +162,14 @@ class Sentinels(ServerGroup[ServerProcess]):
     def client(self, **options: Any) -> redis.Redis:
         """Return a new redis-py client, which asks the sentinels for the master.
 
-        ``options`` are those of `redis.Redis`. By default, it tries long enough for a failover.
+        ``options`` are those of `redis.Redis`. By default, it retries through a failover.
         """
         from sentrio.testing import clients
 
         return clients.connect_to_master(self._addresses, self.service, self.access, options)
 
     def async_client(self, **options: Any) -> redis.asyncio.Redis:
-        """Return the same for asyncio."""
+        """Return a new asyncio client for the master. See :meth:`client`."""
         from sentrio.testing import clients
 
         return clients.connect_to_master_async(self._addresses, self.service, self.access, options)

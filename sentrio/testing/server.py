@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 class Server(ServerGroup[ServerProcess]):
     """A data server without replicas. :class:`ServerGroup` describes the arguments.
 
-    ```python
-    with Server(directives={"maxmemory": "10mb"}) as server:
-        server.client().set("greeting", "hello")
-    ```
+    Example::
+
+        with Server(directives={"maxmemory": "10mb"}) as server:
+            server.client().set("greeting", "hello")
     """
 
     _node_type = ServerProcess
@@ -44,7 +44,7 @@ class Server(ServerGroup[ServerProcess]):
 
     @property
     def pid(self) -> int:
-        """The ID of the server's process, another one after each start."""
+        """The server's process ID, which changes with each start."""
         return self.nodes[0].pid
 
     @property
@@ -62,5 +62,5 @@ class Server(ServerGroup[ServerProcess]):
         return self.nodes[0].client(**options)
 
     def async_client(self, **options: Any) -> redis.asyncio.Redis:
-        """Return the same for asyncio. ``options`` are those of `redis.asyncio.Redis`."""
+        """Return a new asyncio client. ``options`` are those of `redis.asyncio.Redis`."""
         return self.nodes[0].async_client(**options)

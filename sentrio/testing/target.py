@@ -1,4 +1,4 @@
-"""What can be made to fail: a node, a sentinel, a shard, or all servers of a fixture."""
+"""Targets of fault injection: a node, a sentinel, a shard, or all servers of a fixture."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class FaultTarget(abc.ABC):
     @property
     @abc.abstractmethod
     def members(self) -> Sequence[ServerProcess]:
-        """The servers that a fault of this target concerns."""
+        """The servers that a fault of this target affects."""
 
     @abc.abstractmethod
     def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
@@ -32,40 +32,75 @@ class FaultTarget(abc.ABC):
     def killed(self) -> Outage:
         """Kill the servers (SIGKILL), and start them again at the end.
 
-        Those of a fixture keep their data, which is in an append-only file.
+        A fixture's servers keep their data, which is in an append-only file.
+
+        Example::
+
+            with cluster.master_of("order:1").killed():
+                client.set("order:1", "paid")  # succeeds after the failover
         """
         return Kill(self)
 
     def paused(self) -> Outage:
-        """Suspend the servers (SIGSTOP). They keep their connections, but do not answer."""
+        """Suspend the servers (SIGSTOP). They keep their connections, but do not answer.
+
+        Entering the block raises Unsupported for an embedded node.
+
+        Example::
+
+            with server.paused(), pytest.raises(redis.TimeoutError):
+                server.client(socket_timeout=0.1).ping()
+        """
         return Suspension(self)
 
     def cut_off(self, *others: FaultTarget) -> Outage:
-        """Let no bytes pass between these servers and ``others``; by default, all other servers and
-        all clients.
+        """Partition these servers from ``others``; by default, from all other servers and clients.
 
         Connections remain open and silent, as when a cable is pulled. These servers still reach
         each other. Raises Unsupported for servers that are not behind a proxy.
+
+        Example::
+
+            with cluster.masters[0].cut_off():
+                cluster.wait_until_whole()  # a replica has been promoted
         """
         return Cut(self, others)
 
     def slowed(self, milliseconds: float, *others: FaultTarget) -> Outage:
-        """Let each request between these servers and ``others`` take longer; by default, all other
-        servers and all clients.
+        """Add ``milliseconds`` to each round trip between these servers and ``others``.
+
+        By default, all other servers and all clients are affected. Raises Unsupported for servers
+        that are not behind a proxy.
+
+        Example::
+
+            with server.slowed(200):
+                client.ping()  # takes at least 200 ms
         """
         return Delay(self, others, milliseconds)
 
     def full_disk(self) -> Outage:
-        """Let all writes to files fail, as on a full disk.
+        """Make all file writes fail, as on a full disk.
 
-        With a redis-server or valkey-server, this needs Linux.
+        With a redis-server or valkey-server, this needs Linux; elsewhere, it raises Unsupported.
+
+        Example::
+
+            with server.full_disk():
+                ...  # writes to the append-only file fail
         """
         return FullDisk(self)
 
     def clock_shifted(self, seconds: float) -> Outage:
-        """Let the servers' clocks be fast, or slow if ``seconds`` is negative.
+        """Shift the servers' wall clocks forward by ``seconds``, or back if negative.
 
         Servers are restarted for this, except ours in a fixture. A redis-server or valkey-server
-        needs libfaketime.
+        needs libfaketime; without it, entering the block raises Unsupported.
+
+        Example::
+
+            client.set("session", "abc", ex=60)
+            with server.clock_shifted(120):
+                assert client.get("session") is None
         """
         return ClockShift(self, seconds)

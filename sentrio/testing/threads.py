@@ -19,6 +19,6 @@ async def run_in_thread(function: Callable[[], T]) -> T:
         with trio.CancelScope(shield=True):
             result: T = await trio.to_thread.run_sync(function)
             return result
-    import asyncio  # takes as long as all modules here
+    import asyncio  # imported late: it loads as slowly as this whole package
 
     return await asyncio.to_thread(function)

@@ -13,7 +13,7 @@ MAX_INTERVAL: Final = 0.1
 
 
 def scale_timeout(seconds: float) -> float:
-    """Return how long to wait here for what takes less than ``seconds`` on a fast machine.
+    """Scale a timeout in seconds to the speed of this machine.
 
     The factor is the environment variable `SENTRIO_PACE`, or 1. All timeouts of this package pass
     through this function.
@@ -46,9 +46,9 @@ def wait_until(
 
     Raises TimeoutError, which names ``what``, after ``timeout`` seconds.
 
-    ```python
-    wait_until(lambda: replica.info()["master_link_status"] == "up", "the replica's link")
-    ```
+    Example::
+
+        wait_until(lambda: replica.info()["master_link_status"] == "up", "the replica's link")
     """
     disconnection: ConnectionError | None = None
     for _ in poll(timeout, interval, MAX_INTERVAL):

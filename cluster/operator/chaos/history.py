@@ -1,4 +1,4 @@
-"""The replies that clients received, and what follows from them: lost, duplicated and stale data.
+"""The replies that clients received, and their analysis for lost, duplicated and stale data.
 
 All times are seconds of one clock. An operation is *acknowledged*, *refused* (an error shows that
 it was not executed), or *unknown* (no reply arrived, so it may have been executed, or may still

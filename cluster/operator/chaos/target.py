@@ -13,7 +13,7 @@ from sentrio.node.client.address import Address
 
 
 class FaultTarget(Protocol):
-    """The nodes and sentinels of a cluster, and the ways to disturb them.
+    """The nodes and sentinels of a cluster, and the faults that can be injected into them.
 
     A node or sentinel is identified by its port, which is the same on all networks.
     """
@@ -24,7 +24,7 @@ class FaultTarget(Protocol):
     sentinels: Sequence[Address]
 
     async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
-        """Return the unsupported ones among ``kinds``, each with the reason. Raises ToolError."""
+        """Return the reason for each of ``kinds`` that is unsupported. Raises ToolError."""
         ...
 
     async def begin(self, kind: str, port: int) -> None:

@@ -198,7 +198,7 @@ class ProgressMeter:
         """Add slots and keys that have moved."""
         self.keys_done += keys
         self.slots_done += slots
-        # Clients add and delete keys during the move, so the count from before is an estimate.
+        # Clients add and delete keys during the move, so the initial count is an estimate.
         self._keys = max(self._keys, self.keys_done)
         self._show()
 

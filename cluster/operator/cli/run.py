@@ -63,7 +63,7 @@ class CommandRunner:
     ) -> Credentials:
         """Ask for a password until the server accepts it.
 
-        ``variable`` is the environment variable that makes the question unnecessary. Raises
+        ``variable`` is the environment variable that can replace the prompt. Raises
         Refused, Unreachable.
         """
 

@@ -129,7 +129,7 @@ def _find_double_claims(topology: Topology) -> list[Finding]:
 def disputed(topology: Topology) -> dict[int, dict[str, list[str]]]:
     """Return the slots on whose owner the nodes disagree.
 
-    For each of them, the result maps each owner to the IDs of the nodes that name it.
+    For each of them, the result maps each owner to the IDs of the nodes that report that owner.
     """
     if topology.agreed():
         return {}

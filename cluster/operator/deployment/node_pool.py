@@ -58,7 +58,7 @@ class NodePool:
         self.timeout = timeout
         self._network = network
         self._known: list[Address] = []
-        self._ids: set[str] = set()  # of all nodes in the last survey, whether they answered or not
+        self._ids: set[str] = set()  # all node IDs in the last survey, reachable or not
         self._idle: dict[tuple[Address, str, int], list[AsyncConnection]] = {}
         self._dialects: dict[str, Dialect | None] = {}  # by node ID
 
@@ -296,7 +296,7 @@ class NodePool:
     async def count_own_keys(self, master: Member, slots: Collection[int]) -> dict[int, int]:
         """Count the keys of slots that this master owns, in all databases.
 
-        Return the counts above 0 by slot. This takes a few requests, if the node knows CLUSTER
+        Return the counts above 0 by slot. This takes a few requests, if the node supports CLUSTER
         SLOT-STATS. Raises Failed, Unreachable.
         """
         wanted = set(slots)

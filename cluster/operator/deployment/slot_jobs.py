@@ -50,7 +50,7 @@ class SlotJob:
 
     @property
     def was_cancelled(self) -> bool:
-        """Whether someone has asked a node to cancel the move."""
+        """Whether the migration was cancelled at a user's request."""
         return self.state in CANCELLED and (not self.message or "user request" in self.message)
 
     @property

@@ -119,7 +119,7 @@ class AtomicMover:
         return left
 
     async def _may_confuse_databases(self, source: Member, target: Member) -> bool:
-        """Return whether both nodes are Valkey's, and the source has more than database 0.
+        """Return whether both nodes run Valkey, and the source has more than database 0.
 
         Writes to database 0 then land in the last database of the snapshot
         (`findings/valkey-moves-writes-to-another-database.sh`). Empty databases count, since a
@@ -129,7 +129,7 @@ class AtomicMover:
             server = parse_info(await self._pool.call(member.address, "INFO", "server"))
             if "sentrio_version" in server:
                 return False
-        # CONFIG GET would tell as well, but is often forbidden.
+        # Probe with SELECT, because CONFIG GET is often forbidden.
         reply, _ = await self._pool.pipeline(source.address, [["SELECT", 1], ["SELECT", 0]])
         return not (isinstance(reply, ErrorReply) and _NO_DATABASE in reply.text)
 
@@ -182,7 +182,7 @@ class AtomicMover:
     async def _run(
         self, route: _JobRoute, slots: list[int], keys: Mapping[int, int]
     ) -> SlotJob | None:
-        """Start a job and return it when it has ended, or None if another one came first."""
+        """Start a job and return it when it has ended, or None if another job was running."""
         earlier = {job.id for job in await self._pool.list_jobs(route.manager)}
         words = route.dialect.start_words(slots, route.target.id)
         try:

@@ -1,8 +1,8 @@
 """Splits keys into MIGRATE requests.
 
 A Redis server is blocked during a MIGRATE, on the source as well as on the target. So the keys that
-are sent together (a *round*) are limited in bytes and in number, and the number follows from the
-duration of the last rounds. A round of small keys holds hundreds of them; a key larger than a round
+are sent together (a *round*) are limited in bytes and in number, and the number adapts to the
+duration of recent rounds. A round of small keys holds hundreds of them; a key larger than a round
 is sent alone.
 """
 

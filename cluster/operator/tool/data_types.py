@@ -1,4 +1,4 @@
-"""Finds keys that a server cannot read, before any key goes to it.
+"""Finds keys that a target server cannot load, before any key is transferred.
 
 Redis 8 and servers with modules have types that Sentrio lacks, and older servers cannot read hashes
 with fields that expire. A move would stop at the first such key, with its slot open, and a replica
@@ -31,9 +31,9 @@ Unreachable if it cannot tell."""
 # The replies to TYPE for keys that can move. `none`: the key has just been deleted.
 READABLE: Final = frozenset((b"string", b"list", b"set", b"zset", b"hash", b"stream", b"none"))
 FIRST_WITH_MORE_TYPES: Final = 8  # major version of Redis
-# By field of INFO. Valkey comes first, since it also reports a version of Redis.
+# Minimum versions, by INFO field. Valkey comes first, since it also reports `redis_version`.
 FIRST_WITH_EXPIRING_FIELDS: Final = {"valkey_version": (9,), "redis_version": (7, 4)}
-# How INFO keyspace of Redis and of Valkey says that a database has such fields.
+# Matches a Redis or Valkey INFO keyspace line of a database with expiring hash fields.
 EXPIRING_FIELDS: Final = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")
 EXPIRING_HASHES: Final = (HASH_METADATA, HASH_LISTPACK_EX, VALKEY_HASH)  # first bytes of a DUMP
 SCAN_COUNT: Final = 1000
@@ -134,7 +134,7 @@ async def _find(
             raise Failed(f"{source.address}: SCAN: {error.text}") from None
         keys = [key for key in keys if key_slot(key) in slots]
         replies = await source.pipeline([command, key] for key in keys)
-        # An error is a redirection: the key's slot is already on its way.
+        # An error is a redirection: the key's slot is already migrating.
         found |= {
             key: kind
             for key, reply in zip(keys, replies, strict=True)

@@ -192,7 +192,8 @@ async def apply_repairs(
         )
     finish = [Move(r.slot, r.owner, r.finish) for r in repairs if r.finish]
     if finish:
-        # Not earlier: while the cluster is down, keys can be neither examined nor deleted.
+        # This must follow the assignment: while the cluster is down, keys can be neither examined
+        # nor deleted.
         await check_moves(pool, topology, finish)
         await execute_moves(pool, topology, finish, options, display, "Finishing moves")
         topology = await pool.survey()
@@ -241,8 +242,8 @@ def _open_on_owners(repairs: Sequence[Repair], topology: Topology) -> dict[str, 
 async def _assign(pool: NodePool, topology: Topology, repairs: Sequence[Repair]) -> None:
     """Assign the slots to their owners.
 
-    Masters that lose a slot are told first. If they learned of the new owner by gossip, they would
-    delete the slot's keys.
+    Masters that lose a slot are updated first. If they learned of the new owner by gossip, they
+    would delete the slot's keys.
     """
     unassigning: dict[str, list[list[Word]]] = defaultdict(list)
     taking: dict[str, list[list[Word]]] = defaultdict(list)
@@ -290,7 +291,7 @@ async def _close(pool: NodePool, topology: Topology, closing: dict[str, set[int]
 
 
 async def _settle_disputes(pool: NodePool) -> None:
-    """Tell all masters the owners of the slots on which the nodes disagree."""
+    """Send SETSLOT NODE to all masters for each slot whose owner is disputed."""
     topology = await settle(pool)
     disputes = disputed(topology)
     if not disputes:

@@ -1,11 +1,12 @@
 """Avoids races between gossip and CLUSTER SETSLOT when a slot changes its owner.
 
-A node of Redis deletes the keys of a slot as soon as another node's claim to it wins. Packets of
+A Redis node deletes the keys of a slot as soon as another node's claim to it wins. Packets of
 the former owner may still be in flight, and they can win in two ways:
 
-- The new owner has not heard of the former one's config epoch, and so takes no greater one.
-- Redis 7.0.15 marks a slot as free for any claim when a packet of its owner lacks it, as all do
-  that predate SETSLOT. The mark stays, even when the node imports the slot much later
+- The new owner has not yet seen the former owner's config epoch, so its own new epoch is not
+  greater.
+- Redis 7.0.15 marks a slot as free for any claim when its owner's packet omits the slot, like all
+  packets that predate SETSLOT. The mark stays, even when the node imports the slot much later
   (``findings/returning-slot-loses-its-keys.sh``).
 """
 
@@ -40,7 +41,7 @@ async def await_epoch(
     while True:
         rival, _ = await _read_epochs(source)
         own, greatest = await _read_epochs(target)
-        # Of two masters with the same epoch, either may be about to take a new one.
+        # Of two masters with the same epoch, either may be about to bump its epoch.
         if not rival or (greatest >= rival and own != rival):
             return
         backoff.reason = (
@@ -90,5 +91,5 @@ async def _has_learned(pool: NodePool, member: Member, owner: str, slots: Collec
     (reply,) = await pool.pipeline(member.address, [["CLUSTER", "NODES"]])
     view = parse_view(reply)
     owned = view.lines[owner].slots if owner in view.lines else 0
-    importing = dict(view.own.importing)  # gossip does not change these
+    importing = dict(view.own.importing)  # gossip does not update importing slots
     return all(owned >> slot & 1 or slot in importing for slot in slots)

@@ -50,11 +50,11 @@ async def import_keys(
 ) -> dict[str, Any]:
     """Move or copy all keys of the source into the same databases of the cluster.
 
-    Most clusters have only database 0. Then the keys of the others stay, with a warning.
+    Most clusters have only database 0. Keys in other databases then stay behind, with a warning.
     Function libraries are copied to every master, before the keys. Keys that exist in the cluster,
-    and libraries that it has with other code, are reported and left alone on both sides. With
-    ``replace``, the source's overwrite them. After an interruption, a second run imports the
-    remaining keys; with ``copy`` it copies all of them again.
+    and libraries that exist there with different code, are reported and left alone on both sides.
+    With ``replace``, the source's versions overwrite them. After an interruption, a second run
+    imports the remaining keys; with ``copy`` it copies all of them again.
 
     Raises Failed, Refused, Unreachable.
     """
@@ -269,7 +269,7 @@ class _Import:
             return [], ""
         kind = classify(reply.text)
         if kind == BUSY_KEY:
-            # MIGRATE has imported those of the keys that did not exist in the cluster.
+            # MIGRATE has still imported the keys that did not exist in the cluster.
             if alone:
                 self.busy.append(keys[0])
                 return [], ""
@@ -282,7 +282,7 @@ class _Import:
         again: list[bytes] = []
         reason = ""
         if "COPY" in self._words:
-            # Keys copied before, by the failed MIGRATE or an earlier run, are no conflicts.
+            # Keys copied before, by the failed MIGRATE or an earlier run, are not conflicts.
             dumps: list[list[Word]] = [["DUMP", key] for key in keys]
             there = await self._pool.pipeline(place, dumps, self._connection.database)
             here = await self._connection.pipeline(dumps)

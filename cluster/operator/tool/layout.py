@@ -1,4 +1,4 @@
-"""Plans a new cluster: its masters, their slots, and replicas on other hosts than their masters.
+"""Plans a new cluster: its masters, their slots, and anti-affine placement of replicas.
 
 The rules are redis-cli's, without its random choices. The same nodes in the same order always get
 the same layout, so an interrupted `create` can be run again.

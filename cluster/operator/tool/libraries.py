@@ -33,8 +33,8 @@ async def copy_libraries(
 ) -> list[bytes]:
     """Load libraries, given as code by name, into each master that lacks them.
 
-    Return the names of those that a master has with other code. Such a library is loaded nowhere,
-    so that the masters do not run different versions. With ``replace``, it is overwritten instead.
+    Return the names of the libraries that exist on a master with different code. These are skipped
+    on all masters, to avoid mixing versions. With ``replace``, they are overwritten instead.
 
     Raises Failed, Unreachable.
     """

@@ -39,7 +39,7 @@ from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.protocol.slots import SLOTS
 
 JOIN_TIMEOUT_SECONDS: Final = 60.0
-"""Seconds that nodes may take to know each other."""
+"""Seconds that nodes may take to discover each other."""
 MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds after which CLUSTER MEET is sent again."""
 POLL_INTERVAL_SECONDS: Final = 0.1
@@ -331,7 +331,7 @@ async def add_node(
     """Add an empty node as a master without slots, or as a replica.
 
     ``master`` names the master to replicate. With ``replica`` and no master, the one with the
-    fewest replicas is chosen.
+    fewest replicas is chosen. Raises Declined, Failed, Refused, Unreachable.
     """
     topology = await survey_healthy(pool)
     address = Address(await resolve_host(address.host), address.port)
@@ -430,7 +430,8 @@ async def del_node(
 ) -> dict[str, Any]:
     """Remove a node from the cluster. Its replicas get other masters.
 
-    If it has slots, they first move to the other masters if ``drain`` is set.
+    If it has slots, they first move to the other masters if ``drain`` is set. Raises Declined,
+    Failed, Refused, Unreachable.
     """
     # Masters that have just lost their last slots, and their replicas, are in a full resync.
     topology = await pool.survey_when_loaded()
@@ -528,7 +529,8 @@ async def fail_over(
 ) -> dict[str, Any]:
     """Promote a replica to master. ``how`` is empty, `FORCE` or `TAKEOVER`.
 
-    ``limit`` is how many seconds the replica may take to connect, and all nodes to learn of it.
+    ``limit`` is the timeout in seconds, both for the replica to connect to its master and for all
+    nodes to see the promotion. Raises Failed, Refused, Unreachable.
     """
     topology = await pool.survey()
     replica = await find_member(topology, name)
@@ -558,7 +560,7 @@ async def fail_over(
         await pool.call(replica.address, "CLUSTER", "FAILOVER", *([how] if how else []))
     except ErrorReply as error:
         raise Refused(f"{replica.name}: {error.text}") from None
-    # Do not wait for agreement about the slots: gossip does not update open ones.
+    # Do not wait for agreement about the slots: gossip does not update open slots.
     await pool.wait_for(
         lambda now: all(
             replica.id in member.view.lines and member.view.lines[replica.id].is_master

@@ -12,7 +12,7 @@ An interruption between any two steps loses no data, and a second run completes 
 sources work at the same time. A source works on one group at a time, since MIGRATE blocks it.
 
 A MIGRATE that was cut off may leave a key on both sides. If the slot has been open all along, the
-source's copy counts, because the source serves clients as long as it has the key. Otherwise only
+source's copy wins, because the source serves clients as long as it has the key. Otherwise only
 equal values are merged, unless the operator chooses a side.
 """
 
@@ -66,7 +66,7 @@ MAX_KEYS_SHOWN: Final = 10
 
 @dataclass(slots=True)
 class MoveResult:
-    """What a move has done."""
+    """The slots and keys moved, and the elapsed time."""
 
     slots: int = 0
     keys: int = 0
@@ -275,8 +275,8 @@ class Mover:
         """
         # MOVE and COPY may bring a key into a database that was empty before.
         while await self._pool.count_keys([source], slots):
-            # Database 0 is the last one: when it has no more keys, our nodes move those of the
-            # others themselves, and fail where this tool logs in or resolves conflicts.
+            # Move database 0 last. Once it is empty, Sentrio nodes move the other databases' keys
+            # themselves, which fails if authentication or conflict resolution is needed.
             for database in reversed(await self._pool.find_databases([source])):
                 async with self._pool.connected(source.address, database) as connection:
                     await self._empty_database(_KeyRoute(connection, target, trusted), slots)
@@ -385,7 +385,7 @@ class Mover:
         return moved
 
     async def _describe_unreadable(self, route: _KeyRoute, batch: KeyBatch) -> str:
-        """Name the keys that the target has refused, which are those that the source still has."""
+        """Describe the keys that the target rejected, i.e. the keys still on the source."""
         requests: list[list[Word]] = [["TYPE", key] for key in batch.keys]
         replies = await self._ask(route.source, not route.from_owner, requests)
         left = {

@@ -28,7 +28,7 @@ async def find_node(topology: Topology, text: str) -> str:
     text = text.strip()
     found = match_nodes(topology, text)
     if not found:
-        # The nodes may know each other by other addresses than the operator, such as localhost.
+        # The operator may use a name, such as localhost, where the nodes use an IP address.
         with contextlib.suppress(ValueError, Unreachable):
             named = parse_address(text)
             if named.host:

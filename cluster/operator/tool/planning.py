@@ -144,7 +144,7 @@ def plan_rebalance(slots: Slots, shares: Sequence[SlotShare]) -> list[Move]:
 
 
 def plan_drain(slots: Slots, source: str) -> list[Move]:
-    """Move all slots of a master to the others, more to those that have fewer.
+    """Move all slots of a master to the other masters, favoring masters with fewer slots.
 
     Raises Refused if there is no other master.
     """
@@ -165,7 +165,7 @@ def plan_drain(slots: Slots, source: str) -> list[Move]:
 
 @dataclass(frozen=True, slots=True)
 class LoadShare:
-    """A master in a rebalance by load: its parts of the cluster's load, which is 1 in total."""
+    """A master in a rebalance by load: its shares are fractions of the cluster's total load."""
 
     id: str
     weight: float
@@ -192,7 +192,7 @@ def plan_by_load(
     expected = {node_id: whole * weight / weights for node_id, weight in involved.items()}
     surplus = {node_id: now[node_id] - expected[node_id] for node_id in involved}
     slack = {node_id: expected[node_id] * threshold / 100 for node_id in involved}
-    # By load, so that the slots that fit are the first ones.
+    # Sorted by load, so that the slots that fit form a prefix.
     held = {
         node_id: sorted((loads.get(slot, 0.0), slot) for slot in slots[node_id])
         for node_id in involved
@@ -215,7 +215,7 @@ def plan_by_load(
         max_load = min(surplus[source] + slack[source], slack[target] - surplus[target])
         fit = bisect_right(held[source], (max_load, SLOTS))
         if not fit or not held[source][fit - 1][0]:
-            heavy.remove(source)  # its slots are too heavy to be moved without harm
+            heavy.remove(source)  # its slots are too heavy to move without overshooting
             continue
         enough = range(bisect_left(held[source], (needed, 0)), fit)
         best = min(enough, key=lambda at: keys.get(held[source][at][1], 0), default=fit - 1)

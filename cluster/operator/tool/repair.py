@@ -67,7 +67,7 @@ def decide(
     """Return the repair of a slot, or None if it needs none.
 
     ``masters`` has the config epoch and the number of slots of each reachable master. ``choice`` is
-    the owner of a slot that no master claims or has keys of.
+    the owner of a slot that is unclaimed and has no keys on any master.
     """
     holders = {node_id: n for node_id, n in state.keys.items() if n and node_id in masters}
     reasons: list[str] = []

@@ -326,7 +326,7 @@ def _show_masters(topology: Topology, display: Display) -> None:
 async def _prompt_for_missing(
     request: ReshardRequest, topology: Topology, slots: Mapping[str, set[int]], display: Display
 ) -> tuple[str, list[str]]:
-    """Ask for what the request lacks. Return the IDs of the target and of the sources.
+    """Prompt for missing options. Return the IDs of the target and of the sources.
 
     Raises Refused, and UsageError without a terminal.
     """

@@ -84,7 +84,7 @@ def choose_replica(survey: Survey, node: NodeStatus) -> tuple[NodeStatus, NodeSt
 def choose_method(survey: Survey, master: NodeStatus) -> tuple[str, ...]:
     """Return the option of CLUSTER FAILOVER: none if the master can take part.
 
-    Without the majority of the masters, no replica is elected, so it has to take over by itself.
+    Without a majority of masters, no election can succeed, so the replica needs TAKEOVER.
     """
     if master.is_reachable:
         return ()

@@ -80,7 +80,7 @@ class Top(App[int]):
     ) -> None:
         super().__init__(driver_class=TolerantDriver, ansi_color=True)
         self.theme = "ansi-dark"
-        # An owner ends its servers together with the view.
+        # With a process owner, quitting the view also stops the servers.
         self.bind("q", "leave", description="stop" if owner else "quit")
         self.animation_level = "none"
         self._on_leave = on_leave or self._cancel
@@ -110,7 +110,7 @@ class Top(App[int]):
         self.run_worker(self._follow(self._guest), exit_on_error=False)
 
     async def on_unmount(self) -> None:
-        """End the work, if the view ends for another reason."""
+        """Cancel ``work`` if it is still running when the app exits."""
         if self._guest is not None:
             self._guest.cancel()
             with contextlib.suppress(BaseException):
@@ -124,10 +124,10 @@ class Top(App[int]):
             self.failure = error
             self.exit(1)
 
-    # What the work calls
+    # Methods for ``work``
 
     async def observe(self, observer: DeploymentObserver) -> None:
-        """Run an observer until cancelled: show what it sees, and enable the keys that need it."""
+        """Run an observer until cancelled: show its surveys, and enable the node actions."""
         self._observer = observer
         await observer.run(self.show, self.show_event)
 
@@ -198,7 +198,7 @@ class Top(App[int]):
         return True
 
     def action_leave(self) -> None:
-        """End the work, and with it the view."""
+        """Call ``on_leave``, which ends ``work`` and thereby the app."""
         self._on_leave()
 
     async def action_quit(self) -> None:
@@ -267,7 +267,7 @@ class Top(App[int]):
 
 
 def run_app(app: Top) -> int:
-    """Run the app, and return the result of its work. Raises the error of the work."""
+    """Run the app, and return the result of its ``work`` function, or re-raise its error."""
     code = app.run()
     if app.failure is not None:
         raise app.failure

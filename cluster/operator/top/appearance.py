@@ -1,4 +1,4 @@
-"""The layout and the colours of the view, in the language of Textual.
+"""The layout and the colours of the view, as Textual CSS.
 
 Only the terminal's own colours are used: they are legible on light and on dark backgrounds.
 """

@@ -32,7 +32,7 @@ def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, 
                 events.append((f"{node.address} joined as {_describe(node)}", Severity.GOOD))
             continue
         is_new = was.state == CONNECTING and node.state == OK
-        # The program that has started a process reports its end, and that it starts again.
+        # The program that has started a process already reports its exit and restart.
         is_reported = node.ended or (was.ended and not node.is_reachable)
         is_known = is_new or is_reported or _is_orphaned(node, was, after)
         if node.state != was.state and not is_known:

@@ -94,7 +94,7 @@ def find_local_entry() -> Address:
 
 
 async def observe(observer: DeploymentObserver, app: Top) -> int:
-    """Show what the observer sees until the view is closed."""
+    """Show the observer's surveys until the view is closed."""
     await app.observe(observer)
     return EXIT_DONE
 

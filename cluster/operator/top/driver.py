@@ -24,7 +24,7 @@ class TolerantOutput:
             self._file.write(text)
 
     def flush(self) -> None:
-        """Send what was written, if possible."""
+        """Flush the file, ignoring errors."""
         with contextlib.suppress(OSError):
             self._file.flush()
 

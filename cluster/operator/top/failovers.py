@@ -16,7 +16,7 @@ REQUEST_TIMEOUT_SECONDS: Final = 30.0
 class NodeObservation:
     """What is known of a node now.
 
-    ``master`` is the one that a replica follows. ``silent_since`` is when the node stopped
+    ``master`` is a replica's master. ``silent_since`` is when the node stopped
     answering, and ``writable_since`` when it began to accept writes. Times are in seconds.
     """
 
@@ -31,7 +31,7 @@ class NodeObservation:
 class DetectedFailover:
     """A replica has taken the place of its master.
 
-    ``seconds`` is None if the master was reachable and the beginning is not known.
+    ``seconds`` is None if the master was reachable and the start time is unknown.
     """
 
     old: Address
@@ -41,9 +41,9 @@ class DetectedFailover:
 
 
 class FailoverDetector:
-    """Recognizes a failover by a replica that becomes a master.
+    """Detects a failover when a replica becomes a master.
 
-    ``successors`` has the new master of each failed one that has not answered since.
+    ``successors`` maps each failed master that is still unreachable to its replacement.
     """
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class FailoverDetector:
         self.requested: dict[Address, float] = {}
 
     def expect(self, old: Address, now: float) -> None:
-        """Note that the operator has requested to replace a master."""
+        """Record that the operator has requested a failover of the master ``old``."""
         self.requested[old] = now
 
     def observe(

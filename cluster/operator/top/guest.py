@@ -18,7 +18,7 @@ Ts = TypeVarTuple("Ts")
 class TrioGuest:
     """A trio run that asyncio code starts, calls and ends.
 
-    Its work is one trio function. The run ends with it.
+    The run executes one trio function, ``work``, and ends when that function returns.
     """
 
     def __init__(self, work: Callable[[], Awaitable[int]]) -> None:
@@ -32,7 +32,7 @@ class TrioGuest:
             self._run,
             run_sync_soon_threadsafe=loop.call_soon_threadsafe,
             done_callback=self._done.set_result,
-            # asyncio has set one, for signals.
+            # asyncio has already installed a signal wakeup fd.
             host_uses_signal_set_wakeup_fd=True,
         )
 

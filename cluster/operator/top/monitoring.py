@@ -25,7 +25,7 @@ SHOWN_EVENTS: Final = (
     "+tilt",
     "-tilt",
 )
-"""The beginnings of the events that are shown. The others are about discovery, votes and the steps
+"""The name prefixes of the events to show. Other events are about discovery, votes and the steps
 of a failover.
 """
 ALARMS: Final = ("+odown", "-failover-abort", "+tilt")
@@ -52,7 +52,7 @@ class MasterStatus:
 
 
 def read_masters(reply: Reply) -> list[MasterStatus]:
-    """Parse the reply to SENTINEL MASTERS. An error has no masters."""
+    """Parse the reply to SENTINEL MASTERS. An error reply yields an empty list."""
     if not isinstance(reply, list):
         return []
     return [

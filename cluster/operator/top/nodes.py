@@ -19,9 +19,7 @@ PROBE_INTERVAL_SECONDS: Final = 1.0
 MAX_FAST_POLL_SECONDS: Final = 60.0
 """How long the replicas of a failed master are polled at the fast interval."""
 FORGET_AFTER_SECONDS: Final = 300.0
-"""Seconds after which a node without cluster mode is forgotten if neither it nor another node
-reports it.
-"""
+"""Seconds after which an unreachable standalone node is dropped, if no other node reports it."""
 
 
 class NodeTracker:
@@ -101,8 +99,8 @@ class NodeTracker:
     def _merge(self) -> None:
         """Keep one probe of each node that has several addresses.
 
-        The address that other nodes report is better than the one that the operator has given,
-        which may be that of a load balancer. But it may be reachable only from inside a network.
+        Prefer the address that other nodes report, since the operator's may belong to a load
+        balancer. Fall back to the operator's address if the reported one is unreachable from here.
         """
         known: dict[str, Address] = {}
         for address, probe in list(self.probes.items()):

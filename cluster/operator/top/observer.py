@@ -1,4 +1,4 @@
-"""Combines the answers of all nodes and sentinels into one survey a second."""
+"""Combines the answers of all nodes and sentinels into one survey per second."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ class DeploymentObserver:
         self._wake()
 
     async def enter(self) -> None:
-        """Ask the first entry what it is, and how many sentinels monitor it.
+        """Determine whether the first entry is a node or a sentinel, and count the sentinels.
 
         Raises Unreachable, Refused.
         """
@@ -108,7 +108,7 @@ class DeploymentObserver:
             info = parse_info(await self._pool.call(entry, "INFO", "server"))
             # The field is `redis_mode`, or `server_mode` in Valkey.
             if "sentinel" not in (info.get("redis_mode"), info.get("server_mode")):
-                # The user may not be allowed to ask this.
+                # The user's ACL may forbid PUBSUB.
                 with contextlib.suppress(ErrorReply):
                     reply = await self._pool.call(entry, "PUBSUB", "NUMSUB", HELLO_CHANNEL)
                     self.sentinels = int(reply[1])
@@ -161,7 +161,7 @@ class DeploymentObserver:
             self._anonymous_pool.close()
 
     async def _load_history(self) -> None:
-        """Add the failovers that the sentinels remember from before."""
+        """Add the failovers that the sentinels recorded before this run."""
         found = await self._sentinels.fetch_history(self._nodes.names)
         known = {(failover.old, failover.new) for failover in self._failovers}
         found = [failover for failover in found if (failover.old, failover.new) not in known]
@@ -179,7 +179,7 @@ class DeploymentObserver:
             listener(event)
 
     def _update(self, nursery: trio.Nursery, on_survey: Callable[[Survey], None] | None) -> None:
-        """Discover servers, recognize failovers, and publish a survey if all nodes were asked."""
+        """Discover servers, recognize failovers, and publish a survey once all nodes are polled."""
         now = trio.current_time()
         self._nodes.discover(nursery, now)
         self._nodes.poll_fast(now, self._detector.requested)

@@ -8,7 +8,7 @@ from sentrio.node.client.address import Address
 
 
 class ProcessOwner(Protocol):
-    """Starts and ends servers. Addresses that it does not own have no effect."""
+    """Starts and kills servers. Calls for addresses that it does not own have no effect."""
 
     def owns(self, address: Address) -> bool:
         """Return whether the server at an address was started by this program."""

@@ -45,7 +45,7 @@ class Confirmation(ModalScreen[bool]):
 
 
 class ListingPage(Screen[None]):
-    """A table about one node. It is read when the page opens, and again by a key."""
+    """A table about one node. It is fetched when the page opens, and refreshed with `u`."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("u", "update", "update"),

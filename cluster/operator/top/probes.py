@@ -122,13 +122,13 @@ class ServerProbe:
         """Wait until the next poll is due, or until the server closes the connection."""
         now = trio.current_time()
         interval = FAST_POLL_INTERVAL_SECONDS if self.is_fast_polling else self._interval
-        # All probes wake at the same moments, which costs less than one after the other.
+        # All probes wake at the same moments, which is cheaper than staggered wakeups.
         due = (math.floor(now / interval) + 1) * interval
         self._sleep_scope = trio.CancelScope(deadline=due)
         with self._sleep_scope:
             await self._connection.wait_closed()
-            # It may only have been an idle connection. If the next poll fails, this was the
-            # moment of the failure.
+            # The server may just have closed an idle connection. If the next poll fails, this was
+            # the moment of the failure.
             self.silent_since = trio.current_time()
 
 
@@ -168,7 +168,7 @@ class NodeProbe(ServerProbe):
         return self.info.get("role", "")
 
     def build_requests(self) -> Sequence[Request]:
-        # The first answer after a failure may be that of another process.
+        # The first answer after a failure may come from a restarted process.
         is_new = not self.server or self.silent_since is not None
         sections = (*SECTIONS, "server", "cluster") if is_new else SECTIONS
         asked: list[Request] = [("INFO", *sections) if self._accepts_sections else ("INFO",)]

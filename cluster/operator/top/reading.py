@@ -74,7 +74,7 @@ def read_node(
 
 
 def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:
-    """Return a node's state, its duration or progress, and how bad it is."""
+    """Return a node's state, its duration or progress, and its severity."""
     info = probe.info
     if silence is not None:
         return describe_silence(probe, silence, end)
@@ -98,7 +98,7 @@ def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:
 def describe_silence(probe: ServerProbe, silence: float, end: str = "") -> State:
     """Return the state of a server that does not answer.
 
-    For how long is known only if it has answered before.
+    The downtime is included only if the server has answered before.
     """
     fault = probe.fault
     if end:
@@ -150,7 +150,7 @@ def read_sentinel(
 
 
 def arrange(nodes: Sequence[NodeStatus]) -> list[NodeStatus]:
-    """Return each master followed by its replicas, and those by their own replicas.
+    """Return each master followed by its replicas, including chained replicas.
 
     The masters are in the order of their slots, or of their addresses.
     """

@@ -77,7 +77,7 @@ class SelectionList(ScrollView, can_focus=True):
             self._choose(list(self._lines).index(self.chosen) + distance)
 
     def on_click(self, event: Click) -> None:
-        """Choose the line below the mouse."""
+        """Choose the line under the pointer."""
         self._choose(event.y + self.scroll_offset.y)
 
     def _choose(self, place: int) -> None:

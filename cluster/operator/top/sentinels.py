@@ -1,4 +1,4 @@
-"""Finds the sentinels of the nodes, asks them, and receives their events.
+"""Finds the sentinels of the nodes, polls them, and receives their events.
 
 Sentinels announce themselves on a channel of the nodes that they monitor (see
 `sentinel/machine/hello.py`). One announcement is enough: the sentinel then names the others.
@@ -68,7 +68,7 @@ class SentinelTracker:
         return self._anonymous_pool
 
     def add(self, address: Address, name: str, nursery: trio.Nursery) -> None:
-        """Observe a sentinel. ``name`` is that of a master that it monitors."""
+        """Observe a sentinel. ``name`` is the name of a master that it monitors."""
         if address in self.probes:
             return
         first, fallback = (
@@ -85,13 +85,13 @@ class SentinelTracker:
         self._on_change()
 
     def discover(self, nursery: trio.Nursery) -> None:
-        """Add the sentinels that others name."""
+        """Add the peers that known sentinels report."""
         for probe in list(self.probes.values()):
             for peer in probe.peers:
                 self.add(peer, probe.name, nursery)
 
     async def find(self, nodes: Callable[[], Iterable[Address]], nursery: trio.Nursery) -> None:
-        """Wait until a sentinel announces itself on one of the nodes, whenever none is known.
+        """Whenever no working sentinel is known, listen on the nodes for a hello message.
 
         Never returns. ``nodes`` returns the addresses of the nodes that answer.
         """
@@ -124,7 +124,7 @@ class SentinelTracker:
             await trio.sleep(RETRY_INTERVAL_SECONDS)
 
     async def listen(self) -> None:
-        """Pass on the events of one sentinel that answers. Never returns."""
+        """Forward the events of one reachable sentinel. Never returns."""
         await self._answered.wait()
         while True:
             for address in [a for a, probe in self.probes.items() if probe.has_answered]:
@@ -195,9 +195,9 @@ async def find_sentinel(connection: AsyncConnection) -> tuple[Address, str]:
 async def fetch_past_failovers(
     connection: AsyncConnection, clusters: Iterable[str], names: Mapping[str, Address]
 ) -> list[FailoverEvent]:
-    """Return the last failover of each shard, as far as the sentinel remembers them.
+    """Return the last failover of each shard, if the sentinel has recorded one.
 
-    Sentinels of Redis do not. ``names`` has the addresses of the nodes by ID. Raises Unreachable.
+    Redis sentinels record none. ``names`` maps node IDs to addresses. Raises Unreachable.
     """
     found: list[FailoverEvent] = []
     now = dt.datetime.now().astimezone()

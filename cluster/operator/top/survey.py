@@ -19,7 +19,7 @@ LINK_DOWN: Final = "link down"
 
 
 class ServerRole(Enum):
-    """What a server is. A node that has never answered may have no known role."""
+    """A server's role. A node that has never answered may have no known role."""
 
     MASTER = "master"
     REPLICA = "replica"
@@ -28,7 +28,7 @@ class ServerRole(Enum):
 
 
 class Severity(IntEnum):
-    """How bad a state is."""
+    """The severity of a state."""
 
     GOOD = 0
     TRANSIENT = 1
@@ -75,7 +75,7 @@ class NodeStatus:
 
 @dataclass(frozen=True, slots=True)
 class LogEvent:
-    """Something that has happened, and when."""
+    """A timestamped line of the event log."""
 
     at: dt.datetime
     text: str

@@ -117,7 +117,7 @@ def _draw_slots(node: NodeStatus, width: int) -> Text:
 
 
 def _covers(slots: int, part: int, parts: int) -> bool:
-    """Return whether a set of slots has at least half of one of the equal parts of all slots."""
+    """Return whether ``slots`` covers at least half of range ``part`` of ``parts`` equal ranges."""
     first, end = SLOTS * part // parts, SLOTS * (part + 1) // parts
     mask = (1 << (end - first)) - 1
     return 2 * (slots >> first & mask).bit_count() >= end - first
@@ -182,7 +182,7 @@ def _scale(number: int, step: int) -> str:
 
 
 def draw_title(survey: Survey, width: int) -> Text:
-    """Return what is shown, and at the right whether all is well."""
+    """Return the title line: versions and server counts, with the overall state on the right."""
     versions = sorted({node.version for node in survey.nodes if node.version})
     counts = [
         count(len(survey.masters), "master"),

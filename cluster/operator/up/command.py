@@ -292,9 +292,9 @@ async def restart_exited(folder: Path, name: str, log: EventCallback) -> None:
 async def query_running(
     folder: Path, given: Mapping[str, Any], wait: bool, log: EventCallback
 ) -> Any:
-    """Return where everything is in a running cluster; with ``wait`` only when it is ready.
+    """Return the status of a running cluster. With ``wait``, first wait until it is ready.
 
-    Raises ToolError, also if it was started with other options than those given.
+    Raises ToolError, including when the cluster's options differ from ``given``.
     """
     running = await ask(folder, "options")
     for name, value in given.items():
@@ -315,7 +315,7 @@ async def query_running(
 
 
 def describe_next_steps(folder: Path, port: int, tls: bool) -> str:
-    """Return what can be done with a running cluster."""
+    """Return a hint with the commands that view and stop a running cluster."""
     options = describe_options(folder, tls)
     return (
         f"To see it: sentrio top {LOOPBACK}:{port}{options}. "

@@ -67,6 +67,6 @@ async def form(pool: NodePool, plan: ClusterPlan, log: Callable[[str], None]) ->
 
 async def _set_node_timeout(pool: NodePool, plan: ClusterPlan, milliseconds: int) -> None:
     for address in plan.addresses:
-        # A node that refuses it only takes longer.
+        # If a node refuses CONFIG SET, formation merely takes longer.
         with contextlib.suppress(ErrorReply):
             await pool.call(address, "CONFIG", "SET", "cluster-node-timeout", milliseconds)

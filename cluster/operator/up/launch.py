@@ -1,7 +1,7 @@
 """Runs the supervisor as a process of its own, which has no terminal.
 
 The process is a fork of `sentrio up`, so that it starts at once, and has claimed its folder and its
-ports before `sentrio up` goes on.
+ports before `sentrio up` continues.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ DRAIN_TIMEOUT_SECONDS: Final = 10.0
 def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.socket]:
     """Start the supervisor. Return its process ID, and a connection that will answer ``request``.
 
-    If the connection is closed before the answer, the cluster is stopped. So it ends with the
-    program that started it. Must be called before threads or an event loop exist. Raises
-    FolderInUse, Refused.
+    If the connection is closed before the answer, the cluster is stopped. The cluster therefore
+    does not outlive the program that started it. Must be called before threads or an event loop
+    exist. Raises FolderInUse, Refused.
     """
     with contextlib.ExitStack() as claims:
         claims.enter_context(claim_folder(folder, plan))
@@ -75,7 +75,7 @@ def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.s
 
 
 def _detach(log: Path) -> None:
-    """Leave the terminal, and write all output to the end of a file."""
+    """Detach from the terminal, and append all output to ``log``."""
     os.setsid()
     null = os.open(os.devnull, os.O_RDONLY)
     output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)

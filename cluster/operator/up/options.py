@@ -40,7 +40,7 @@ def parse_router_port(_: click.Context, __: click.Parameter, value: str) -> int:
 
 
 def find_given(context: click.Context, options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options of the command line, which must be those of an existing cluster."""
+    """Return the explicitly given options, which must match those of an existing cluster."""
     return {
         name: value
         for name, value in options.items()
@@ -93,9 +93,9 @@ def make_plan(
 
 
 def check_directives(context: click.Context, words: Sequence[str], known: bool) -> None:
-    """Refuse options that are neither those of `sentrio up` nor, if ``known``, directives.
+    """Reject stray arguments and, if ``known`` is set, unknown directives.
 
-    Other programs than `sentrio node` may have other directives. Raises UsageError.
+    ``known`` is false for a custom node command, whose directives may differ. Raises UsageError.
     """
     if words and not words[0].startswith("--"):
         raise click.UsageError(f"Unexpected argument '{words[0]}'.")

@@ -1,9 +1,9 @@
 """The ports that `sentrio up` needs. They are claimed before any process starts.
 
-A port may be in use by any program, which must neither be disturbed nor taken for a node of the
-cluster. Two `sentrio up` that start at the same moment both see free ports, so each also claims its
-ports by name: with abstract Unix sockets, which only Linux has, and which disappear with the
-process.
+A port may be in use by any program, which must neither be disturbed nor mistaken for a node of the
+cluster. Two `sentrio up` processes that start at the same moment both see free ports, so each also
+claims its ports by name: with abstract Unix sockets, which only Linux has, and which disappear with
+the process.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ _LISTENING: Final = "0A"
 def claim_ports(host: str, ports: Sequence[int], option: str = "--port") -> Iterator[None]:
     """Keep other `sentrio up` from using these ports. The first is the value of ``option``.
 
-    Raises Refused, with the program that uses a port, if it is known, and free ports instead.
+    Raises Refused if a port is in use. The message names the program using the port, if known, and
+    suggests free ports.
     """
     with contextlib.ExitStack() as claims:
         for port in ports:
@@ -40,7 +41,7 @@ def claim_ports(host: str, ports: Sequence[int], option: str = "--port") -> Iter
 
 @contextlib.contextmanager
 def claim_next_port(host: str, port: int) -> Iterator[int]:
-    """Claim the first port from this one on that is free, and return it. Raises Refused."""
+    """Claim and yield the first free port at or above ``port``. Raises Refused."""
     for number in range(port, MAX_PORT + 1):
         with contextlib.ExitStack() as claims:
             if _claim(claims, number) and is_free(host, number):
@@ -50,7 +51,7 @@ def claim_next_port(host: str, port: int) -> Iterator[int]:
 
 
 def _claim(claims: contextlib.ExitStack, port: int) -> bool:
-    """Claim a port by its name until the stack is closed. Return False if it is claimed."""
+    """Claim a port by its name until the stack is closed. Return False if already taken."""
     if sys.platform != "linux":
         return True
     claim = claims.enter_context(socket.socket(socket.AF_UNIX))
@@ -64,7 +65,7 @@ def _claim(claims: contextlib.ExitStack, port: int) -> bool:
 def is_free(host: str, port: int) -> bool:
     """Return whether a server could listen on a port."""
     with socket.socket() as probe:
-        # As servers do: connections that were closed a moment ago do not matter.
+        # Like a server, ignore connections in TIME_WAIT.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((host, port))
@@ -94,7 +95,7 @@ def find_ports(host: str, ports: Sequence[int], min_offset: int = PORT_STEP) -> 
 def find_listener(port: int) -> str:
     """Return the name and ID of the process that listens on a port, or an empty text.
 
-    Linux tells only about processes of the same user.
+    Only processes of the same user can be identified, and only on Linux.
     """
     inodes = {
         f"socket:[{fields[9]}]"
@@ -113,7 +114,7 @@ def find_listener(port: int) -> str:
 
 
 def _read_table(path: Path) -> list[list[str]]:
-    """Return the fields of all lines but the title."""
+    """Return the fields of all lines but the header."""
     with contextlib.suppress(OSError):
         return [line.split() for line in path.read_text().splitlines()[1:]]
     return []

@@ -4,7 +4,7 @@ Each process has a folder and a process group of its own. So Ctrl-C on the termi
 `sentrio up`, which then stops the others in an orderly way. If `sentrio up` itself is killed, the
 kernel stops them (on Linux).
 
-A process that exits is not restarted by itself, because its end is assumed to be intended.
+A process that exits is not restarted automatically, because the exit is assumed to be intentional.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class ManagedProcess:
         return True
 
     def restart(self) -> None:
-        """Start the process again, which must have ended. Raises OSError."""
+        """Restart the process, which must have exited. Raises OSError."""
         self.handle = start(self.command, self.folder, self.address).handle
         self.ended = ""
 

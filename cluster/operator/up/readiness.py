@@ -76,7 +76,7 @@ async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
     await pool.call(process.address, "PING")
     info = parse_info(await pool.call(process.address, "INFO", "server"))
     found = int(info.get("process_id", 0))
-    # A command that starts the node may stay its parent.
+    # A wrapper command may run the node as its child.
     if found != process.pid and not process.has_started(found):
         raise Failed(
             f"Process {found} answers at {process.address}, and `sentrio up` did not start it. "

@@ -51,7 +51,7 @@ class ControlHandlers:
         }
 
     async def list_processes(self, _: Sequence[str]) -> dict[str, Any]:
-        """Describe the processes without asking them."""
+        """Describe the processes without querying them."""
         folder, plan = self._supervisor.folder.absolute(), self._supervisor.plan
         metrics = dict(zip(plan.addresses, plan.metrics_ports, strict=False))
         return {
@@ -75,7 +75,7 @@ class ControlHandlers:
         }
 
     def _describe_router(self) -> dict[str, Any] | None:
-        """Describe the router, and how to connect to it. None: there is none."""
+        """Describe the router and how to connect to it, or return None if there is no router."""
         plan = self._supervisor.plan
         for process in self._supervisor.routers:
             return {
@@ -86,7 +86,7 @@ class ControlHandlers:
         return None
 
     async def describe_cluster(self, words: Sequence[str]) -> dict[str, Any]:
-        """Describe the processes, and the nodes' places in the cluster."""
+        """Describe the processes, and the nodes' roles and slots."""
         document = await self.list_processes(words)
         members = {}
         alive = [node.address for node in self._supervisor.nodes if not node.ended]
@@ -117,7 +117,7 @@ class ControlHandlers:
         return await self.describe_cluster(words)
 
     async def start(self, words: Sequence[str]) -> list[str]:
-        """Start processes that have ended; with `wait`, until they answer. Raises ToolError."""
+        """Restart exited processes. With `wait`, wait until they answer. Raises ToolError."""
         started = self._supervisor.restart_exited(self._find(words))
         if "wait" in words:
             await self._supervisor.await_answers(started)
@@ -129,7 +129,7 @@ class ControlHandlers:
             process.handle.kill()
 
     async def follow(self, _: Sequence[str]) -> None:
-        """Wait for the cluster's end. Raises ToolError if it was not intended."""
+        """Wait until the cluster stops. Raises ToolError if it stopped because of a failure."""
         await self._supervisor.stopped.wait()
         if self._supervisor.failure is not None:
             raise self._supervisor.failure

@@ -39,7 +39,7 @@ class SupervisedProcesses:
         await ask(self._folder, "start", str(address))
 
     def refresh(self) -> None:
-        """Ask for the processes again, because one may have started or ended."""
+        """Trigger a refresh of the process list, since a process may have started or exited."""
         self._changed.set()
 
     async def follow(self) -> None:

@@ -1,7 +1,7 @@
-"""The supervisor: starts a cluster's processes, forms the cluster, and stops it in the end.
+"""The supervisor: starts a cluster's processes, forms the cluster, and stops it on exit.
 
 It has neither a terminal nor a socket. :mod:`.launch` runs it as a process of its own, and
-:mod:`.requests` is what other programs can ask of it.
+:mod:`.requests` handles requests from other programs.
 """
 
 from __future__ import annotations
@@ -69,8 +69,7 @@ class ClusterSupervisor:
             REPLY_TIMEOUT_SECONDS,
         )
         self.settled = trio.Event()
-        """Set when the cluster is ready for the first time or has not become so in time, and when
-        it is stopped.
+        """Set when the cluster first becomes ready, fails to become ready in time, or stops.
         """
         self.stopped = trio.Event()
         self.failure: ToolError | Unreachable | None = None
@@ -170,7 +169,7 @@ class ClusterSupervisor:
             home = node_home(self.folder, address)
             self.nodes.append(self._start(plan.node_words(address), home, address))
         await await_answers(self.pool, self.nodes)
-        # The sentinels start while the nodes get to know each other, which is mostly waiting.
+        # The sentinels start during cluster formation, which is mostly idle time.
         self._start_sentinels()
         if plan.router:
             home = self.folder.absolute() / ROUTER_HOME

@@ -27,7 +27,7 @@ DIRECTIVES: Final = {
 
 
 def prepare(folder: Path) -> None:
-    """Make the authority and the certificates, unless they exist. Raises OSError."""
+    """Create the CA and the certificates, unless they exist. Raises OSError."""
     home = folder / FOLDER
     if (home / AUTHORITY).exists():
         return
@@ -41,7 +41,7 @@ def prepare(folder: Path) -> None:
         with os.fdopen(key, "wb") as file:
             file.write(issued.private_key_pem.bytes())
         (home / f"{name}.crt").write_bytes(b"".join(p.bytes() for p in issued.cert_chain_pems))
-    (home / AUTHORITY).write_bytes(authority.cert_pem.bytes())  # last: now all are complete
+    (home / AUTHORITY).write_bytes(authority.cert_pem.bytes())  # last, to mark completion
 
 
 def open_local_network(folder: Path, tls: bool) -> Connector:

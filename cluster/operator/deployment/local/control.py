@@ -1,9 +1,9 @@
-"""The control socket of a running cluster, `up.sock` in its folder: both of its ends.
+"""The client and server sides of a running cluster's control socket, `up.sock` in its folder.
 
-A client sends requests, one a line, of words that are separated by spaces. Each is answered by JSON
-objects, one a line. While the request is in progress, `{"event": TEXT}` tells what happens in the
-cluster. The last object is `{"result": ANY}` or `{"error": TEXT, "exit_code": NUMBER}`. Requests on
-one connection are executed in turn. `up/requests.py` lists them. To try one:
+A client sends one request per line, as space-separated words. The reply is a series of JSON
+objects, one per line. While the request is in progress, `{"event": TEXT}` reports cluster events.
+The last object is `{"result": ANY}` or `{"error": TEXT, "exit_code": NUMBER}`. Requests on one
+connection are executed in turn. `up/requests.py` lists them. To try one:
 
     echo processes | nc -U sentrio-cluster/up.sock
 
@@ -87,7 +87,7 @@ class ControlConnection:
     async def ask(self, *words: str, log: EventCallback = ignore) -> Any:
         """Send a request and return its result. Events go to ``log``.
 
-        Raises ToolError, also if the supervisor ends before it has answered.
+        Raises ToolError, including when the supervisor exits without replying.
         """
         with contextlib.suppress(trio.BrokenResourceError):
             await self.send(" ".join(words))
@@ -144,7 +144,7 @@ def listen(folder: Path) -> socket.socket:
         except OSError as error:
             if error.errno not in SOCKETS_UNSUPPORTED:
                 raise
-        # Folders that a virtual machine shares with its host may support no sockets, but links.
+        # Folders that a virtual machine shares with its host may support symlinks but not sockets.
         elsewhere = Path(tempfile.mkdtemp(prefix="sentrio-")) / SOCKET_NAME
         (folder / SOCKET_NAME).symlink_to(elsewhere)
         return network.listen_unix(str(elsewhere), PERMISSIONS, BACKLOG)
@@ -240,7 +240,7 @@ class ControlServer:
     ) -> None:
         """Serve one client until it closes its side.
 
-        ``on_loss`` is called if a request is in progress then.
+        ``on_loss`` is called if the client disconnects with a request in progress.
         """
         requests: deque[list[str]] = deque()
         unfinished = 0
@@ -269,8 +269,8 @@ class ControlServer:
     ) -> None:
         """Execute a request, and send its result after all events that happened meanwhile.
 
-        ``finish`` is called before the result is sent, since the client may leave as soon as it has
-        arrived.
+        ``finish`` is called before the result is sent, since the client may disconnect as soon as
+        the result arrives.
         """
         self._unanswered += 1
         sender, events = trio.open_memory_channel[str](math.inf)

@@ -5,7 +5,7 @@
 | `up.json` | the size of the cluster, and its first port |
 | `up.lock` | locked while the cluster runs |
 | `up.sock` | the supervisor's control socket (see `control.py`) |
-| `up.log` | what the supervisor has done |
+| `up.log` | the supervisor's log |
 | `7000`, `sentinel-27000` ... | the folders of the nodes and sentinels, by port |
 | `router` | the folder of the router |
 """

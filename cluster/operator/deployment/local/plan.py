@@ -104,7 +104,7 @@ class ClusterPlan:
 
     @property
     def credentials(self) -> Credentials:
-        """What to log in with."""
+        """The user and password for connecting to the nodes."""
         return Credentials(self.user, self.password)
 
     def connect_command(self, folder: Path) -> str:
@@ -132,7 +132,7 @@ class ClusterPlan:
     def node_words(self, address: Address) -> list[str]:
         """Return the command line of one node.
 
-        If sentinels monitor the cluster, its replicas do not take over themselves.
+        If sentinels monitor the cluster, the replicas' own automatic failover is disabled.
         """
         metrics = self.metrics_port + address.port - self.port
         return [
