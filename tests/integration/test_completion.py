@@ -47,7 +47,7 @@ def test_completion(name: str, tmp_path: Path) -> None:
         for typed, completed in (
             ("sentrio clu", "ster"),
             ("sentrio cluster resh", "ard"),
-            ("sentrio cluster check 7000 --no-st", "rays"),
+            ("sentrio cluster check 7000 --no-st", "ray-keys"),
             ("sentrio cluster fix 7000 --conflicts ow", "ner"),
             ("sentrio node --maxmemory-pol", "icy"),
         ):
