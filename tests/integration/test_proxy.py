@@ -225,7 +225,7 @@ def test_a_cut_is_silent_and_loses_nothing(proxy: Proxy, listener: socket.socket
                 assert accepted.recv(2) == b"4"
         if sys.platform != "linux":
             return
-        # Who has given up during the cut is not connected any more.
+        # A client that gave up during the cut is no longer connected.
         listener.settimeout(0.1)
         with pytest.raises(TimeoutError):
             listener.accept()
@@ -315,7 +315,7 @@ def test_sentinels_replace_a_master_that_is_cut_off(kind: str) -> None:
             group.form().monitor(
                 [sentinel_command() if kind == "ours" else commands(kind)] * 3,
                 *([] if kind == "ours" else ["--sentinel"]),
-                # After twice that time, they vote again if nobody got enough votes.
+                # After twice that time, they vote again if no candidate got enough votes.
                 failover_timeout_ms=5000,
                 periods=QUICK,
             )
