@@ -44,7 +44,7 @@ from sentrio.node.services.diagnostics.monitor import Monitor
 from sentrio.node.services.diagnostics.slowlog import SlowLog
 from sentrio.node.services.keys import commands, expiry_commands, sort
 from sentrio.node.services.keys.expiration import Expiration
-from sentrio.node.services.memory.commands import Memory
+from sentrio.node.services.memory.commands import MemoryCommands
 from sentrio.node.services.memory.eviction import Eviction
 from sentrio.node.services.memory.lazy_free import LazyFree
 from sentrio.node.services.pubsub import PubSub
@@ -175,7 +175,7 @@ def _make_components(
         pause,
         Configuration(server),
         Introspection(server),
-        Memory(server, functions.measure),
+        MemoryCommands(server, functions.measure),
         slow_log,
         HotKeys(server),
         latency,

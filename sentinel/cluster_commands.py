@@ -20,7 +20,7 @@ from sentrio.sentinel.machine.state import (
     InstanceAddress,
     Master,
     MonitoredCluster,
-    Replica,
+    ReplicaInstance,
 )
 
 if TYPE_CHECKING:
@@ -166,7 +166,7 @@ class MonitoredClusterCommands(Component):
             ("replicas", replicas),
         ]
 
-    def _describe_node(self, ctx: Session, instance: Master | Replica) -> Reply:
+    def _describe_node(self, ctx: Session, instance: Master | ReplicaInstance) -> Reply:
         host, port = self._machine.state.announced_address_for(ctx.socket.address, instance.address)
         fields: list[tuple[str, Reply]] = [
             ("id", encode(instance.node_id)),
@@ -175,7 +175,7 @@ class MonitoredClusterCommands(Component):
             ("flags", encode(describe_flags(instance))),
             ("role-reported", encode(instance.role_reported)),
         ]
-        if isinstance(instance, Replica):
+        if isinstance(instance, ReplicaInstance):
             fields += [
                 ("master-link-status", b"ok" if instance.master_link_up else b"err"),
                 ("slave-repl-offset", instance.offset),

@@ -24,7 +24,14 @@ from sentrio.sentinel.config_file import BAD_PORT
 from sentrio.sentinel.instance_fields import describe
 from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.machine import CommandRefused, is_ip
-from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Instance, InstanceAddress, Master, State
+from sentrio.sentinel.machine.state import (
+    O_DOWN,
+    S_DOWN,
+    Instance,
+    InstanceAddress,
+    Master,
+    SentinelState,
+)
 
 if TYPE_CHECKING:
     from sentrio.sentinel.driver import SentinelDriver
@@ -92,7 +99,7 @@ HELP: Final = (
 )
 
 
-def find_master(state: State, name: bytes) -> Master:
+def find_master(state: SentinelState, name: bytes) -> Master:
     """Return the master of that name. Raises ReplyError if there is none."""
     master = state.masters.get(decode(name))
     if master is None:
@@ -133,7 +140,7 @@ class SentinelCommands(Component):
             await trio.sleep_forever()
 
     @property
-    def _state(self) -> State:
+    def _state(self) -> SentinelState:
         return self._machine.state
 
     @property

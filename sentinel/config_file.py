@@ -37,8 +37,8 @@ from sentrio.sentinel.machine.state import (
     Master,
     MonitoredCluster,
     MonitorOptions,
-    Replica,
-    State,
+    ReplicaInstance,
+    SentinelState,
 )
 from sentrio.sentinel.machine.topology import MergedNode
 from sentrio.sentinel.machine.translation import parse_translation
@@ -102,7 +102,7 @@ class ConfigReader:
     ``resolve`` returns the IP of a host, and may block.
     """
 
-    def __init__(self, state: State, resolve: Resolve, now: int) -> None:
+    def __init__(self, state: SentinelState, resolve: Resolve, now: int) -> None:
         self.state = state
         self._resolve = resolve
         self._now = now
@@ -341,7 +341,7 @@ class ConfigReader:
 
 
 def _restore_shard(
-    state: State,
+    state: SentinelState,
     cluster: MonitoredCluster,
     name: str,
     nodes: Iterable[tuple[str, InstanceAddress, bool]],
@@ -360,7 +360,7 @@ def _restore_shard(
         node = MergedNode(node_id, address.ip or address.host, address.port)
         node.master = "" if node_id == master_id else master_id
         cluster.topology.nodes[node_id] = node
-        instance: Master | Replica
+        instance: Master | ReplicaInstance
         if node_id == master_id:
             instance = state.add_master(name, address, cluster.options.quorum, now)
             instance.cluster = cluster
@@ -416,7 +416,7 @@ def statement_subject(words: Sequence[bytes]) -> str:
     return ""
 
 
-def format_state(state: State) -> Iterator[Line]:
+def format_state(state: SentinelState) -> Iterator[Line]:
     """Yield the statements for the whole state.
 
     An option with its default value replaces an existing line, but is not added as a new one.
@@ -444,7 +444,7 @@ def format_state(state: State) -> Iterator[Line]:
         yield _line(True, "sentinel-pass", state.sentinel_pass)
 
 
-def _format_cluster(state: State, cluster: MonitoredCluster) -> Iterator[Line]:
+def _format_cluster(state: SentinelState, cluster: MonitoredCluster) -> Iterator[Line]:
     name = cluster.name
     entry = _format_address(state, cluster.address)
     yield _line(True, "monitor-cluster", name, *entry, str(cluster.options.quorum))
@@ -464,7 +464,7 @@ def _format_cluster(state: State, cluster: MonitoredCluster) -> Iterator[Line]:
                 yield _line(True, "known-cluster-node", name, *words)
 
 
-def _format_master(state: State, master: Master) -> Iterator[Line]:
+def _format_master(state: SentinelState, master: Master) -> Iterator[Line]:
     name = master.name
     current = master.current_address
     if master.cluster is None:
@@ -519,7 +519,7 @@ def _format_options(
             yield _line(True, "rename-command", name, old, new)
 
 
-def _format_address(state: State, address: InstanceAddress) -> tuple[str, str]:
+def _format_address(state: SentinelState, address: InstanceAddress) -> tuple[str, str]:
     host = address.host if state.resolve_hostnames else address.ip or address.host
     return host, str(address.port)
 
@@ -550,7 +550,7 @@ class ConfigFile:
         self._written = b""
         self._warn = once_per_text(config.warn)
 
-    def draft(self, state: State) -> list[Line]:
+    def draft(self, state: SentinelState) -> list[Line]:
         """Return the current lines, for :meth:`save`."""
         # A sentinel has no save points, and their lines are removed, as in Redis.
         directives = [line for line in describe(self._config) if line[0] != "save"]

@@ -30,7 +30,7 @@ from sentrio.node.system.save_barrier import SaveBarrier
 if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
-    from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest, Machine
+    from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest, SentinelMachine
     from sentrio.sentinel.machine.state import InstanceLink
 
 CLOSED: Final = "closed"
@@ -73,7 +73,7 @@ class OutboundConnections:
         self._log = log
         self._now = now
         self._after_event = after_event
-        self._machine: Machine | None = None
+        self._machine: SentinelMachine | None = None
         self._nursery: trio.Nursery | None = None
         self._open: dict[tuple[int, ConnectionType], LinkConnection] = {}
         self.barrier: SaveBarrier[tuple[LinkConnection, InstanceRequest]] = SaveBarrier(
@@ -81,11 +81,11 @@ class OutboundConnections:
         )
 
     @property
-    def machine(self) -> Machine:
+    def machine(self) -> SentinelMachine:
         assert self._machine is not None
         return self._machine
 
-    def serve(self, machine: Machine) -> None:
+    def serve(self, machine: SentinelMachine) -> None:
         """Set the machine that receives the events of all connections."""
         self._machine = machine
 

@@ -38,8 +38,8 @@ from sentrio.sentinel.machine.machine import (
     ConnectionType,
     Driver,
     InstanceRequest,
-    Machine,
-    Settings,
+    SentinelMachine,
+    Timings,
     is_ip,
 )
 from sentrio.sentinel.machine.state import (
@@ -48,7 +48,7 @@ from sentrio.sentinel.machine.state import (
     InstanceLink,
     Master,
     MonitoredCluster,
-    State,
+    SentinelState,
 )
 from sentrio.sentinel.resolver import HostResolver, look_up_now
 from sentrio.sentinel.scripts import ScriptQueue
@@ -87,12 +87,12 @@ class SentinelDriver(Component, Driver):
         self._save_wanted = trio.Event()
         self._retry_at = 0  # no save before replies until then, after one has failed
         self.resolver = HostResolver()
-        settings = Settings()
-        self.scripts = ScriptQueue(settings, self._emit_script_event)
+        timings = Timings()
+        self.scripts = ScriptQueue(timings, self._emit_script_event)
         random = self.engine.keyspace.random
         self.file = _check_file(server)
-        state = State("")
-        self.machine = Machine(state, settings, self, random)
+        state = SentinelState("")
+        self.machine = SentinelMachine(state, timings, self, random)
         ConfigReader(state, self._resolve_at_start, self.now()).read(
             self._config.statements("sentinel")
         )
@@ -115,7 +115,7 @@ class SentinelDriver(Component, Driver):
         server.shutdown_hooks.append(self._save_at_shutdown)
 
     @property
-    def state(self) -> State:
+    def state(self) -> SentinelState:
         return self.machine.state
 
     def now(self) -> int:
@@ -242,7 +242,7 @@ class SentinelDriver(Component, Driver):
         now = self.now()
         wall = self._clock.wall()
         passed = (wall - self._last_wall) * 1000
-        trigger = self.machine.settings.tilt_trigger
+        trigger = self.machine.timings.tilt_trigger
         if self._last_tick and now - self._last_tick <= trigger and not 0 <= passed <= trigger:
             self.machine.report_clock_jump(now)
         self._last_tick = now

@@ -26,8 +26,8 @@ from sentrio.sentinel.machine.state import (
     Instance,
     Master,
     Peer,
-    Replica,
-    State,
+    ReplicaInstance,
+    SentinelState,
 )
 
 _FLAGS: Final = (
@@ -44,7 +44,7 @@ _FLAGS: Final = (
 )
 
 
-def describe(state: State, instance: Instance, now: int, client: bytes) -> Reply:
+def describe(state: SentinelState, instance: Instance, now: int, client: bytes) -> Reply:
     """Return the map of fields of one instance, for a client at ``ip:port``."""
     link = instance.link
     host, port = state.announced_address_for(client, instance.address)
@@ -77,7 +77,7 @@ def describe(state: State, instance: Instance, now: int, client: bytes) -> Reply
         ]
     if isinstance(instance, Master):
         fields += _describe_master(instance)
-    elif isinstance(instance, Replica):
+    elif isinstance(instance, ReplicaInstance):
         fields += [
             ("master-link-down-time", instance.master_link_down_time),
             ("master-link-status", "ok" if instance.master_link_up else "err"),

@@ -60,7 +60,7 @@ SCRIPTS: Final = {
 }
 CREDENTIALS: Final = {"auth-pass": "auth_pass", "auth-user": "auth_user"}
 
-# SENTINEL DEBUG: the periods and timeouts of `Settings`, in Redis's order.
+# SENTINEL DEBUG: the periods and timeouts of `Timings`, in Redis's order.
 PERIODS: Final = (
     "info-period",
     "ping-period",
@@ -304,11 +304,11 @@ class OptionCommands(Component):
 
         After an error, the settings before the invalid one remain set.
         """
-        settings = self._machine.settings
+        timings = self._machine.timings
         if len(argv) == 2:
             items: list[Reply] = []
             for name in PERIODS:
-                value: int = getattr(settings, name.replace("-", "_"))
+                value: int = getattr(timings, name.replace("-", "_"))
                 items += (name.upper().encode(), b"%d" % value)
             return Map(items)
         args = ArgumentCursor(argv, 2)
@@ -319,7 +319,7 @@ class OptionCommands(Component):
             number = parse_integer(args.take())
             if number is None or number <= 0:
                 raise _bad_value(decode(args.previous()), name, "DEBUG")
-            setattr(settings, name.lower().replace("-", "_"), number)
+            setattr(timings, name.lower().replace("-", "_"), number)
         self._driver.settle()
         return OK
 

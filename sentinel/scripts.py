@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from sentrio.node.protocol.resp import Map, Reply
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Settings
+    from sentrio.sentinel.machine.machine import Timings
 
 MAX_QUEUED: Final = 256
 MAX_RUNNING: Final = 16
@@ -73,12 +73,12 @@ class ScriptQueue:
 
     def __init__(
         self,
-        settings: Settings,
+        timings: Timings,
         emit: EmitEvent,
         start: Callable[[Sequence[str]], ScriptProcess] = start_process,
     ) -> None:
         self.jobs: list[ScriptJob] = []
-        self._settings = settings
+        self._timings = timings
         self._emit = emit
         self._start = start
 
@@ -114,7 +114,7 @@ class ScriptQueue:
             signal = max(0, -code)
             self._emit("debug", "-script-child", f"{process.pid} {max(0, code)} {signal}")
             self._end(job, max(0, code), signal, now)
-        elif now - job.start > self._settings.script_max_runtime:
+        elif now - job.start > self._timings.script_max_runtime:
             self._emit("warning", "-script-timeout", f"{job.argv[0]} {process.pid}")
             process.kill()
 
@@ -136,7 +136,7 @@ class ScriptQueue:
     def _end(self, job: ScriptJob, code: int, signal: int, now: int) -> None:
         job.process = None
         if (signal or code == RETRY_CODE) and job.attempts < MAX_ATTEMPTS:
-            job.start = now + self._settings.script_retry_delay * 2 ** (job.attempts - 1)
+            job.start = now + self._timings.script_retry_delay * 2 ** (job.attempts - 1)
             return
         if signal or code:
             self._emit("warning", "-script-error", f"{job.argv[0]} {signal} {code}")

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from sentrio.node.telemetry.samples import Sample
-from sentrio.sentinel.machine.machine import Machine
+from sentrio.sentinel.machine.machine import SentinelMachine
 from sentrio.sentinel.machine.state import O_DOWN, S_DOWN
 
 
-def collect_master_samples(machine: Machine) -> Iterator[Sample]:
+def collect_master_samples(machine: SentinelMachine) -> Iterator[Sample]:
     """Yield, for each master, the numbers of replicas and sentinels that are up, and CKQUORUM.
 
     The names are redis_exporter's, which takes the same values from SENTINEL MASTERS, REPLICAS,

@@ -4,7 +4,7 @@ Theory of operation. The caller reports events to the machine: a packet has arri
 (:meth:`Machine.receive`), a link has opened or closed (:meth:`Machine.link_opened`,
 :meth:`Machine.link_lost`), a tenth of a second has passed (:meth:`Machine.tick`). Operators'
 commands call further methods, such as :meth:`Machine.meet`. The machine changes its
-:class:`.state.State`, and acts through its :class:`Driver`: it sends a packet, replicates a
+:class:`.state.State`, and acts through its :class:`ClusterDriver`: it sends a packet, replicates a
 master, pauses clients. It reads no clock, draws from the random source that it is given, opens no
 socket and starts no task. So whole clusters of machines run in one process and in virtual time.
 
@@ -77,7 +77,7 @@ class Settings:
         self.announce_ip = ""  # "": other nodes see the address themselves
 
 
-class Driver:
+class ClusterDriver:
     """The machine's interface to its environment: a server, or a simulation.
 
     Methods do not block. Results that take time, such as that of a connection attempt, are reported
@@ -204,7 +204,9 @@ class Machine:
         machine.settle(now)
     """
 
-    def __init__(self, state: State, settings: Settings, driver: Driver, random: Random) -> None:
+    def __init__(
+        self, state: State, settings: Settings, driver: ClusterDriver, random: Random
+    ) -> None:
         self.state = state
         self.settings = settings
         self.driver = driver
@@ -292,7 +294,7 @@ class Machine:
         self.gossip.process(link, packet)
 
     def link_opened(self, link: ClusterLink, now: int) -> None:
-        """Note that a link is connected: an inbound one, or one of :meth:`Driver.open_link`."""
+        """Note that a link is connected: inbound, or from :meth:`ClusterDriver.open_link`."""
         self.now = now
         link.open = True
         if not link.inbound:

@@ -1,7 +1,7 @@
 """The cluster component: connects the machine with the server.
 
-The component is the machine's :class:`.machine.machine.Driver`. It gives the machine time, the
-bus, replication and the keys of a slot, and has its state saved (:mod:`.saving`).
+The component is the machine's :class:`.machine.machine.ClusterDriver`. It gives the machine time,
+the bus, replication and the keys of a slot, and has its state saved (:mod:`.saving`).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.machine import TICKS_PER_SECOND, Driver, Machine, Settings
+from sentrio.cluster.machine.machine import TICKS_PER_SECOND, ClusterDriver, Machine, Settings
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import (
     MASTER,
@@ -79,7 +79,7 @@ DIRECTIVES: Final = (
 )
 
 
-class Cluster(Component, Driver):
+class ClusterMode(Component, ClusterDriver):
     """The node's part in the cluster.
 
     It is made before the data is loaded, from the cluster configuration file.

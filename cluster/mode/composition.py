@@ -12,7 +12,7 @@ from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
-from sentrio.cluster.mode.component import Cluster
+from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.node_view import NodeView
@@ -36,7 +36,7 @@ def install_mode(
     """
     config = server.config
     engine = server.engine
-    cluster = Cluster(server, node)
+    cluster = ClusterMode(server, node)
     engine.cluster = NodeView(cluster)
     BusDebugging(node.debugging, cluster)
     redirector = cluster.redirector

@@ -8,7 +8,7 @@ from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.endpoints import find_internal_address
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.engine.session import Session
 
 
@@ -18,7 +18,7 @@ class NodeView:
     # The C function itself, because scripts call it for each key.
     find_slot = staticmethod(key_slot)
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterMode) -> None:
         self._cluster = cluster
         self._state = cluster.state
 

@@ -33,7 +33,7 @@ from sentrio.sentinel.machine.state import (
     InstanceAddress,
     Master,
     MonitoredCluster,
-    Replica,
+    ReplicaInstance,
 )
 from sentrio.sentinel.machine.topology import (
     MergedNode,
@@ -45,7 +45,7 @@ from sentrio.sentinel.machine.topology import (
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 MIN_POLL_ALL_INTERVAL_MS: Final = 200  # between two polls of all nodes that suspect() triggers
 
@@ -53,7 +53,7 @@ MIN_POLL_ALL_INTERVAL_MS: Final = 200  # between two polls of all nodes that sus
 class ClusterMonitor:
     """Keeps the monitored masters equal to the shards of the monitored clusters."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self.poller = ViewPoller(machine, self)
 
@@ -66,8 +66,8 @@ class ClusterMonitor:
         """
         machine = self._machine
         cluster = machine.state.add_cluster(name, address, quorum)
-        cluster.options.down_after = machine.settings.default_down_after
-        cluster.options.failover_timeout = machine.settings.default_failover_timeout
+        cluster.options.down_after = machine.timings.default_down_after
+        cluster.options.failover_timeout = machine.timings.default_failover_timeout
         self.emit_event(cluster, "+monitor-cluster", f" quorum {quorum}")
         machine.save()
         machine.wake()
@@ -393,7 +393,7 @@ class ClusterMonitor:
             if added is not None:
                 added.node_id = node_id
 
-    def _drop(self, master: Master, replica: Replica) -> None:
+    def _drop(self, master: Master, replica: ReplicaInstance) -> None:
         """Remove a replica that has left the shard or its address."""
         machine = self._machine
         machine.emit_event("notice", "-slave", replica)

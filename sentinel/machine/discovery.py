@@ -9,22 +9,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sentrio.sentinel.machine.state import InstanceAddress, Master, Peer, Replica
+from sentrio.sentinel.machine.state import InstanceAddress, Master, Peer, ReplicaInstance
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 
-class Discovery:
+class InstanceDiscovery:
     """Adds and removes replicas and sentinels."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._state = machine.state
 
     # Replicas.
 
-    def add_replica(self, master: Master, host: str, port: int) -> Replica | None:
+    def add_replica(self, master: Master, host: str, port: int) -> ReplicaInstance | None:
         """Add a replica to a master. Return None if it is known, or its host name unusable."""
         machine = self._machine
         address = machine.locate(host, port)
@@ -42,7 +42,7 @@ class Discovery:
         machine.wake()
         return replica
 
-    def forget_replica(self, replica: Replica) -> None:
+    def forget_replica(self, replica: ReplicaInstance) -> None:
         """Remove a replica from its master."""
         self._machine.links.release(replica)
         replica.master.replicas.pop(replica.name, None)

@@ -8,7 +8,7 @@ What differs from Redis is when a sentinel becomes a candidate:
 
 - In Redis, chance decides which sentinel asks first. If two ask at once and neither gets a
   majority, all wait for twice the ``failover-timeout``. Here the sentinels that can be reached take
-  turns, ``Settings.election_turn`` apart. Their order is that of their run IDs, and the epoch
+  turns, ``Timings.election_turn`` apart. Their order is that of their run IDs, and the epoch
   decides which is first. Usually the first one has all votes before the second one's turn.
 - A candidate that can no longer win gives up at once, and tries again after a short random time.
 - After a failed attempt the next one begins as soon as it may succeed: when a majority can be
@@ -31,7 +31,7 @@ from sentrio.sentinel.machine.state import (
 )
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 MAX_DESYNC_MS: Final = 1_000  # the random part of the delay after a vote for another sentinel
 JITTER_MS: Final = 20  # the random part of the time of a turn
@@ -39,7 +39,7 @@ RETRY_BACKOFF_MS: Final = 200  # bounds the pause after a lost election; doubles
 MAX_BACKOFF_DOUBLINGS: Final = 8
 
 # Why the last attempt ended. Each allows another one before twice the failover-timeout, under the
-# condition in `Election._may_start`.
+# condition in `LeaderElection._may_start`.
 NOT_ELECTED: Final = "not elected"
 NO_MAJORITY: Final = "no majority reachable"
 NO_GOOD_REPLICA: Final = "no good replica"
@@ -48,13 +48,13 @@ VOTED: Final = "voted for another"
 MASTER_CHANGED: Final = "master changed"
 
 
-class Election:
+class LeaderElection:
     """Votes for other sentinels, and stands as a candidate."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._state = machine.state
-        self._settings = machine.settings
+        self._timings = machine.timings
 
     # As a voter.
 
@@ -140,10 +140,10 @@ class Election:
         if reason == NOT_ELECTED:
             return True  # `_delay` adds a pause
         if reason == NO_MAJORITY:
-            return idle >= self._settings.election_timeout and self._is_majority_reachable(master)
+            return idle >= self._timings.election_timeout and self._is_majority_reachable(master)
         if reason == NO_GOOD_REPLICA:
             return idle >= MAX_DESYNC_MS and bool(
-                select_replica(master, self._settings, now) is not None
+                select_replica(master, self._timings, now) is not None
             )
         if reason == REPLICA_FAILED:
             return idle >= MAX_DESYNC_MS
@@ -176,7 +176,7 @@ class Election:
         ]
         ids.sort()
         rank = (ids.index(self._state.my_id) + self._state.current_epoch) % len(ids)
-        delay = rank * self._settings.election_turn + (random.randrange(JITTER_MS) if rank else 0)
+        delay = rank * self._timings.election_turn + (random.randrange(JITTER_MS) if rank else 0)
         if master.abort_reason == NOT_ELECTED:
             max_backoff = RETRY_BACKOFF_MS << min(master.lost_elections, MAX_BACKOFF_DOUBLINGS)
             delay += random.randrange(max_backoff)
@@ -219,4 +219,4 @@ class Election:
 
     def timeout_of(self, master: Master) -> int:
         """Return the milliseconds after which an election without a winner ends."""
-        return min(self._settings.election_timeout, master.options.failover_timeout)
+        return min(self._timings.election_timeout, master.options.failover_timeout)

@@ -41,12 +41,12 @@ from sentrio.sentinel.machine.state import (
     WAIT_PROMOTION,
     WAIT_START,
     Master,
-    Replica,
+    ReplicaInstance,
 )
 from sentrio.sentinel.machine.takeover import ClusterPromotion
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 FRESH_INFO_TIMEOUT_MS: Final = 500  # to wait for the replicas' offsets after the master's failure
 RETRY_INTERVAL_MS: Final = 1_000  # before a promotion without effect is begun again
@@ -60,9 +60,9 @@ class FailoverLeader:
     failover ends by timeout at the latest.
     """
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
-        self._settings = machine.settings
+        self._timings = machine.timings
         self._plain = Promotion(machine)
         self._handovers = Handovers(machine, self._plain)
         self.takeovers = ClusterPromotion(machine)
@@ -132,7 +132,7 @@ class FailoverLeader:
         machine = self._machine
         if self._awaits_fresh_info(master):
             return
-        replica = select_replica(master, self._settings, machine.now)
+        replica = select_replica(master, self._timings, machine.now)
         if replica is None:
             self.abort(master, "-failover-abort-no-good-slave", election.NO_GOOD_REPLICA)
             return
@@ -150,7 +150,7 @@ class FailoverLeader:
         since = master.s_down_since if master.has(S_DOWN) else master.failover_start
         waiting = False
         for replica in master.replicas.values():
-            if is_reachable(replica, self._settings, machine.now):
+            if is_reachable(replica, self._timings, machine.now):
                 if replica.info_refreshed < since:
                     machine.monitoring.request_info(replica)
                     waiting = True
@@ -195,7 +195,7 @@ class FailoverLeader:
             replica.promotion_sent_at = machine.now
             self.promotion_of(master).begin(replica)
 
-    def promoted(self, master: Master, replica: Replica) -> None:
+    def promoted(self, master: Master, replica: ReplicaInstance) -> None:
         """Continue after a successful promotion: save and announce the new configuration."""
         machine = self._machine
         master.config_epoch = self.promotion_of(master).epoch(replica)
@@ -228,7 +228,7 @@ class FailoverLeader:
             if replica.has(PROMOTED | RECONF_DONE):
                 continue
             if replica.has(RECONF_SENT):
-                if machine.now - replica.reconf_sent_at > self._settings.slave_reconf_timeout:
+                if machine.now - replica.reconf_sent_at > self._timings.slave_reconf_timeout:
                     # `Roles` corrects it later, like any replica that follows another master.
                     machine.emit_event("notice", "-slave-reconf-sent-timeout", replica)
                     replica.flags = replica.flags & ~RECONF_SENT | RECONF_DONE
@@ -248,7 +248,7 @@ class FailoverLeader:
             promotion.point(replica, promoted.address)
         self._detect_end(master, promoted, promotion)
 
-    def _detect_end(self, master: Master, promoted: Replica, promotion: Promotion) -> None:
+    def _detect_end(self, master: Master, promoted: ReplicaInstance, promotion: Promotion) -> None:
         machine = self._machine
         left = [
             replica

@@ -29,19 +29,19 @@ from sentrio.sentinel.machine.state import (
 )
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 REPORT_VALIDITY_PERIODS: Final = 5  # ask periods after which a peer's last report no longer counts
 MIN_ASK_INTERVAL_MS: Final = 25
 REPLY_FIELDS: Final = 3
 
 
-class FailureDetector:
+class DownDetector:
     """Detects SDOWN and ODOWN, and asks the other sentinels for their reports and votes."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
-        self._settings = machine.settings
+        self._timings = machine.timings
 
     # SDOWN.
 
@@ -80,7 +80,7 @@ class FailureDetector:
             for replica in instance.replicas.values()
         ):
             return True
-        timeout = instance.options.down_after + self._settings.info_period * 2
+        timeout = instance.options.down_after + self._timings.info_period * 2
         if instance.role_reported == "slave" and now - instance.role_reported_since > timeout:
             return True
         return (
@@ -119,13 +119,13 @@ class FailureDetector:
         interval = self._ask_interval(master)
         for peer in master.peers.values():
             age = now - peer.last_master_down_reply
-            if age > self._settings.ask_period * REPORT_VALIDITY_PERIODS:
+            if age > self._timings.ask_period * REPORT_VALIDITY_PERIODS:
                 peer.flags &= ~MASTER_DOWN
                 peer.leader = ""
             if not master.has(S_DOWN) or not peer.link.commands_open:
                 continue
             if not force:
-                if peer.ask_pending and now - peer.asked_at < self._settings.ask_period:
+                if peer.ask_pending and now - peer.asked_at < self._timings.ask_period:
                     continue
                 if peer.asked_at and now - peer.asked_at < interval:
                     machine.wake_at(peer.asked_at + interval)
@@ -137,7 +137,7 @@ class FailureDetector:
 
         While reports or votes are missing, the pause is short and grows. Otherwise it is Redis's.
         """
-        period = self._settings.ask_period
+        period = self._timings.ask_period
         if master.failover_state == WAIT_START:
             since = master.failover_state_since
         elif master.has(S_DOWN) and not master.has(O_DOWN):

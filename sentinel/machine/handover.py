@@ -20,10 +20,16 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.machine import election
 from sentrio.sentinel.machine.promotion import Promotion
-from sentrio.sentinel.machine.state import COORDINATED_FAILOVER, HANDOVER, S_DOWN, Master, Replica
+from sentrio.sentinel.machine.state import (
+    COORDINATED_FAILOVER,
+    HANDOVER,
+    S_DOWN,
+    Master,
+    ReplicaInstance,
+)
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 CATCH_UP_TIMEOUT_MS: Final = 5_000  # for the replica to receive all writes, as in a cluster
 SWAP_TIMEOUT_MS: Final = 2_000  # after that, for the servers to swap their roles
@@ -46,7 +52,7 @@ def can_hand_over(master: Master) -> bool:
 class Handovers:
     """Leads the handovers of masters outside of clusters."""
 
-    def __init__(self, machine: Machine, promotion: Promotion) -> None:
+    def __init__(self, machine: SentinelMachine, promotion: Promotion) -> None:
         self._machine = machine
         self._promotion = promotion
 
@@ -56,7 +62,7 @@ class Handovers:
             master.has(COORDINATED_FAILOVER) or can_hand_over(master)
         )
 
-    def begin(self, replica: Replica) -> None:
+    def begin(self, replica: ReplicaInstance) -> None:
         """Ask the master to hand its role over to a replica."""
         machine = self._machine
         master = replica.master
@@ -77,7 +83,7 @@ class Handovers:
         machine.emit_event("warning", "+handover-sent", replica)
         machine.ask(master, argv, partial(self._process_reply, replica))
 
-    def _process_reply(self, replica: Replica, reply: Reply) -> None:
+    def _process_reply(self, replica: ReplicaInstance, reply: Reply) -> None:
         master = replica.master
         if not master.has(HANDOVER):
             return
@@ -87,7 +93,7 @@ class Handovers:
             master.handover_accepted = True
             master.handover_state = WAITING  # the last INFO is older than this reply
 
-    def advance(self, replica: Replica) -> None:
+    def advance(self, replica: ReplicaInstance) -> None:
         """End a handover that has failed. :meth:`.failover.Failover.promoted` ends the others."""
         machine = self._machine
         master = replica.master
@@ -116,7 +122,7 @@ class Handovers:
             self._machine.request(master, [self._machine.command(master, "FAILOVER"), b"ABORT"])
         master.flags &= ~HANDOVER
 
-    def complete(self, replica: Replica) -> None:
+    def complete(self, replica: ReplicaInstance) -> None:
         """After a handover, send the usual promotion too, which persists the replica's new role."""
         master = replica.master
         if master.has(HANDOVER):
@@ -124,7 +130,7 @@ class Handovers:
             self._promotion.begin(replica)
         master.flags &= ~HANDOVER
 
-    def _fall_back(self, replica: Replica, reason: str) -> None:
+    def _fall_back(self, replica: ReplicaInstance, reason: str) -> None:
         master = replica.master
         master.flags &= ~HANDOVER
         if master.has(COORDINATED_FAILOVER):

@@ -28,11 +28,11 @@ from sentrio.sentinel.machine.state import (
     Master,
     MonitoredCluster,
     Peer,
-    Replica,
+    ReplicaInstance,
 )
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 FIELDS: Final = 8
 DEDUPLICATION_DIVISOR: Final = (
@@ -121,7 +121,7 @@ def parse_hello(payload: bytes) -> Hello | None:
 class Hellos:
     """Publishes hellos, and processes those of other sentinels."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._state = machine.state
         self._recent: dict[bytes, int] = {}  # by payload, when it was last processed
@@ -131,11 +131,12 @@ class Hellos:
     def publish_if_due(self, instance: Instance) -> None:
         """Publish a hello to an instance once per period, unless it is a node of a cluster."""
         is_node = (
-            isinstance(instance, Master | Replica) and _master_of(instance).cluster is not None
+            isinstance(instance, Master | ReplicaInstance)
+            and _master_of(instance).cluster is not None
         )
         since = self._machine.now - instance.last_hello_sent
         if not is_node and (
-            since >= self._machine.settings.publish_period or not instance.last_hello_sent
+            since >= self._machine.timings.publish_period or not instance.last_hello_sent
         ):
             self.publish(instance)
 
@@ -143,7 +144,7 @@ class Hellos:
         """Publish the hellos of a cluster's shards at one of its nodes, if they are due."""
         now = self._machine.now
         since = now - cluster.hellos_sent
-        if 0 <= since < self._machine.settings.publish_period - self._machine.early_send_ms:
+        if 0 <= since < self._machine.timings.publish_period - self._machine.early_send_ms:
             return
         nodes = [
             node
@@ -213,7 +214,7 @@ class Hellos:
         """
         machine = self._machine
         since = machine.now - self._recent.get(payload, NEVER)
-        if 0 <= since < machine.settings.publish_period // DEDUPLICATION_DIVISOR:
+        if 0 <= since < machine.timings.publish_period // DEDUPLICATION_DIVISOR:
             return  # in a cluster, all nodes deliver a message that was published on one of them
         hello = parse_hello(payload)
         if hello is None or hello.run_id == self._state.my_id:
@@ -286,5 +287,5 @@ class Hellos:
 
 def _master_of(instance: Instance) -> Master:
     """Return the master to which an instance belongs, or the master itself."""
-    assert isinstance(instance, Master | Replica | Peer)
+    assert isinstance(instance, Master | ReplicaInstance | Peer)
     return instance if isinstance(instance, Master) else instance.master

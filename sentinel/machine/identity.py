@@ -21,11 +21,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.sentinel.machine.info import InstanceInfo
-from sentrio.sentinel.machine.state import InstanceLink, Master, Replica
+from sentrio.sentinel.machine.state import InstanceLink, Master, ReplicaInstance
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 MAX_IDS: Final = 256  # run IDs and replication IDs remembered per group
 
@@ -33,12 +33,12 @@ MAX_IDS: Final = 256  # run IDs and replication IDs remembered per group
 class Identities:
     """Learns the IDs of each group's servers, and recognizes foreign servers."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
 
-    def check(self, instance: Master | Replica, info: InstanceInfo) -> bool:
+    def check(self, instance: Master | ReplicaInstance, info: InstanceInfo) -> bool:
         """Return whether an INFO comes from the group. If not, the instance counts as down."""
-        master = instance.master if isinstance(instance, Replica) else instance
+        master = instance.master if isinstance(instance, ReplicaInstance) else instance
         if master.cluster is not None:
             return True
         is_foreign = self._is_foreign(master, instance, info)
@@ -69,7 +69,9 @@ class Identities:
                 return True
         return self._is_member(master, hello.master_host, hello.master_port)
 
-    def _is_foreign(self, master: Master, instance: Master | Replica, info: InstanceInfo) -> bool:
+    def _is_foreign(
+        self, master: Master, instance: Master | ReplicaInstance, info: InstanceInfo
+    ) -> bool:
         ids = info.ids
         if not master.known_ids:
             if instance is master:

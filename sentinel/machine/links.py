@@ -13,10 +13,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.sentinel.machine.state import S_DOWN, Instance, InstanceLink, Master, Peer, Replica
+from sentrio.sentinel.machine.state import (
+    S_DOWN,
+    Instance,
+    InstanceLink,
+    Master,
+    Peer,
+    ReplicaInstance,
+)
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import ConnectionType, Machine
+    from sentrio.sentinel.machine.machine import ConnectionType, SentinelMachine
 
 ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
 MIN_RECONNECT_INTERVAL_MS: Final = 100  # between these attempts
@@ -27,10 +34,10 @@ HELLO_CHANNEL: Final = b"__sentinel__:hello"
 class Links:
     """Opens and closes connections."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._driver = machine.driver
-        self._settings = machine.settings
+        self._timings = machine.timings
 
     # Opening.
 
@@ -65,7 +72,7 @@ class Links:
             self._driver.open(link, "messages")
 
     def _reconnect_interval(self, link: InstanceLink) -> int:
-        period = self._settings.ping_period
+        period = self._timings.ping_period
         if not link.ping_sent or any(user.has(S_DOWN) for user in link.users):
             return period
         min_down_after = min(user.options.down_after for user in link.users)
@@ -121,8 +128,8 @@ class Links:
             if not password:
                 user, password = "", state.requirepass
         else:
-            assert isinstance(instance, Master | Replica)
-            master = instance.master if isinstance(instance, Replica) else instance
+            assert isinstance(instance, Master | ReplicaInstance)
+            master = instance.master if isinstance(instance, ReplicaInstance) else instance
             user, password = master.options.auth_user, master.options.auth_pass
         if not password:
             return ()
@@ -202,26 +209,26 @@ class Links:
         """
         link = instance.link
         now = self._machine.now
-        settings = self._settings
+        timings = self._timings
         half_down = instance.options.down_after // 2
         if link.commands_opening:
             timeout = max(MIN_CONNECT_TIMEOUT_MS, half_down)
-            if now - link.commands_since > min(timeout, settings.min_link_reconnect_period):
+            if now - link.commands_since > min(timeout, timings.min_link_reconnect_period):
                 self.drop_commands(link)
         elif link.commands_open and link.ping_sent:
             silent_since = max(link.ping_sent, link.last_pong)
-            if now - link.commands_since > settings.min_link_reconnect_period:
+            if now - link.commands_since > timings.min_link_reconnect_period:
                 if now - silent_since > half_down:
                     self.drop_commands(link)
                 else:
                     self._machine.check_at(silent_since + half_down + 1)
         if link.messages_opening:
             timeout = max(MIN_CONNECT_TIMEOUT_MS, half_down)
-            if now - link.messages_since > min(timeout, settings.min_link_reconnect_period):
+            if now - link.messages_since > min(timeout, timings.min_link_reconnect_period):
                 self.drop_messages(link)
         elif link.messages_open:
-            silence = settings.publish_period * 3
-            if now - link.messages_since > settings.min_link_reconnect_period:
+            silence = timings.publish_period * 3
+            if now - link.messages_since > timings.min_link_reconnect_period:
                 if now - link.last_message > silence:
                     self.drop_messages(link)
                 else:

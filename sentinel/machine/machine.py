@@ -1,17 +1,17 @@
 """A sentinel, as a state machine without I/O.
 
 Theory of operation.  The caller reports each event by calling a method: a connection was opened or
-lost, a reply or a message arrived, the deadline passed (:meth:`Machine.tick`), an operator or
-another sentinel sent a command. The machine updates its :class:`.state.State` and acts by calling
-its :class:`Driver`. It reads no clock, opens no socket, starts no task and looks up no host name.
-Its random numbers come from the source that it is given. A test can therefore run a whole group of
-sentinels in one process and in virtual time.
+lost, a reply or a message arrived, the deadline passed (:meth:`SentinelMachine.tick`), an operator
+or another sentinel sent a command. The machine updates its :class:`.state.SentinelState` and acts
+by calling its :class:`Driver`. It reads no clock, opens no socket, starts no task and looks up no
+host name. Its random numbers come from the source that it is given. A test can therefore run a
+whole group of sentinels in one process and in virtual time.
 
 Two rules hold throughout:
 
 1. State that must survive a crash is on disk before another process learns of it. A change to such
-   state sets :attr:`Machine.unsaved`. Requests passed to the driver after that, and replies to
-   clients, must not be sent before the config file has been written and flushed. So a sentinel
+   state sets :attr:`SentinelMachine.unsaved`. Requests passed to the driver after that, and replies
+   to clients, must not be sent before the config file has been written and flushed. So a sentinel
    never votes twice in an epoch, and never forgets an epoch that it has announced.
 2. A sentinel starts nothing while its measurement of time may be wrong. After the process was
    suspended, or the clock jumped, every instance would seem to be down. The machine then enters
@@ -45,10 +45,10 @@ from typing import Final, Literal
 from sentrio.node.protocol.pattern import matches
 from sentrio.node.protocol.resp import Reply
 from sentrio.sentinel.machine.clusters import ClusterMonitor
-from sentrio.sentinel.machine.discovery import Discovery
-from sentrio.sentinel.machine.election import Election
+from sentrio.sentinel.machine.discovery import InstanceDiscovery
+from sentrio.sentinel.machine.election import LeaderElection
 from sentrio.sentinel.machine.failover import FailoverLeader
-from sentrio.sentinel.machine.failure import FailureDetector
+from sentrio.sentinel.machine.failure import DownDetector
 from sentrio.sentinel.machine.handover import can_hand_over
 from sentrio.sentinel.machine.hello import Hellos
 from sentrio.sentinel.machine.identity import Identities
@@ -69,8 +69,8 @@ from sentrio.sentinel.machine.state import (
     Master,
     MonitoredCluster,
     Peer,
-    Replica,
-    State,
+    ReplicaInstance,
+    SentinelState,
 )
 
 TICK_MS: Final = 100  # the longest time between two ticks, unless all instances are healthy
@@ -115,8 +115,9 @@ class Driver:
     def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Begin to connect to ``link.address``.
 
-        The driver reports the result by `Machine.opened` or `Machine.lost`. The machine itself
-        then sends AUTH, CLIENT SETNAME and, on the connection for messages, SUBSCRIBE.
+        The driver reports the result by `SentinelMachine.opened` or `SentinelMachine.lost`. The
+        machine itself then sends AUTH, CLIENT SETNAME and, on the connection for messages,
+        SUBSCRIBE.
         """
         raise NotImplementedError
 
@@ -127,15 +128,16 @@ class Driver:
     def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         """Send a request, but not before all state that is unsaved now has been saved.
 
-        The driver passes each reply to `Machine.process_reply`, in order. A request gets no reply
-        if its connection is lost or closed.
+        The driver passes each reply to `SentinelMachine.process_reply`, in order. A request gets no
+        reply if its connection is lost or closed.
         """
         raise NotImplementedError
 
     def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         """Send AUTH, CLIENT or SUBSCRIBE on the connection for messages.
 
-        The driver drops the replies. It passes published messages to `Machine.process_message`.
+        The driver drops the replies. It passes published messages to
+        `SentinelMachine.process_message`.
         """
         raise NotImplementedError
 
@@ -178,11 +180,11 @@ class CommandRefused(Exception):
     """The operation is not possible. The text is the error for the client ("ERR ...")."""
 
 
-class Settings:
+class Timings:
     """The periods and timeouts that SENTINEL DEBUG can change, in milliseconds.
 
     DEBUG writes their names with hyphens. It does not show ``election_turn``. The ``script_``
-    settings are used by the driver.
+    timings are used by the driver.
     """
 
     def __init__(self) -> None:
@@ -202,7 +204,7 @@ class Settings:
         self.script_retry_delay = 30_000
 
 
-class Machine:
+class SentinelMachine:
     """The state machine of one sentinel.
 
     All times are milliseconds. Every ``now`` is a reading of a monotonic clock with any origin, but
@@ -216,16 +218,18 @@ class Machine:
 
     Example::
 
-        machine = Machine(State(my_id), Settings(), driver, Random())
+        machine = SentinelMachine(SentinelState(my_id), Timings(), driver, Random())
         machine.monitor("cache", InstanceAddress("10.0.0.2", 6379), quorum=2, now=now)
         machine.tick(now)                      # calls driver.open() for both connections
         machine.opened(link, "commands", now)  # calls driver.send() with PING and INFO
         machine.process_reply(link, request, b"PONG", now)
     """
 
-    def __init__(self, state: State, settings: Settings, driver: Driver, random: Random) -> None:
+    def __init__(
+        self, state: SentinelState, timings: Timings, driver: Driver, random: Random
+    ) -> None:
         self.state = state
-        self.settings = settings
+        self.timings = timings
         self.driver = driver
         self.random = random
         self.now = 0  # of the last event
@@ -249,11 +253,11 @@ class Machine:
         self.monitoring = Monitoring(self)
         self.roles = Roles(self)
         self.identities = Identities(self)
-        self.discovery = Discovery(self)
+        self.discovery = InstanceDiscovery(self)
         self.hello = Hellos(self)
         self.master_switch = MasterSwitch(self)
-        self.failures = FailureDetector(self)
-        self.election = Election(self)
+        self.failures = DownDetector(self)
+        self.election = LeaderElection(self)
         self.failover = FailoverLeader(self)
         self.cluster_monitor = ClusterMonitor(self)
 
@@ -263,7 +267,7 @@ class Machine:
         """Do all work that is due (``sentinelTimer``). May be called before the deadline, too."""
         self.stalled = False
         self._enter(now)
-        period = self.settings.ping_period
+        period = self.timings.ping_period
         # Align to whole periods, so that the processes on one host wake up together.
         self._planned = now + (TICK_AFTER_STALL_MS if self.stalled else period - now % period)
         self.deadline = self._planned
@@ -284,7 +288,7 @@ class Machine:
     @property
     def early_send_ms(self) -> int:
         """How many milliseconds early a periodic request may be sent, to save a later tick."""
-        period = self.settings.ping_period
+        period = self.timings.ping_period
         return period * 3 // 4 if self.steady and self.now % period < TICK_MS else 0
 
     def _is_steady(self) -> bool:
@@ -302,7 +306,7 @@ class Machine:
         return (
             not instance.flags
             and not instance.link.is_disconnected
-            and instance.options.down_after >= self.settings.ping_period
+            and instance.options.down_after >= self.timings.ping_period
             and self.monitoring.has_default_info_period(instance)
         )
 
@@ -314,7 +318,7 @@ class Machine:
         """
         passed = now - self._ticked
         late = now - max(self._ticked, self.deadline - TICK_MS)
-        if self._ticked and (passed < 0 or late > self.settings.tilt_trigger):
+        if self._ticked and (passed < 0 or late > self.timings.tilt_trigger):
             if passed < 0:
                 self.state.shift_times(passed)
                 self.deadline = self._planned = now
@@ -324,7 +328,7 @@ class Machine:
         self.now = now
         if 0 < self.deadline < now - STALL_THRESHOLD_MS:
             self.stalled = True
-        if self.tilt and now - self.tilt_since >= self.settings.tilt_period:
+        if self.tilt and now - self.tilt_since >= self.timings.tilt_period:
             self.tilt = False
             self.driver.emit_event("warning", "-tilt", None, "#tilt mode exited")
 
@@ -402,8 +406,8 @@ class Machine:
         """Start to monitor a master (SENTINEL MONITOR); emits +monitor, sets ``unsaved``.
 
         The caller has checked name, port and quorum. Raises :exc:`CommandRefused` if the name is
-        taken. Masters of the config file are added by `State.add_master` instead, and started by
-        :meth:`begin`.
+        taken. Masters of the config file are added by `SentinelState.add_master` instead, and
+        started by :meth:`begin`.
         """
         self._enter(now)
         try:
@@ -412,8 +416,8 @@ class Machine:
             master = self.state.add_master(name, address, quorum, now)
         except ValueError as error:
             raise CommandRefused(f"ERR {error}") from None
-        master.options.down_after = self.settings.default_down_after
-        master.options.failover_timeout = self.settings.default_failover_timeout
+        master.options.down_after = self.timings.default_down_after
+        master.options.failover_timeout = self.timings.default_failover_timeout
         # The master may have been monitored before, and removed. This sentinel may have voted for
         # it in any epoch up to the current one, and must not vote in those again.
         master.leader_epoch = self.state.current_epoch
@@ -501,7 +505,7 @@ class Machine:
         master = self.state.masters[name]
         if master.has(FAILOVER_IN_PROGRESS):
             raise CommandRefused("INPROG Failover already in progress")
-        if select_replica(master, self.settings, now) is None:
+        if select_replica(master, self.timings, now) is None:
             raise CommandRefused("NOGOODSLAVE No suitable replica to promote")
         if coordinated and master.cluster is None and not can_hand_over(master):
             raise CommandRefused("NOGOODPRIMARY Primary does not support FAILOVER command")
@@ -573,7 +577,7 @@ class Machine:
         masters: dict[Master, None] = {}
         for instance in link.users:
             master = instance if isinstance(instance, Master) else None
-            if isinstance(instance, Replica | Peer):
+            if isinstance(instance, ReplicaInstance | Peer):
                 master = instance.master
             if master is not None and self.state.masters.get(master.name) is master:
                 masters[master] = None
@@ -624,7 +628,7 @@ class Machine:
         address = instance.address
         text = f"{instance.kind} {instance.name} {show(address)} {address.port}"
         self.wake_soon()
-        if isinstance(instance, Replica | Peer):
+        if isinstance(instance, ReplicaInstance | Peer):
             master = instance.master
             text += f" @ {master.name} {show(master.address)} {master.address.port}"
         self.driver.emit_event(level, event, instance, text + more)
@@ -647,8 +651,8 @@ class Machine:
         """Return an instance's name for a command (``sentinelInstanceMapCommand``)."""
         if isinstance(instance, Peer):
             return name.encode()
-        assert isinstance(instance, Master | Replica)
-        master = instance.master if isinstance(instance, Replica) else instance
+        assert isinstance(instance, Master | ReplicaInstance)
+        master = instance.master if isinstance(instance, ReplicaInstance) else instance
         return master.options.renamed_commands.get(name, name).encode()
 
     def request(

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Literal
 from sentrio.sentinel.machine.state import NONE, InstanceAddress, Master
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 
 class MasterSwitch:
     """Changes the addresses of masters."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._state = machine.state
 

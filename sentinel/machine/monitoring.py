@@ -33,11 +33,11 @@ from sentrio.sentinel.machine.state import (
     InstanceLink,
     Master,
     Peer,
-    Replica,
+    ReplicaInstance,
 )
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 MAX_PENDING_COMMANDS: Final = 100  # requests without a reply, for each user of a link
 BUSY_PING_PERIOD_MS: Final = 100  # while a script keeps an instance busy
@@ -49,9 +49,9 @@ RECONF_INFO_PERIOD_MS: Final = 200  # for replicas that are being pointed to the
 class Monitoring:
     """Sends PING, INFO and hellos, and processes the replies to PING and INFO."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
-        self._settings = machine.settings
+        self._timings = machine.timings
 
     # Requests.
 
@@ -62,7 +62,7 @@ class Monitoring:
             return
         now = self._machine.now
         early_send_ms = self._machine.early_send_ms
-        settings = self._settings
+        timings = self._timings
         if not isinstance(instance, Peer) and not instance.info_pending:
             age = now - instance.info_refreshed
             period = self._info_period(instance)
@@ -70,7 +70,7 @@ class Monitoring:
                 self.request_info(instance)
             elif period < FAST_INFO_PERIOD_MS:
                 self._machine.wake_at(instance.info_refreshed + period)
-        period = min(instance.options.down_after, settings.ping_period)
+        period = min(instance.options.down_after, timings.ping_period)
         if link.is_busy:
             # At the usual period, a single BUSY could outlast a short `down-after-milliseconds`.
             period, early_send_ms = min(period, BUSY_PING_PERIOD_MS), 0
@@ -83,13 +83,13 @@ class Monitoring:
         if isinstance(instance, Peer):
             return True
         period = self._info_period(instance)
-        return bool(instance.info_refreshed) and period == self._settings.info_period
+        return bool(instance.info_refreshed) and period == self._timings.info_period
 
     def _info_period(self, instance: Instance) -> int:
-        period = self._settings.info_period
+        period = self._timings.info_period
         if instance.has(HANDOVER):
             return PROMOTION_INFO_PERIOD_MS
-        if not isinstance(instance, Replica):
+        if not isinstance(instance, ReplicaInstance):
             # A master that reports another role is asked more often, too.
             return (
                 min(period, FAST_INFO_PERIOD_MS) if instance.role_reported != "master" else period
@@ -172,7 +172,7 @@ class Monitoring:
     def _process_info_reply(self, instance: Instance, reply: Reply) -> None:
         """Process the reply to INFO."""
         instance.info_pending = False
-        if isinstance(reply, bytes | bytearray) and isinstance(instance, Master | Replica):
+        if isinstance(reply, bytes | bytearray) and isinstance(instance, Master | ReplicaInstance):
             instance.info = bytes(reply).decode("utf-8", "replace")
             info = parse_instance_info(instance.info)
             if self._machine.identities.check(instance, info):

@@ -36,13 +36,13 @@ from sentrio.sentinel.machine.state import (
     Master,
     MonitoredCluster,
     Poll,
-    Replica,
+    ReplicaInstance,
 )
 from sentrio.sentinel.machine.topology import ReceivedView
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.clusters import ClusterMonitor
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 SLOW_PERIOD_MS: Final = 10_000
 PERIOD_MS: Final = 1_000
@@ -62,7 +62,7 @@ _TIMES: Final = re.compile(rb" \d+ \d+ (\d+ (?:dis)?connected)")
 
 def cluster_of(instance: Instance) -> MonitoredCluster | None:
     """Return the cluster that a master, a replica or a probe belongs to, or None."""
-    if isinstance(instance, Replica):
+    if isinstance(instance, ReplicaInstance):
         return instance.master.cluster
     return instance.cluster if isinstance(instance, Master) else None
 
@@ -70,7 +70,7 @@ def cluster_of(instance: Instance) -> MonitoredCluster | None:
 class ViewPoller:
     """Asks the nodes of all clusters for their views, and records the replies."""
 
-    def __init__(self, machine: Machine, monitor: ClusterMonitor) -> None:
+    def __init__(self, machine: SentinelMachine, monitor: ClusterMonitor) -> None:
         self._machine = machine
         self._monitor = monitor
         self._serial = 0  # the number of the last request

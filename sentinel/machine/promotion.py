@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sentrio.node.protocol.resp import Error, Reply
-from sentrio.sentinel.machine.state import InstanceAddress, Master, Replica
+from sentrio.sentinel.machine.state import InstanceAddress, Master, ReplicaInstance
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 
 class Promotion:
@@ -18,22 +18,22 @@ class Promotion:
     # point the other replicas to the promoted one.
     repairs = True
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
 
-    def begin(self, replica: Replica) -> None:
+    def begin(self, replica: ReplicaInstance) -> None:
         """Promote a replica. This is repeated every second until it reports its new role."""
         self._configure(replica, [b"NO", b"ONE"])
 
-    def is_done(self, replica: Replica) -> bool:
+    def is_done(self, replica: ReplicaInstance) -> bool:
         """Return whether the promotion is complete, given that INFO just reported role:master."""
         return True
 
-    def epoch(self, replica: Replica) -> int:
+    def epoch(self, replica: ReplicaInstance) -> int:
         """Return the config epoch of a replica that has been promoted."""
         return replica.master.failover_epoch
 
-    def is_settled(self, master: Master, left: list[Replica]) -> bool:
+    def is_settled(self, master: Master, left: list[ReplicaInstance]) -> bool:
         """Return whether the failover is complete.
 
         ``left`` are the replicas that are up and not known to follow the new master.
@@ -46,12 +46,12 @@ class Promotion:
         is_unconfirmed = master.awaits_replies and promoted.link.pending > 0
         return not left and not is_unconfirmed
 
-    def point(self, replica: Master | Replica, master: InstanceAddress) -> None:
+    def point(self, replica: Master | ReplicaInstance, master: InstanceAddress) -> None:
         """Make a replica, or a master that has been replaced, follow the master at that address."""
         host = self._machine.state.announced_host(master)
         self._configure(replica, [host.encode(), b"%d" % master.port])
 
-    def _configure(self, replica: Master | Replica, target: list[bytes]) -> None:
+    def _configure(self, replica: Master | ReplicaInstance, target: list[bytes]) -> None:
         """Send SLAVEOF and CONFIG REWRITE, and disconnect the clients, as Redis does.
 
         The clients then ask the sentinels for the master again. INFO follows, to learn the result.

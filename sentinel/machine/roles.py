@@ -27,11 +27,11 @@ from sentrio.sentinel.machine.state import (
     WAIT_PROMOTION,
     Instance,
     Master,
-    Replica,
+    ReplicaInstance,
 )
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 CONVERT_DELAY_PERIODS: Final = 4  # publish periods before an unexpected master is made a replica
 MIN_REPAIR_INTERVAL_MS: Final = 900  # between two corrections; less than the period of INFO
@@ -41,11 +41,11 @@ PROMOTION_DETECTION_MS: Final = 1_000  # for a leader to notice that its promoti
 class Roles:
     """Processes the reports of INFO."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
-        self._settings = machine.settings
+        self._timings = machine.timings
 
-    def refresh(self, instance: Master | Replica, info: InstanceInfo) -> None:
+    def refresh(self, instance: Master | ReplicaInstance, info: InstanceInfo) -> None:
         """Record what an instance reports about itself, and correct a wrong role or master."""
         machine = self._machine
         self._note_run_id(instance, info.run_id)
@@ -77,7 +77,7 @@ class Roles:
         if role != instance.role_reported:
             instance.role_reported_since = machine.now
             instance.role_reported = role
-            if role == "slave" and isinstance(instance, Replica):
+            if role == "slave" and isinstance(instance, ReplicaInstance):
                 instance.conf_changed = machine.now
             event = "+role-change" if role == instance.kind else "-role-change"
             machine.emit_event("verbose", event, instance, f" new reported role is {role}")
@@ -93,7 +93,7 @@ class Roles:
                 machine.failover.takeovers.disconnect_clients(instance)
             self._follow_reconfiguration(instance)
 
-    def _note_run_id(self, instance: Master | Replica, run_id: str) -> None:
+    def _note_run_id(self, instance: Master | ReplicaInstance, run_id: str) -> None:
         if not run_id or run_id == instance.run_id:
             return
         if instance.run_id:
@@ -105,7 +105,7 @@ class Roles:
                 instance.reboot_since = self._machine.now
         instance.run_id = run_id
 
-    def _note_replication(self, replica: Replica, info: InstanceInfo) -> None:
+    def _note_replication(self, replica: ReplicaInstance, info: InstanceInfo) -> None:
         now = self._machine.now
         host, port = info.master_host, info.master_port
         if host is not None and host.lower() != replica.master_host.lower():
@@ -125,7 +125,7 @@ class Roles:
 
     # Replicas that report the role of a master.
 
-    def _handle_promotion(self, replica: Replica) -> None:
+    def _handle_promotion(self, replica: ReplicaInstance) -> None:
         machine = self._machine
         master = replica.master
         promotion = machine.failover.promotion_of(master)
@@ -141,7 +141,7 @@ class Roles:
         elif not promotion.repairs:
             machine.cluster_monitor.suspect(master)
 
-    def _point(self, replica: Replica, event: str) -> None:
+    def _point(self, replica: ReplicaInstance, event: str) -> None:
         """Point a replica to its master, at most once per pause."""
         machine = self._machine
         if replica.repaired_at and machine.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
@@ -150,7 +150,7 @@ class Roles:
         machine.emit_event("notice", event, replica)
         machine.failover.promotion_of(replica.master).point(replica, replica.master.address)
 
-    def _may_convert(self, replica: Replica) -> bool:
+    def _may_convert(self, replica: ReplicaInstance) -> bool:
         """Return whether an unexpected master may be made a replica.
 
         It must not be the result of a failover that this sentinel has not learned of yet. Redis
@@ -159,7 +159,7 @@ class Roles:
         """
         now = self._machine.now
         master = replica.master
-        period = self._settings.publish_period
+        period = self._timings.publish_period
         if not self.looks_sane(master):
             return False
         age = now - replica.role_reported_since
@@ -183,7 +183,7 @@ class Roles:
             master.role_reported == "master"
             and not master.has(S_DOWN | O_DOWN)
             and master.info_refreshed != 0
-            and self._machine.now - master.info_refreshed < self._settings.info_period * 2
+            and self._machine.now - master.info_refreshed < self._timings.info_period * 2
         )
 
     def was_up_for(self, instance: Instance, duration: int) -> bool:
@@ -196,7 +196,7 @@ class Roles:
 
     # Replicas that report the role of a replica.
 
-    def _repair(self, replica: Replica) -> None:
+    def _repair(self, replica: ReplicaInstance) -> None:
         """Point a replica to its master, if it has followed another one for too long."""
         machine = self._machine
         master = replica.master
@@ -210,13 +210,13 @@ class Roles:
         ):
             self._point(replica, "+fix-slave-config")
 
-    def follows(self, replica: Replica, instance: Instance) -> bool:
+    def follows(self, replica: ReplicaInstance, instance: Instance) -> bool:
         """Return whether a replica reports that instance as its master."""
         return replica.master_port == instance.address.port and self._machine.is_host(
             instance.address, replica.master_host
         )
 
-    def _follow_reconfiguration(self, replica: Replica) -> None:
+    def _follow_reconfiguration(self, replica: ReplicaInstance) -> None:
         """Record the progress of a replica that was pointed to the new master in a failover."""
         machine = self._machine
         promoted = replica.master.promoted

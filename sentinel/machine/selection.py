@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Master, Replica
+from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Master, ReplicaInstance
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Settings
+    from sentrio.sentinel.machine.machine import Timings
 
 PING_VALIDITY_PERIODS: Final = 5  # ping periods since the last valid reply to PING
 INFO_VALIDITY_PERIODS: Final = 3  # info periods since the last INFO, while the master is up
@@ -16,33 +16,33 @@ MAX_LINK_DOWN_FACTOR: Final = 10  # of a replica from its master, in down-after-
 LAST_RUN_ID: Final = "~"  # sorts after all run IDs
 
 
-def select_replica(master: Master, settings: Settings, now: int) -> Replica | None:
+def select_replica(master: Master, timings: Timings, now: int) -> ReplicaInstance | None:
     """Return the best replica, or None if none can be promoted (``sentinelSelectSlave``).
 
     The best one has the lowest priority value, then the greatest replication offset, then the
     smallest run ID. A replica with priority 0 is never promoted.
     """
-    good = [replica for replica in master.replicas.values() if is_good(replica, settings, now)]
+    good = [replica for replica in master.replicas.values() if is_good(replica, timings, now)]
     return min(good, key=_rank, default=None)
 
 
-def _rank(replica: Replica) -> tuple[int, int, str]:
+def _rank(replica: ReplicaInstance) -> tuple[int, int, str]:
     return replica.priority, -replica.offset, replica.run_id.lower() or LAST_RUN_ID
 
 
-def is_reachable(replica: Replica, settings: Settings, now: int) -> bool:
+def is_reachable(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
     """Return whether a replica is up and may be promoted, regardless of its data."""
     link = replica.link
     return (
         not replica.has(S_DOWN | O_DOWN)
         and link.commands_open
         and not link.reaches_other_node
-        and now - link.last_available <= settings.ping_period * PING_VALIDITY_PERIODS
+        and now - link.last_available <= timings.ping_period * PING_VALIDITY_PERIODS
         and replica.priority != 0
     )
 
 
-def _answers(master: Master, settings: Settings, now: int) -> bool:
+def _answers(master: Master, timings: Timings, now: int) -> bool:
     """Return whether a master replies to PING, even if only with errors."""
     link = master.link
     return (
@@ -50,11 +50,11 @@ def _answers(master: Master, settings: Settings, now: int) -> bool:
         and link.commands_open
         and not link.reaches_other_node
         and link.last_pong >= link.ping_sent
-        and now - link.last_pong <= settings.ping_period * PING_VALIDITY_PERIODS
+        and now - link.last_pong <= timings.ping_period * PING_VALIDITY_PERIODS
     )
 
 
-def is_good(replica: Replica, settings: Settings, now: int) -> bool:
+def is_good(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
     """Return whether a replica could be promoted.
 
     It must be reachable, have a recent INFO, and not have been disconnected from its master for too
@@ -68,18 +68,18 @@ def is_good(replica: Replica, settings: Settings, now: int) -> bool:
       still answers, as with a full disk. The master would discard newer data to follow it.
     """
     master = replica.master
-    if not is_reachable(replica, settings, now) or not replica.info_refreshed:
+    if not is_reachable(replica, timings, now) or not replica.info_refreshed:
         return False
     if replica.never_synced:
         return False
     if replica.role_reported == "master" == master.role_reported and not master.has(S_DOWN):
         return False
-    if replica.is_outdated and (not replica.has_keys or _answers(master, settings, now)):
+    if replica.is_outdated and (not replica.has_keys or _answers(master, timings, now)):
         return False
     if master.has(S_DOWN):
-        validity = settings.ping_period * PING_VALIDITY_PERIODS
+        validity = timings.ping_period * PING_VALIDITY_PERIODS
     else:
-        validity = settings.info_period * INFO_VALIDITY_PERIODS
+        validity = timings.info_period * INFO_VALIDITY_PERIODS
     if now - replica.info_refreshed > validity:
         return False
     if master.has(S_DOWN) and master.role_reported == "slave":

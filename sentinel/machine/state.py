@@ -102,9 +102,9 @@ class InstanceAddress:
 class InstanceLink:
     """The connections to a process: one for commands, and one for messages of its hello channel.
 
-    Each :class:`Master` and :class:`Replica` has a link of its own. All :class:`Peer` records of
-    one sentinel share a link, however many masters both sentinels monitor. The driver finds its
-    sockets by the link's identity, so a link is never copied.
+    Each :class:`Master` and :class:`ReplicaInstance` has a link of its own. All :class:`Peer`
+    records of one sentinel share a link, however many masters both sentinels monitor. The driver
+    finds its sockets by the link's identity, so a link is never copied.
     """
 
     def __init__(self, address: InstanceAddress, now: int, *, listens: bool) -> None:
@@ -216,7 +216,7 @@ class Instance:
         return self.info_refreshed >= link.commands_since and not link.reaches_other_node
 
 
-class Replica(Instance):
+class ReplicaInstance(Instance):
     """A replica of a monitored master, named "ip:port" or "host:port" as in Redis."""
 
     kind = "slave"
@@ -292,7 +292,7 @@ class Master(Instance):
         self, name: str, address: InstanceAddress, link: InstanceLink, now: int, quorum: int
     ) -> None:
         super().__init__(name, address, link, now, MonitorOptions(quorum))
-        self.replicas: dict[str, Replica] = {}  # by name
+        self.replicas: dict[str, ReplicaInstance] = {}  # by name
         self.peers: dict[str, Peer] = {}  # by run ID
         # Run IDs and replication IDs of the master and its replicas, the last reported one last.
         self.known_ids: dict[str, None] = {}
@@ -312,7 +312,7 @@ class Master(Instance):
         # delays the next attempt; 0 allows one at any time.
         self.failover_start = 0
         self.failover_delay_logged = 0  # the ``failover_start`` for which the delay was logged
-        self.promoted: Replica | None = None  # the replica with the flag PROMOTED
+        self.promoted: ReplicaInstance | None = None  # the replica with the flag PROMOTED
         self.handover_state = ""  # master_failover_state of its INFO; "" if it has no FAILOVER
         self.handover_accepted = False  # it has answered FAILOVER with OK; valid with HANDOVER
         self.awaits_replies = False  # requests were sent after the promotion
@@ -380,7 +380,7 @@ class FailoverRecord:
 class MonitoredCluster:
     """A monitored cluster.
 
-    The masters of its shards are in ``State.masters`` under the shards' names, with
+    The masters of its shards are in ``SentinelState.masters`` under the shards' names, with
     ``Master.cluster`` set. ``address`` is the entry: the address of the node that was named in
     SENTINEL MONITOR-CLUSTER.
     """
@@ -421,23 +421,23 @@ class MonitoredCluster:
         known = self.topology.nodes
         return {node_id: v for node_id, v in self.views.items() if is_of_cluster(v, known)}
 
-    def masters(self, state: State) -> list[Master]:
+    def masters(self, state: SentinelState) -> list[Master]:
         """Return the monitored masters of the cluster, in the order of their slots."""
         shards = sorted(self.registry.shards.values(), key=lambda s: (s.slots & -s.slots, s.name))
         return [state.masters[s.name] for s in shards if s.name in state.masters]
 
-    def instances(self, state: State) -> Iterator[Master | Replica]:
+    def instances(self, state: SentinelState) -> Iterator[Master | ReplicaInstance]:
         """Iterate over the monitored nodes, each master before its replicas."""
         for master in self.masters(state):
             yield master
             yield from master.replicas.values()
 
-    def find(self, state: State, node_id: str) -> Instance | None:
+    def find(self, state: SentinelState, node_id: str) -> Instance | None:
         """Return the record of a node, or None if it is not monitored."""
         return next((i for i in self.instances(state) if i.node_id == node_id), None)
 
 
-class State:
+class SentinelState:
     """The whole state of one sentinel. The config file holds the part that must survive a crash.
 
     That part is the ID, the epochs, the options, and the addresses of all masters, replicas,
@@ -504,14 +504,16 @@ class State:
         self.clusters[name] = cluster
         return cluster
 
-    def add_replica(self, master: Master, address: InstanceAddress, now: int) -> Replica:
+    def add_replica(self, master: Master, address: InstanceAddress, now: int) -> ReplicaInstance:
         """Add a replica to a master. Raises ValueError if the master has one of that name."""
         name = address.name(self.announce_hostnames)
         if name in master.replicas:
             raise ValueError("Duplicate hostname and port for replica.")
         # In a cluster, a message that is published at one node reaches the subscribers of all.
         listens = master.cluster is None
-        replica = Replica(name, address, InstanceLink(address, now, listens=listens), now, master)
+        replica = ReplicaInstance(
+            name, address, InstanceLink(address, now, listens=listens), now, master
+        )
         master.replicas[name] = replica
         return replica
 
@@ -564,7 +566,7 @@ _INSTANCE_TIMES: Final = (
     "role_reported_since",
 )
 _TIMES: Final[dict[type[Instance], tuple[str, ...]]] = {
-    Replica: (
+    ReplicaInstance: (
         *_INSTANCE_TIMES,
         "reconf_sent_at",
         "promotion_sent_at",

@@ -39,12 +39,12 @@ from sentrio.sentinel.machine.state import (
     InstanceAddress,
     Master,
     MonitoredCluster,
-    Replica,
+    ReplicaInstance,
 )
 from sentrio.sentinel.machine.topology import ReceivedView, count_agreeing, format_slots
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.machine.machine import Machine
+    from sentrio.sentinel.machine.machine import SentinelMachine
 
 RETRY_INTERVAL_MS: Final = 1_000  # before a request without effect is sent again
 HANDOVER_TIMEOUT_MS: Final = 6_000  # for a manual failover; Redis aborts it after five seconds
@@ -85,13 +85,13 @@ class ClusterPromotion(Promotion):
 
     repairs = False
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: SentinelMachine) -> None:
         super().__init__(machine)
         self._takeovers: dict[Master, Takeover] = {}
 
     # Before the takeover.
 
-    def begin(self, replica: Replica) -> None:
+    def begin(self, replica: ReplicaInstance) -> None:
         """Ask the replica for its view. :meth:`advance` continues when that has arrived."""
         master = replica.master
         cluster = master.cluster
@@ -103,10 +103,10 @@ class ClusterPromotion(Promotion):
             self._takeovers[master] = takeover
         takeover.request_number = self._machine.cluster_monitor.poller.ask_again(cluster, replica)
 
-    def point(self, replica: Master | Replica, master: InstanceAddress) -> None:
+    def point(self, replica: Master | ReplicaInstance, master: InstanceAddress) -> None:
         """Do nothing: the replicas of a cluster find their new master themselves."""
 
-    def disconnect_clients(self, replica: Replica) -> None:
+    def disconnect_clients(self, replica: ReplicaInstance) -> None:
         """Disconnect the clients of a former master, so that they ask the sentinels again.
 
         Such clients do not follow MOVED. Cluster clients have switched to the new master by now.
@@ -132,7 +132,9 @@ class ClusterPromotion(Promotion):
         elif master.failover_state == RECONF_SLAVES:
             self._claim_leftover_slots(cluster, takeover, replica)
 
-    def _send(self, cluster: MonitoredCluster, takeover: Takeover, replica: Replica) -> None:
+    def _send(
+        self, cluster: MonitoredCluster, takeover: Takeover, replica: ReplicaInstance
+    ) -> None:
         machine = self._machine
         now = machine.now
         poller = machine.cluster_monitor.poller
@@ -216,7 +218,7 @@ class ClusterPromotion(Promotion):
                 disputed |= node.claimed & line.slots
         return disputed
 
-    def _process_failover_reply(self, replica: Replica, reply: Reply) -> None:
+    def _process_failover_reply(self, replica: ReplicaInstance, reply: Reply) -> None:
         """Log an error reply to CLUSTER FAILOVER. OK does not mean yet that it has succeeded."""
         if isinstance(reply, Error):
             text = reply.text.decode("utf-8", "replace")
@@ -224,7 +226,7 @@ class ClusterPromotion(Promotion):
 
     # After the takeover.
 
-    def is_done(self, replica: Replica) -> bool:
+    def is_done(self, replica: ReplicaInstance) -> bool:
         """Return whether the replica's own view says that it is a master with slots.
 
         If not, ask for a new view.
@@ -236,7 +238,7 @@ class ClusterPromotion(Promotion):
             self._machine.cluster_monitor.poller.ask(cluster, replica)
         return False
 
-    def _has_taken_over(self, replica: Replica) -> bool:
+    def _has_taken_over(self, replica: ReplicaInstance) -> bool:
         master = replica.master
         cluster = master.cluster
         takeover = self._takeovers.get(master)
@@ -250,13 +252,13 @@ class ClusterPromotion(Promotion):
         )
         return True
 
-    def epoch(self, replica: Replica) -> int:
+    def epoch(self, replica: ReplicaInstance) -> int:
         """Return the replica's config epoch in the cluster, which is not the sentinels' epoch."""
         cluster = replica.master.cluster
         view = cluster.views.get(replica.node_id) if cluster is not None else None
         return view.own.epoch if view is not None else replica.master.config_epoch
 
-    def is_settled(self, master: Master, left: list[Replica]) -> bool:
+    def is_settled(self, master: Master, left: list[ReplicaInstance]) -> bool:
         """Return whether all reachable nodes know the new master and its replicas follow it."""
         cluster = master.cluster
         promoted = master.promoted
@@ -288,7 +290,7 @@ class ClusterPromotion(Promotion):
         return old.slots
 
     def _claim_leftover_slots(
-        self, cluster: MonitoredCluster, takeover: Takeover, replica: Replica
+        self, cluster: MonitoredCluster, takeover: Takeover, replica: ReplicaInstance
     ) -> None:
         machine = self._machine
         slots = self._leftover_slots(cluster, takeover)

@@ -351,7 +351,7 @@ class FolderFiles(DiskFullFiles):
         super().close(descriptor)
 
 
-class Failed(BaseException):
+class FatalError(BaseException):
     """Stops an embedded node at the point where a standalone process would exit."""
 
 
@@ -360,7 +360,7 @@ def _end(server: Server, code: int) -> NoReturn:
     for connection in server.hub.connections.values():
         connection.unsent.clear()
         connection.session.out.clear()
-    raise Failed("the append-only file could not be written")
+    raise FatalError("the append-only file could not be written")
 
 
 def _describe(error: BaseException) -> str:

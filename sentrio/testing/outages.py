@@ -91,7 +91,7 @@ class Kill(Outage):
         start_all(self.servers)
 
 
-class Suspension(Outage):
+class Freeze(Outage):
     """The processes are suspended."""
 
     def _cause(self) -> None:

@@ -6,7 +6,7 @@ import abc
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from sentrio.testing.outages import ClockShift, Cut, Delay, FullDisk, Kill, Outage, Suspension
+from sentrio.testing.outages import ClockShift, Cut, Delay, Freeze, FullDisk, Kill, Outage
 from sentrio.testing.waiting import TIMEOUT
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class FaultTarget(abc.ABC):
             with server.paused(), pytest.raises(redis.TimeoutError):
                 server.client(socket_timeout=0.1).ping()
         """
-        return Suspension(self)
+        return Freeze(self)
 
     def cut_off(self, *others: FaultTarget) -> Outage:
         """Partition these servers from ``others``; by default, from all other servers and clients.

@@ -40,7 +40,7 @@ from sentrio.sentinel.machine.state import (
     Instance,
     Master,
     MonitoredCluster,
-    Replica,
+    ReplicaInstance,
 )
 from tests.simulation.bus_world import BusWorld
 from tests.simulation.hosts import Host, Wire
@@ -278,7 +278,7 @@ class GuardedWorld(BusWorld, MonitoringWorld):
         words = [word.upper() for word in request.argv[:2]]
         if words == [b"CLUSTER", b"FAILOVER"]:
             replica = request.instance
-            assert isinstance(replica, Replica)
+            assert isinstance(replica, ReplicaInstance)
             master = replica.master
             self._count("told to take over")
             if request.argv[-1].upper() == b"TAKEOVER":
@@ -294,7 +294,7 @@ class GuardedWorld(BusWorld, MonitoringWorld):
             assert isinstance(master, Master)
             self._vote(sentinel, master.node_id, int(request.argv[4]), sentinel.my_id)
 
-    def _judge_takeover(self, sentinel: Sentinel, replica: Replica) -> None:
+    def _judge_takeover(self, sentinel: Sentinel, replica: ReplicaInstance) -> None:
         """Check that the replica would take no slots that now belong to another master.
 
         What counts is what the sentinel knows.

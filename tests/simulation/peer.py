@@ -10,7 +10,7 @@ import random
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.machine import Driver, Machine, Settings
+from sentrio.cluster.machine.machine import ClusterDriver, Machine, Settings
 from sentrio.cluster.machine.message import FAILOVER_AUTH_ACK, decode
 from sentrio.cluster.machine.state import (
     MASTER,
@@ -47,7 +47,7 @@ class SimulatedLink(ClusterLink):
         self.peer = wire.end.peer.host
 
 
-class Peer(Host, Driver):
+class Peer(Host, ClusterDriver):
     """One node. ``port`` identifies it in the world, even if it restarts."""
 
     def __init__(self, world: BusWorld, port: int) -> None:

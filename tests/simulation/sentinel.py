@@ -33,7 +33,7 @@ from sentrio.sentinel.machine.state import (
     Instance,
     Master,
     MonitoredCluster,
-    Replica,
+    ReplicaInstance,
 )
 from tests.simulation.monitoring_world import MonitoringWorld, Restartable
 from tests.simulation.network import Route
@@ -110,7 +110,7 @@ class SentinelWorld(MonitoringWorld):
         self.quorum = draw.choice([2, number // 2 + 1, number // 2 + 1])
         for i in range(number):
             sentinel = Sentinel(self, f"10.0.0.{i + 1}")
-            sentinel.settings.election_turn = turn
+            sentinel.timings.election_turn = turn
             self.sentinels.append(sentinel)
         for sentinel in self.sentinels:
             sentinel.start()
@@ -176,10 +176,10 @@ class SentinelWorld(MonitoringWorld):
             else:
                 self._elect(sentinel, subject.name, subject.failover_epoch)
         elif event == "+selected-slave":
-            assert isinstance(subject, Replica)
+            assert isinstance(subject, ReplicaInstance)
             self._judge_choice(sentinel, subject)
 
-    def _judge_choice(self, sentinel: Sentinel, chosen: Replica) -> None:
+    def _judge_choice(self, sentinel: Sentinel, chosen: ReplicaInstance) -> None:
         master = chosen.master
         best = self._rate(sentinel, chosen)
         if best is None:
@@ -199,7 +199,7 @@ class SentinelWorld(MonitoringWorld):
         if master.has(S_DOWN) and told < lost - 0.01 and age < FRESHNESS and not server.paused:
             raise Broken(f"{sentinel.ip} chooses {chosen.name} by an outdated report")
 
-    def _rate(self, sentinel: Sentinel, replica: Replica) -> tuple[int, int, str] | None:
+    def _rate(self, sentinel: Sentinel, replica: ReplicaInstance) -> tuple[int, int, str] | None:
         """Rate a replica by its own reports, the lower the better; None if it is not eligible."""
         entry = sentinel.facts.get(replica.address.ip)
         if entry is None:
@@ -225,7 +225,7 @@ class SentinelWorld(MonitoringWorld):
         offset = self._last(sentinel, replica, facts, "slave_repl_offset")
         return priority, -offset, facts["run_id"]
 
-    def _last(self, sentinel: Sentinel, replica: Replica, facts: Facts, name: str) -> int:
+    def _last(self, sentinel: Sentinel, replica: ReplicaInstance, facts: Facts, name: str) -> int:
         """Return a field of the replica's last report, or else its last known value.
 
         A server that reports to be a master omits these fields.
@@ -234,7 +234,7 @@ class SentinelWorld(MonitoringWorld):
             return int(facts[name])
         return replica.priority if name == "slave_priority" else replica.offset
 
-    def _is_reachable(self, sentinel: Sentinel, replica: Replica) -> bool:
+    def _is_reachable(self, sentinel: Sentinel, replica: ReplicaInstance) -> bool:
         """Return whether the replica can be reached now, and the sentinel must know that."""
         server = self.servers[replica.address.ip]
         link = replica.link

@@ -23,8 +23,8 @@ from sentrio.node.replication.history import History
 from sentrio.node.replication.safeguard import Safeguard
 from sentrio.node.services.clients.pause import Pause
 from sentrio.sentinel.machine import selection
-from sentrio.sentinel.machine.election import Election
-from sentrio.sentinel.machine.state import Master, MonitoredCluster, Replica
+from sentrio.sentinel.machine.election import LeaderElection
+from sentrio.sentinel.machine.state import Master, MonitoredCluster, ReplicaInstance
 from sentrio.sentinel.machine.takeover import ClusterPromotion
 from sentrio.sentinel.machine.topology import ReceivedView
 from sentrio.testing import scale_timeout
@@ -109,7 +109,7 @@ def _hand_over_at_once(failover: Failover) -> None:
         failover._hand_over()
 
 
-def _vote_for_all(election: Election, master: Master, epoch: int, run_id: str) -> None:
+def _vote_for_all(election: LeaderElection, master: Master, epoch: int, run_id: str) -> None:
     """Vote for every sentinel that asks."""
     machine = election._machine
     machine.learn_epoch(master, epoch)
@@ -118,7 +118,7 @@ def _vote_for_all(election: Election, master: Master, epoch: int, run_id: str) -
     machine.save()
 
 
-def _rank_by_id(replica: Replica) -> tuple[int, str]:
+def _rank_by_id(replica: ReplicaInstance) -> tuple[int, str]:
     """Rank replicas without regard to their offsets."""
     return replica.priority, replica.run_id
 
@@ -153,7 +153,7 @@ def run_until_broken(world: str) -> None:
         ("replication", Acknowledgements, "_is_fsynced_locally", _trust_the_log),
         ("replication", AckSender, "encode_ack", _tell_all),
         ("replication", Failover, "_check", _hand_over_at_once),
-        ("sentinel", Election, "vote", _vote_for_all),
+        ("sentinel", LeaderElection, "vote", _vote_for_all),
         ("sentinel", selection, "_rank", _rank_by_id),
         ("moves", SlotMoves, "_apply_pauses", _pause_nothing),
         ("moves", StoringPeer, "is_empty", _mix_old_keys),

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.config.settings import Statement
+from sentrio.node.config.timings import Statement
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
@@ -18,10 +18,10 @@ from sentrio.sentinel.machine.machine import (
     ConnectionType,
     Driver,
     InstanceRequest,
-    Machine,
-    Settings,
+    SentinelMachine,
+    Timings,
 )
-from sentrio.sentinel.machine.state import Instance, InstanceLink, MonitoredCluster, State
+from sentrio.sentinel.machine.state import Instance, InstanceLink, MonitoredCluster, SentinelState
 from tests.simulation.hosts import Host, Wire
 from tests.simulation.timeline import Planned
 
@@ -45,12 +45,12 @@ class Sentinel(Host, Driver):
         super().__init__(world.network, ip, PORT)
         self.world = world
         self.draw = random.Random(f"{world.seed} {ip}")
-        self.settings = Settings()
+        self.timings = Timings()
         self.my_id = f"{self.draw.getrandbits(160):040x}"
         self.skew = self.draw.uniform(0, 2000)
         self.drift = self.draw.uniform(0.999, 1.001)
         self.lateness = self.draw.choice([0.0005, 0.0005, 0.01, 0.05])
-        self.machine: Machine
+        self.machine: SentinelMachine
         self.disk: list[bytes] = []
         self.facts: dict[str, tuple[float, Facts]] = {}
         # When to crash: "before" or "after" the next save, "told" after the next vote, "" never.
@@ -82,8 +82,8 @@ class Sentinel(Host, Driver):
         self._wires.clear()
         self._asked.clear()
         self._where.clear()
-        state = State("")
-        self.machine = Machine(state, self.settings, self, self.draw)
+        state = SentinelState("")
+        self.machine = SentinelMachine(state, self.timings, self, self.draw)
         statements = []
         for number, line in enumerate(self.disk or self.world.configuration(self)):
             words = split_words(line)

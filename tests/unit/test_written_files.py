@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from sentrio.cluster.mode.component import Cluster
+from sentrio.cluster.mode.component import ClusterMode
 from sentrio.node.config import Config, SetError, make_config
 from sentrio.node.config.rewriting import rewrite_text
 from sentrio.node.engine.component import find_component
@@ -89,6 +89,6 @@ def test_the_files_of_users_and_cluster_stay_when_dir_changes(
     with LocalServer(*options, "--enable-protected-configs", "yes") as server:
         assert server.connect()("CONFIG", "SET", "dir", str(tmp_path / "other")) == OK
         again = reread(server.config)
-        find_component(server.engine.components, Cluster).file.close()
+        find_component(server.engine.components, ClusterMode).file.close()
     assert again.path("aclfile") == str(tmp_path / "users.acl")
     assert again.path("cluster-config-file") == str(tmp_path / "nodes.conf")

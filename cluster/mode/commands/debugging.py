@@ -11,7 +11,7 @@ from sentrio.node.engine.arguments import INT_MAX, bounded_integer, subcommand_e
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.engine.session import Session
     from sentrio.node.services.diagnostics.debugging import Debugging
 
@@ -32,7 +32,7 @@ MOVE_HELP: Final = (
 class BusDebugging:
     """The subcommands. ``cluster`` is None without cluster mode."""
 
-    def __init__(self, debugging: Debugging, cluster: Cluster | None) -> None:
+    def __init__(self, debugging: Debugging, cluster: ClusterMode | None) -> None:
         self._cluster = cluster
         debugging.add(b"clusterlink", 5, 5, self.kill_link, LINK_HELP)
         debugging.add(b"drop-cluster-packet-filter", 3, 3, self.drop_packets, FILTER_HELP)

@@ -11,7 +11,7 @@ from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.engine.engine import Engine
 
 DISABLED: Final = b"ERR This instance has cluster support disabled"
@@ -21,12 +21,12 @@ BAD_SLOT: Final = b"ERR Invalid or out of range slot"
 class ClusterFamily(Component):
     """A family of commands. ``cluster`` is None without cluster mode."""
 
-    def __init__(self, engine: Engine, cluster: Cluster | None) -> None:
+    def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
         super().__init__(engine)
         self._cluster = cluster
 
     @property
-    def _mode(self) -> Cluster:
+    def _mode(self) -> ClusterMode:
         """The cluster component. Raises ReplyError without cluster mode."""
         if self._cluster is None:
             raise ReplyError(DISABLED)

@@ -26,7 +26,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import CachedReply, Map, Reply, ReplyError, Verbatim, encode
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
@@ -46,7 +46,7 @@ class ClusterQueries(ClusterFamily):
     """Read-only subcommands. ``redirector`` supplies the preferred endpoint type."""
 
     def __init__(
-        self, engine: Engine, cluster: Cluster | None, redirector: Redirector | None
+        self, engine: Engine, cluster: ClusterMode | None, redirector: Redirector | None
     ) -> None:
         super().__init__(engine, cluster)
         self._info = CachedReply(self._encode_info)

@@ -20,7 +20,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Map, Reply, ReplyError
 from sentrio.node.protocol.slots import find_ranges, iterate_slots
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.cluster.mode.migration.component import SlotMigration
     from sentrio.node.engine.engine import Engine
 
@@ -51,7 +51,7 @@ class SlotImportCommands(ClusterFamily):
     """CLUSTER MIGRATION with IMPORT, STATUS and CANCEL."""
 
     def __init__(
-        self, engine: Engine, cluster: Cluster | None, migration: SlotMigration | None
+        self, engine: Engine, cluster: ClusterMode | None, migration: SlotMigration | None
     ) -> None:
         super().__init__(engine, cluster)
         self._migration = migration

@@ -26,7 +26,7 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Map, Reply, ReplyErr
 from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.cluster.mode.migration.component import SlotMigration
     from sentrio.node.engine.engine import Engine
 
@@ -46,7 +46,7 @@ class SlotMoveCommands(ClusterFamily):
     """MIGRATESLOTS, GETSLOTMIGRATIONS, CANCELSLOTMIGRATIONS and SYNCSLOTS."""
 
     def __init__(
-        self, engine: Engine, cluster: Cluster | None, migration: SlotMigration | None
+        self, engine: Engine, cluster: ClusterMode | None, migration: SlotMigration | None
     ) -> None:
         super().__init__(engine, cluster)
         self._migration = migration

@@ -21,7 +21,7 @@ from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.composition import NodeComponents
     from sentrio.node.engine.engine import Engine
 
@@ -44,7 +44,7 @@ class SlotStatsCommand(ClusterFamily):
     def __init__(
         self,
         engine: Engine,
-        cluster: Cluster | None,
+        cluster: ClusterMode | None,
         node: NodeComponents,
     ) -> None:
         super().__init__(engine, cluster)

@@ -29,7 +29,7 @@ from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.services.keys.commands import choose_keys
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.cluster.mode.migration.other_databases import OtherDatabases
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.engine import Engine
@@ -48,7 +48,7 @@ class SlotCommands(ClusterFamily):
     """
 
     def __init__(
-        self, engine: Engine, cluster: Cluster | None, others: OtherDatabases | None = None
+        self, engine: Engine, cluster: ClusterMode | None, others: OtherDatabases | None = None
     ) -> None:
         super().__init__(engine, cluster)
         self._others = others

@@ -45,7 +45,7 @@ from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.server.server import Server
 
 # Poll interval for the child's exit, after its output has ended.
@@ -79,7 +79,7 @@ class SlotMigration(Component, MigrationDriver):
     """Drives the slot moves of the state machine: connections, snapshots and pauses."""
 
     def __init__(
-        self, server: Server, cluster: Cluster, child: ForkChild, migrate: Migration
+        self, server: Server, cluster: ClusterMode, child: ForkChild, migrate: Migration
     ) -> None:
         super().__init__(server.engine)
         self._server = server

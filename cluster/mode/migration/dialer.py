@@ -14,7 +14,7 @@ from sentrio.node.client.errors import ErrorReply, InvalidReply
 from sentrio.node.client.login import IDENTIFY
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.config import Config
     from sentrio.node.server.server import Server
 
@@ -29,7 +29,7 @@ class Rejected(Exception):
 class MigrationDialer:
     """Opens connections with replication's source address, port, credentials and TLS."""
 
-    def __init__(self, server: Server, cluster: Cluster) -> None:
+    def __init__(self, server: Server, cluster: ClusterMode) -> None:
         self._tls = server.tls
         self._config = server.config
         self._cluster = cluster

@@ -14,7 +14,7 @@ from sentrio.cluster.mode.migration.dialer import find_login
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import Cluster
+    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.engine.session import Session
     from sentrio.node.migration.migration import Migration
     from sentrio.node.server.server import Server
@@ -26,7 +26,7 @@ ENDED: Final = Error(b"ERR the slot is no longer migrating")
 class OtherDatabases:
     """Moves the keys of migrating slots that are not in database 0."""
 
-    def __init__(self, server: Server, cluster: Cluster, migration: Migration) -> None:
+    def __init__(self, server: Server, cluster: ClusterMode, migration: Migration) -> None:
         self._config = server.config
         self._cluster = cluster
         self._migration = migration

@@ -31,7 +31,7 @@ from sentrio.help import CliCommand
 
 if TYPE_CHECKING:
     from sentrio.cluster.operator.chaos.report import ChaosReport
-    from sentrio.cluster.operator.chaos.target import FaultTarget
+    from sentrio.cluster.operator.chaos.target import ChaosTarget
 
 MAX_SEED = 2**31 - 1
 OPTION_ALIASES = {"patience": "recovery-timeout"}  # retired: ok
@@ -239,7 +239,7 @@ def chaos(
         click.echo(text, err=is_json)
 
     async def work() -> int:
-        target: FaultTarget
+        target: ChaosTarget
         if compose:
             target = found = containers.ComposeTarget(project)
             await found.find()
@@ -280,7 +280,7 @@ def chaos(
 
 
 def describe_plan(
-    seed: int, target: FaultTarget, unsupported: dict[str, str], faults: list[Fault]
+    seed: int, target: ChaosTarget, unsupported: dict[str, str], faults: list[Fault]
 ) -> dict[str, object]:
     """Return the schedule for `--json`."""
     return {

@@ -20,7 +20,7 @@ from sentrio.cluster.operator.chaos.report import (
 )
 from sentrio.cluster.operator.chaos.schedule import Fault, list_schedule
 from sentrio.cluster.operator.chaos.shard_client import NotExecuted, OutcomeUnknown, ShardClient
-from sentrio.cluster.operator.chaos.target import FaultTarget
+from sentrio.cluster.operator.chaos.target import ChaosTarget
 from sentrio.cluster.operator.chaos.workload import Workload
 from sentrio.cluster.operator.deployment.errors import (
     Failed,
@@ -62,7 +62,7 @@ class Chaos:
 
     def __init__(
         self,
-        target: FaultTarget,
+        target: ChaosTarget,
         settings: ChaosSettings,
         faults: Sequence[Fault],
         unsupported: dict[str, str],

@@ -12,7 +12,7 @@ from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.node.client.address import Address
 
 
-class FaultTarget(Protocol):
+class ChaosTarget(Protocol):
     """The nodes and sentinels of a cluster, and the faults that can be injected into them.
 
     A node or sentinel is identified by its port, which is the same on all networks.

@@ -56,7 +56,7 @@ HELP: Final = (
 )
 
 
-class Memory(Component):
+class MemoryCommands(Component):
     """The MEMORY command and INFO's section Memory."""
 
     def __init__(self, server: Server, measure_scripts: Callable[[], ScriptUsage]) -> None:

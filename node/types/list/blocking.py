@@ -17,7 +17,7 @@ from sentrio.node.protocol.resp import NULL_ARRAY, Reply
 from sentrio.node.types.list.commands import (
     ENDS,
     MOVE_COUNT_SYNTAX,
-    MoveOptions,
+    ListMoveOptions,
     move,
     move_many,
     parse_end,
@@ -131,7 +131,7 @@ def blmove(ctx: Session, argv: list[bytes]) -> Reply:
     + MOVE_COUNT_SYNTAX,
 )
 def blmovem(ctx: Session, argv: list[bytes]) -> Reply:
-    options = MoveOptions(argv, 6)
+    options = ListMoveOptions(argv, 6)
     timeout = timeout_ms(argv[5], ctx.now)
     elements = move_many(ctx.db, options)
     if elements is None:

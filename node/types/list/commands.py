@@ -503,7 +503,7 @@ def lmove(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="source destination wherefrom=<LEFT | RIGHT> whereto=<LEFT | RIGHT>" + MOVE_COUNT_SYNTAX,
 )
 def lmovem(ctx: Session, argv: list[bytes]) -> Reply:
-    elements = move_many(ctx.db, MoveOptions(argv, 5))
+    elements = move_many(ctx.db, ListMoveOptions(argv, 5))
     return NULL_ARRAY if elements is None else elements
 
 
@@ -550,7 +550,7 @@ def move(
     return element
 
 
-class MoveOptions:
+class ListMoveOptions:
     """The arguments of LMOVEM and BLMOVEM."""
 
     __slots__ = ("source", "destination", "from_left", "to_left", "count", "exact", "one_by_one")
@@ -572,7 +572,7 @@ class MoveOptions:
         args.expect_end()
 
 
-def move_many(db: Database, options: MoveOptions) -> list[bytes] | None:
+def move_many(db: Database, options: ListMoveOptions) -> list[bytes] | None:
     """Move elements and return them in their order in the destination.
 
     Returns None if the source is missing or, with EXACTLY, too short.

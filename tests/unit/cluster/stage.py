@@ -12,7 +12,7 @@ import re
 from random import Random
 from typing import Final, NamedTuple
 
-from sentrio.cluster.machine.machine import TICKS_PER_SECOND, Driver, Machine, Settings
+from sentrio.cluster.machine.machine import TICKS_PER_SECOND, ClusterDriver, Machine, Settings
 from sentrio.cluster.machine.message import (
     FAIL,
     FAILOVER_AUTH_ACK,
@@ -87,7 +87,7 @@ class Fake:
         self.link: ClusterLink | None = None  # the connection that it has opened to the machine
 
 
-class Stage(Driver):
+class Stage(ClusterDriver):
     """The machine's outside. The machine has been in the cluster for a few seconds."""
 
     def __init__(self, masters: str, **replicas: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import FAIL, MASTER, MIGRATE_TO, PFAIL, ClusterNode
-from sentrio.cluster.mode.component import Cluster
+from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.routing import EACH, FIRST, NO_KEYS, PAIRS, SPECIFIED, find_kind
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.client_addresses import parse_addresses
@@ -32,7 +32,7 @@ class LocalNode(LocalServer):
     def __init__(self, folder: Path, *directives: str) -> None:
         path = str(folder / "nodes.conf")
         super().__init__("--cluster-enabled", "yes", "--cluster-config-file", path, *directives)
-        self.cluster = find_component(self.engine.components, Cluster)
+        self.cluster = find_component(self.engine.components, ClusterMode)
         state = self.state = self.cluster.state
         other = self.other = ClusterNode(OTHER, MASTER, self.cluster.now())
         other.ip, other.port, other.bus_port, other.hostname = (

@@ -9,7 +9,7 @@ import pytest
 
 from sentrio.cluster.machine.state import MASTER, ClusterNode
 from sentrio.cluster.mode.bus import BusLink
-from sentrio.cluster.mode.component import Cluster
+from sentrio.cluster.mode.component import ClusterMode
 from sentrio.node.engine.component import find_component
 from tests.inprocess import CountingFiles, LocalServer
 from tests.wire import OK
@@ -27,7 +27,7 @@ class SavingNode(LocalServer):
             *("--cluster-enabled", "yes", "--cluster-config-file", str(self.path)),
             files=self.counts,
         )
-        self.cluster = find_component(self.engine.components, Cluster)
+        self.cluster = find_component(self.engine.components, ClusterMode)
         state = self.cluster.state
         state.add(ClusterNode(OTHER, MASTER, self.cluster.now()))
         for slot in range(16384):

@@ -6,13 +6,18 @@ from collections.abc import Sequence
 from random import Random
 
 from sentrio.node.protocol.resp import Error, Reply
-from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest, Machine, Settings
+from sentrio.sentinel.machine.machine import (
+    ConnectionType,
+    InstanceRequest,
+    SentinelMachine,
+    Timings,
+)
 from sentrio.sentinel.machine.state import (
     InstanceAddress,
     InstanceLink,
     Master,
     MonitoredCluster,
-    State,
+    SentinelState,
 )
 from tests.unit.sentinel.clusters import Told, node_id
 from tests.unit.sentinel.stage import IP, ME, START, Stage, master_info, replica_info, run_id
@@ -33,7 +38,7 @@ class ClusterStage(Stage):
         entry: str = "a",
         shard_ids: dict[str, str] | None = None,
         peers: int = 2,
-        state: State | None = None,
+        state: SentinelState | None = None,
         up: str = "",
     ) -> None:
         self.now = START
@@ -66,15 +71,15 @@ class ClusterStage(Stage):
             if not up or t.letter in up:
                 self.up.add(t.port)
         if state is None:
-            state = State(ME)
+            state = SentinelState(ME)
             state.port = 26379
-            self.machine = Machine(state, Settings(), self, Random(1))
+            self.machine = SentinelMachine(state, Timings(), self, Random(1))
             address = InstanceAddress(IP, self.port(entry))
             self.machine.monitor_cluster("shop", address, 2, self.now)
             options = self.cluster.options
             options.down_after, options.failover_timeout = 1000, 20_000
         else:
-            self.machine = Machine(state, Settings(), self, Random(1))
+            self.machine = SentinelMachine(state, Timings(), self, Random(1))
             self.machine.begin(self.now)
         self.run(300)
         for i in range(peers):

@@ -16,8 +16,8 @@ from sentrio.sentinel.machine.machine import (
     ConnectionType,
     Driver,
     InstanceRequest,
-    Machine,
-    Settings,
+    SentinelMachine,
+    Timings,
 )
 from sentrio.sentinel.machine.state import (
     Instance,
@@ -25,8 +25,8 @@ from sentrio.sentinel.machine.state import (
     InstanceLink,
     MonitoredCluster,
     Peer,
-    Replica,
-    State,
+    ReplicaInstance,
+    SentinelState,
 )
 
 ME = "m" * 40
@@ -95,9 +95,9 @@ class Stage(Driver):
         self._echoes: list[tuple[InstanceLink, bytes]] = []
         for port in replicas:
             self.infos[port] = replica_info(port)
-        state = State(ME)
+        state = SentinelState(ME)
         state.port = 26379
-        self.machine = Machine(state, Settings(), self, Random(seed))
+        self.machine = SentinelMachine(state, Timings(), self, Random(seed))
         self.master = self.machine.monitor(
             "mymaster", InstanceAddress(IP, MASTER), quorum, self.now
         )
@@ -113,7 +113,7 @@ class Stage(Driver):
 
     # Instances.
 
-    def replica(self, port: int) -> Replica:
+    def replica(self, port: int) -> ReplicaInstance:
         return self.master.replicas[f"{IP}:{port}"]
 
     def peer(self, port: int) -> Peer:

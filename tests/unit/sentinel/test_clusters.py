@@ -8,7 +8,12 @@ from sentrio.node.config.settings import Statement
 from sentrio.node.protocol.words import split_words
 from sentrio.sentinel.config_file import ConfigReader, format_state
 from sentrio.sentinel.machine.machine import CommandRefused
-from sentrio.sentinel.machine.state import FAILOVER_IN_PROGRESS, S_DOWN, InstanceAddress, State
+from sentrio.sentinel.machine.state import (
+    FAILOVER_IN_PROGRESS,
+    S_DOWN,
+    InstanceAddress,
+    SentinelState,
+)
 from tests.unit.sentinel.cluster_stage import ClusterStage, shard_name
 from tests.unit.sentinel.clusters import Told, node_id, slot_range
 from tests.unit.sentinel.stage import IP
@@ -338,7 +343,7 @@ def test_a_cluster_that_cannot_be_reached_at_first() -> None:
     assert not stage.cluster.probes
 
 
-def read_again(state: State, more: str = "") -> State:
+def read_again(state: SentinelState, more: str = "") -> SentinelState:
     """Return the state of a sentinel that starts with the config file of another one."""
     statements = []
     lines = [text for _, text, force in format_state(state) if force]
@@ -348,7 +353,7 @@ def read_again(state: State, more: str = "") -> State:
         assert words is not None
         texts = tuple(word.decode() for word in words[1:])
         statements.append(Statement("sentinel", texts, "file", number, line.decode()))
-    found = State("")
+    found = SentinelState("")
     ConfigReader(found, lambda host: host, 1).read(statements)
     return found
 

@@ -16,7 +16,7 @@ from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     RECONF_SLAVES,
     InstanceAddress,
-    State,
+    SentinelState,
 )
 from sentrio.sentinel.machine.translation import parse_translations
 from tests.faulty import FaultyFiles
@@ -67,14 +67,14 @@ def find_ip(host: str) -> str:
     return host if is_ip(host) else {"shop.example": "10.0.0.1"}.get(host, "")
 
 
-def parse(path: Path, content: str) -> tuple[State, Config]:
+def parse(path: Path, content: str) -> tuple[SentinelState, Config]:
     path.write_text(content)
     config = make_config()
     config.adopt("port", 26379)
     config.adopt("protected-mode", False)
     config.file = str(path)
     config.read_file(str(path))
-    state = State("")
+    state = SentinelState("")
     ConfigReader(state, find_ip, NOW).read(config.statements("sentinel"))
     return state, config
 
@@ -137,10 +137,10 @@ def test_the_order_of_lines_does_not_matter(tmp_path: Path) -> None:
     assert list(format_state(first)) == list(format_state(second))
 
 
-def make_state(seed: int) -> State:
+def make_state(seed: int) -> SentinelState:
     """Return a random state with everything that the file can contain."""
     draw = random.Random(seed)
-    state = State(f"{draw.getrandbits(160):040x}")
+    state = SentinelState(f"{draw.getrandbits(160):040x}")
     state.resolve_hostnames = draw.random() < 0.5
     state.announce_hostnames = draw.random() < 0.5
     state.deny_scripts_reconfig = draw.random() < 0.5

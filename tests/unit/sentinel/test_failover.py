@@ -138,24 +138,24 @@ def test_the_best_replica_is_chosen(choice: str) -> None:
     for port, words in infos.items():
         stage.infos[port] = replica_info(port, **words)
     stage.run(11_000)
-    chosen = select_replica(stage.master, stage.machine.settings, stage.now)
+    chosen = select_replica(stage.master, stage.machine.timings, stage.now)
     assert (chosen.address.port if chosen is not None else None) == expected
 
 
 def test_a_replica_that_is_down_or_silent_is_not_chosen() -> None:
     stage = Stage(1001, 1002, peers=0, quorum=9)
-    settings = stage.machine.settings
+    timings = stage.machine.timings
     stage.infos[1001] = replica_info(1001, offset=99)
     stage.run(11_000)
-    best = select_replica(stage.master, settings, stage.now)
+    best = select_replica(stage.master, timings, stage.now)
     assert best is stage.replica(1001)
     stage.kill(1001)
-    assert select_replica(stage.master, settings, stage.now) is stage.replica(1002)
+    assert select_replica(stage.master, timings, stage.now) is stage.replica(1002)
     stage.master.options.down_after = stage.replica(1002).options.down_after = 60_000
     stage.silent.add(1002)
     stage.run(6500)
     assert not stage.replica(1002).has(S_DOWN)
-    assert select_replica(stage.master, settings, stage.now) is None
+    assert select_replica(stage.master, timings, stage.now) is None
 
 
 def test_a_master_that_follows_its_replica_makes_none_too_old() -> None:
@@ -163,10 +163,10 @@ def test_a_master_that_follows_its_replica_makes_none_too_old() -> None:
     stage.infos[MASTER] = replica_info(MASTER, 1001, down=100)
     stage.infos[1001] = replica_info(1001, down=100)
     stage.run(11_000)
-    assert select_replica(stage.master, stage.machine.settings, stage.now) is None
+    assert select_replica(stage.master, stage.machine.timings, stage.now) is None
     stage.run(25_000)
     assert stage.master.has(S_DOWN)
-    chosen = select_replica(stage.master, stage.machine.settings, stage.now)
+    chosen = select_replica(stage.master, stage.machine.timings, stage.now)
     assert chosen is stage.replica(1001)
 
 
@@ -178,7 +178,7 @@ def test_one_that_has_never_synchronized_is_not_chosen_unless_it_has_data(
     told = replica_info(1001, offset=offset, down=1).replace("since_seconds:1", "since_seconds:-1")
     stage.infos[1001] = told + ("db0:keys=3,expires=0,avg_ttl=0\r\n" if keys else "")
     stage.run(11_000)
-    chosen = select_replica(stage.master, stage.machine.settings, stage.now)
+    chosen = select_replica(stage.master, stage.machine.timings, stage.now)
     assert (chosen is not None) == (keys or offset > 0)
 
 
@@ -382,11 +382,11 @@ def test_a_failover_by_hand_needs_a_replica() -> None:
 def test_an_old_master_that_is_not_a_replica_yet_lacks_what_has_been_written_since() -> None:
     stage = Stage(1001, 1002)
     stage.infos[1001] = master_info(1001)
-    stage.machine.settings.publish_period = 1 << 40  # so that it is not made a replica
+    stage.machine.timings.publish_period = 1 << 40  # so that it is not made a replica
     stage.run(11_000)
     assert stage.replica(1001).role_reported == "master"
-    settings = stage.machine.settings
-    assert select_replica(stage.master, settings, stage.now) is stage.replica(1002)
+    timings = stage.machine.timings
+    assert select_replica(stage.master, timings, stage.now) is stage.replica(1002)
     del stage.master.replicas[stage.replica(1002).name]
     with pytest.raises(CommandRefused, match="NOGOODSLAVE No suitable replica to promote"):
         stage.machine.force_failover("mymaster", stage.now)
@@ -394,7 +394,7 @@ def test_an_old_master_that_is_not_a_replica_yet_lacks_what_has_been_written_sin
     stage.kill(MASTER)
     stage.run(1500)
     assert stage.master.has(S_DOWN)
-    assert select_replica(stage.master, settings, stage.now) is stage.replica(1001)
+    assert select_replica(stage.master, timings, stage.now) is stage.replica(1001)
 
 
 @pytest.mark.parametrize("has_keys", [False, True])
@@ -412,7 +412,7 @@ def test_a_deposed_master_is_the_last_resort(answers: bool, has_keys: bool) -> N
         stage.kill(1001)
     stage.run(2500)
     assert stage.master.has(S_DOWN)
-    selected = select_replica(stage.master, stage.machine.settings, stage.now)
+    selected = select_replica(stage.master, stage.machine.timings, stage.now)
     assert (selected is not None) == (has_keys and not answers)
 
 

@@ -24,7 +24,7 @@ def test_a_foreign_server_is_neither_reconfigured_nor_promoted(info: str) -> Non
     restart(stage, 1001, info)
     assert not [text for text in stage.take_sent(1001) if text.startswith("SLAVEOF")]
     assert stage.replica(1001).has(S_DOWN)
-    assert select_replica(stage.master, stage.machine.settings, stage.now) is None
+    assert select_replica(stage.master, stage.machine.timings, stage.now) is None
     restart(stage, 1001, replica_info(8))
     assert not stage.replica(1001).has(S_DOWN)
 

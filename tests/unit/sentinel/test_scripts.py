@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.protocol.resp import Map, Reply
-from sentrio.sentinel.machine.machine import Settings
+from sentrio.sentinel.machine.machine import Timings
 from sentrio.sentinel.scripts import MAX_QUEUED, MAX_RUNNING, ScriptProcess, ScriptQueue
 from sentrio.testing import scale_timeout
 
@@ -42,11 +42,11 @@ class Desk:
     """A queue of scripts with simulated processes."""
 
     def __init__(self) -> None:
-        self.settings = Settings()
+        self.timings = Timings()
         self.events: list[tuple[str, str, str]] = []
         self.started: list[FakeProcess] = []
         self.error: OSError | None = None
-        self.scripts = ScriptQueue(self.settings, self.tell, self.start)
+        self.scripts = ScriptQueue(self.timings, self.tell, self.start)
 
     def tell(self, level: str, event: str, text: str) -> None:
         self.events.append((level, event, text))
@@ -77,7 +77,7 @@ def test_a_script_gets_its_arguments_and_the_environment(
     script.write_text(f'#!/bin/sh\necho "$SHOP|$1|$2" > {tmp_path}/out\nexit 3\n')
     script.chmod(0o755)
     events: list[tuple[str, str, str]] = []
-    scripts = ScriptQueue(Settings(), lambda *event: events.append(event))
+    scripts = ScriptQueue(Timings(), lambda *event: events.append(event))
     scripts.schedule(str(script), ["+sdown", "master m 127.0.0.1 1"])
     end = time.monotonic() + scale_timeout(LIMIT)
     while scripts.jobs and time.monotonic() < end:
@@ -90,7 +90,7 @@ def test_a_script_gets_its_arguments_and_the_environment(
 
 def test_a_script_that_cannot_be_executed(tmp_path: Path) -> None:
     events: list[tuple[str, str, str]] = []
-    scripts = ScriptQueue(Settings(), lambda *event: events.append(event))
+    scripts = ScriptQueue(Timings(), lambda *event: events.append(event))
     scripts.schedule(str(tmp_path / "missing"), [])
     scripts.tick(1)
     assert events == [("warning", "-script-error", f"{tmp_path}/missing 0 2")]
@@ -126,7 +126,7 @@ def test_what_fails_is_tried_again_after_ever_longer_waits(desk: Desk, code: int
         assert len(desk.started) == attempt + 1
         desk.started[-1].code = code
         desk.scripts.tick(now)
-        delay = desk.settings.script_retry_delay * 2**attempt
+        delay = desk.timings.script_retry_delay * 2**attempt
         if attempt == 9:
             break
         row = fields(desk.scripts.describe(now)[0])
