@@ -182,12 +182,12 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
     except OSError as error:
         early.warning(f"Fatal error, can't change to dir '{config.text('dir')}': {error.strerror}")
         return 1
-    config.warn = log.warning
+    config.log_warnings(log.warning)
     crashes = process.CrashReports(log)
     supervisor = process.ServiceManager(config.text("supervised"), os.environ, log)
     supervisor.starting()
     background = config.boolean("daemonize") and not supervisor.kind
-    started: Callable[[], None] = _do_nothing
+    started: Callable[[], None] | None = None
     if background:
         started = process.detach()
         if not config.text("pidfile"):
@@ -277,7 +277,7 @@ def serve(
     supervisor: process.ServiceManager,
     pid_file: process.PidFile,
     restarts: process.Restarter,
-    started: Callable[[], None],
+    started: Callable[[], None] | None,
 ) -> int:
     """Run the server until it is shut down, and return the exit code.
 
@@ -289,7 +289,8 @@ def serve(
     config.adopt("maxclients", process.adjust_open_files_limit(config.integer("maxclients"), log))
     server = program.compose(config, log, clock, SystemNetwork(), choose_files(os.environ))
     server.on_crash_request.append(restarts.replace)
-    started()
+    if started is not None:
+        started()
     maintain_process_attributes(server, program.mode(config))
     config.on_change("maxclients", lambda: allow_more_clients(config, log))
     config.on_change("dir", lambda: enter_directory(config))
@@ -398,7 +399,3 @@ def enter_directory(config: Config) -> None:
         os.chdir(config.text("dir"))
     except OSError as error:
         raise ConfigError(error.strerror or str(error)) from None
-
-
-def _do_nothing() -> None:
-    return None

@@ -42,7 +42,7 @@ from sentrio.cluster.machine.manual_failover import ManualFailover
 from sentrio.cluster.machine.message import Packet, encode
 from sentrio.cluster.machine.ownership import Ownership
 from sentrio.cluster.machine.replica_migration import ReplicaMigration
-from sentrio.cluster.machine.slot_moves import SlotMoves
+from sentrio.cluster.machine.slot_moves import MigrationDriver, SlotMoves
 from sentrio.cluster.machine.state import (
     FAIL,
     HANDSHAKE,
@@ -196,7 +196,7 @@ class Machine:
 
     Example::
 
-        machine = Machine(state, Settings(), driver, Random())
+        machine = Machine(state, Settings(), driver, migration_driver, Random())
         machine.meet("10.0.0.2", 6379, 16379, now)
         machine.tick(now)               # calls driver.open_link()
         machine.link_opened(link, now)  # calls driver.send() with a MEET
@@ -205,7 +205,12 @@ class Machine:
     """
 
     def __init__(
-        self, state: State, settings: Settings, driver: ClusterDriver, random: Random
+        self,
+        state: State,
+        settings: Settings,
+        driver: ClusterDriver,
+        migration_driver: MigrationDriver,
+        random: Random,
     ) -> None:
         self.state = state
         self.settings = settings
@@ -228,7 +233,7 @@ class Machine:
         self.election = Election(self)
         self.manual_failover = ManualFailover(self)
         self.replica_migration = ReplicaMigration(self)
-        self.slot_moves = SlotMoves(self)
+        self.slot_moves = SlotMoves(self, migration_driver)
 
     @property
     def myself(self) -> ClusterNode:

@@ -194,8 +194,8 @@ class SlotMoves:
     ``max_log_length`` that have ended.
     """
 
-    def __init__(self, machine: Machine) -> None:
-        self.driver = MigrationDriver()  # replaced by the component that has the connections
+    def __init__(self, machine: Machine, driver: MigrationDriver) -> None:
+        self.driver = driver
         self.max_log_length = 1000  # cluster-slot-migration-log-max-len
         self.timeout = 60_000  # repl-timeout: how long the other side may be silent
         # For tests: no export postpones writes, and no import takes the slots.

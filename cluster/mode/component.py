@@ -31,6 +31,7 @@ from sentrio.cluster.mode.config_file import (
     format_state,
     parse_state,
 )
+from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.cluster.mode.saving import Saver
 from sentrio.cluster.mode.slot_contents import SlotContents
@@ -60,6 +61,8 @@ DIRECTIVES: Final = (
     "cluster-migration-barrier",
     "cluster-allow-replica-migration",
     "cluster-require-full-coverage",
+    "cluster-slot-migration-log-max-len",
+    "repl-timeout",
     "cluster-link-sendbuf-limit",
     "cluster-announce-ip",
     "cluster-announce-port",
@@ -115,7 +118,8 @@ class ClusterMode(Component, ClusterDriver):
         state = self._load()
         self.redirector = Redirector(self.engine, state)
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
-        self.machine = Machine(state, settings, self, self.engine.keyspace.random)
+        self.migration = SlotMigration(server, self, node.child, node.migration)
+        self.machine = Machine(state, settings, self, self.migration, self.engine.keyspace.random)
         self.bus.serve(self.machine)
         self.saver = Saver(
             self.file, self.machine, self.bus, self._log, self.settle, server.hub.urgent
@@ -210,6 +214,9 @@ class ClusterMode(Component, ClusterDriver):
         settings.migration_barrier = config.integer("cluster-migration-barrier")
         settings.allow_replica_migration = config.boolean("cluster-allow-replica-migration")
         settings.require_full_coverage = config.boolean("cluster-require-full-coverage")
+        moves = self.machine.slot_moves
+        moves.max_log_length = config.integer("cluster-slot-migration-log-max-len")
+        moves.timeout = config.integer("repl-timeout") * 1000
         announced_ip = settings.announce_ip
         settings.announce_ip = config.text("cluster-announce-ip")
         self.bus.limit = config.integer("cluster-link-sendbuf-limit")

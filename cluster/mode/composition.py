@@ -13,7 +13,6 @@ from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.cluster.mode.component import ClusterMode
-from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.node_view import NodeView
 from sentrio.node.engine.component import Component
@@ -62,7 +61,7 @@ def install_mode(
         engine.guards.add(STAGE_ROUTE, redirector.guard)
     queries = ClusterQueries(engine, cluster, redirector)
     node.telemetry.fields.append(queries.collect_info)
-    migration = SlotMigration(server, cluster, node.child, node.migration)
+    migration = cluster.migration
     return [
         cluster,
         migration,

@@ -14,7 +14,7 @@ import trio
 from sentrio.cluster.router.guard import NO_SLOT, Client, ClientTracker, RouterGuard
 from sentrio.cluster.router.logins import AUTH_ERRORS
 from sentrio.cluster.router.splitting import ReplyCollector, take_first
-from sentrio.cluster.router.upstream import Callback, Pool, UpstreamNode
+from sentrio.cluster.router.upstream import Callback, Identity, Pool, UpstreamNode
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
@@ -173,12 +173,14 @@ class _UpstreamTracker(ClientTracker):
                 identity, on_push=self._invalidate, on_loss=self._restart
             )
 
-    def attach(self, own_pool: Pool) -> None:
-        if self._redirect_pool is None:
-            own_pool.setup_requests = [self.argv]
-            own_pool.on_push = self._invalidate
-        else:
-            own_pool.prepare = partial(self._redirect, self._redirect_pool)
+    def open_pool(self, identity: Identity) -> Pool:
+        on_loss, on_move = self._client.note_loss, self._client.note_move
+        if self._redirect_pool is not None:
+            prepare = partial(self._redirect, self._redirect_pool)
+            return self._dispatcher.open_pool(identity, None, on_loss, on_move, prepare)
+        pool = self._dispatcher.open_pool(identity, self._invalidate, on_loss, on_move)
+        pool.setup_requests = [self.argv]
+        return pool
 
     def recover(self, is_loss: bool) -> None:
         now = self._dispatcher.engine.ended_ns

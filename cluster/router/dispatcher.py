@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import re
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -192,9 +192,10 @@ class Dispatcher:
         on_push: Callable[[bytes], None] | None = None,
         on_loss: Callable[[UpstreamNode], None] | None = None,
         on_move: Callable[[int], None] | None = None,
+        prepare: Callable[[UpstreamNode], Awaitable[list[bytes]]] | None = None,
     ) -> Pool:
         """Return a new private pool. The caller must close it."""
-        pool = Pool(self, identity, on_push, on_loss, on_move)
+        pool = Pool(self, identity, on_push, on_loss, on_move, prepare)
         self.pools[pool] = None
         return pool
 

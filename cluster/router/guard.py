@@ -68,8 +68,9 @@ Handler = Callable[["Client", Command, list[bytes]], Reply]
 class ClientTracker:
     """Makes the nodes track what a client reads over its own connections (:mod:`.caching`)."""
 
-    def attach(self, own_pool: Pool) -> None:
-        """Prepare new connections."""
+    def open_pool(self, identity: Identity) -> Pool:
+        """Return new connections for the client, with tracking enabled."""
+        raise NotImplementedError
 
     def recover(self, is_loss: bool) -> None:
         """Handle a lost connection or a moved slot, after which invalidations may be missed."""
@@ -386,11 +387,13 @@ class RouterGuard:
         old = client.own_pool
         if old is not None and old.identity.key == identity.key:
             return old
-        own_pool = client.own_pool = self.dispatcher.open_pool(
-            identity, on_loss=client.note_loss, on_move=client.note_move
-        )
         if client.tracker is not None:
-            client.tracker.attach(own_pool)
+            own_pool = client.tracker.open_pool(identity)
+        else:
+            own_pool = self.dispatcher.open_pool(
+                identity, on_loss=client.note_loss, on_move=client.note_move
+            )
+        client.own_pool = own_pool
         if old is not None:
             self.dispatcher.close_pool(old)
             client.note_loss(None)

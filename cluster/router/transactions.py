@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.routing import CROSS_SLOT
@@ -19,7 +19,7 @@ from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.dispatcher import UNCERTAIN
 from sentrio.cluster.router.encoded import read_items, write_items
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, UNSHAREABLE, Client, RouterGuard
-from sentrio.cluster.router.logins import DENIED
+from sentrio.cluster.router.logins import ABORTED, DENIED
 from sentrio.cluster.router.splitting import Merge, Splitting, take_first
 from sentrio.cluster.router.upstream import (
     DISCARDED,
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.transaction import QueuedCommand
 
-ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 # Errors that EXEC passes on without saying that the transaction was discarded.
 PASSTHROUGH_ERRORS: Final = (b"-EXECABORT", UNCERTAIN, DISCARDED, *NOT_EXECUTED)
 # Commands that depend on connection state, and so cannot run on a shared connection.
@@ -76,6 +75,15 @@ class Subtransaction:
     def add(self, position: int, part: int, request: list[bytes]) -> None:
         self.positions.append((position, part))
         self.requests.append(request)
+
+
+class Partition(NamedTuple):
+    """A transaction cut into subtransactions. A position is a command's index in the queue."""
+
+    subtransactions: list[Subtransaction]
+    merges: dict[int, Merge]  # for commands that were split, by position
+    steps: dict[int, ScanStep]  # for scans, by position
+    length: int  # the number of commands
 
 
 class _Partitioner:
@@ -203,23 +211,23 @@ class TransactionRouter:
         if client.watch_lost:
             self._end_watches(client)
             return NULL_ARRAY
-        split = self._partition(client, queue)
-        if split is None:
+        partition = self._partition(client, queue)
+        if partition is None:
             self._end_watches(client)
             return Encoded(encode(CROSS_SLOT, 2))
-        slots = [subtransaction.slot for subtransaction in split.subtransactions]
+        slots = [subtransaction.slot for subtransaction in partition.subtransactions]
         if client.watched and (len(slots) > 1 or slots != list(client.watched)):
             wait = self._guard.block(client, command, argv)
-            _WatchCheck(self, client, split, wait).begin()
+            _WatchCheck(self, client, partition, wait).begin()
         else:
             batch, index = client.add()
-            split.on_end = partial(batch.fulfill, index)
+            split = SplitTransaction(client, partition, partial(batch.fulfill, index))
             for number in range(len(slots)):
                 self.send_part(client, split, number, bool(client.watched))
         self._reset_watch_state(client)
         return NO_REPLY
 
-    def _partition(self, client: Client, queue: Sequence[QueuedCommand]) -> SplitTransaction | None:
+    def _partition(self, client: Client, queue: Sequence[QueuedCommand]) -> Partition | None:
         """Cut a transaction into subtransactions, or return None if it must not be cut."""
         partitioner = _Partitioner(self._dispatcher.owners)
         merges: dict[int, Merge] = {}
@@ -259,9 +267,7 @@ class TransactionRouter:
             return None
         if any_node and not merges and not steps:
             partitioner.find(first).any_node = True
-        split = SplitTransaction(client, partitioner.subtransactions, merges, len(queue))
-        split.steps = steps
-        return split
+        return Partition(partitioner.subtransactions, merges, steps, len(queue))
 
     def send_part(
         self, client: Client, split: SplitTransaction, number: int, watched: bool
@@ -289,27 +295,30 @@ class TransactionRouter:
 
 
 class SplitTransaction:
-    """A transaction's subtransactions. ``on_end`` is called with the merged reply."""
+    """Collects the replies to a transaction's subtransactions.
+
+    ``on_end`` is called with the merged reply, and ``on_first`` after the first reply.
+    """
 
     def __init__(
         self,
         client: Client,
-        subtransactions: list[Subtransaction],
-        merges: dict[int, Merge],
-        count: int,
+        partition: Partition,
+        on_end: Callable[[bytes], None],
+        on_first: Callable[[], None] | None = None,
     ) -> None:
-        self.subtransactions = subtransactions
+        self.subtransactions = partition.subtransactions
         self.null = encode(NULL_ARRAY, client.session.protocol)
-        self.on_end: Callable[[bytes], None] = _ignore
-        # Called once, after the reply to the first subtransaction.
-        self.on_first: Callable[[], None] | None = None
         self.failures: list[bytes] = []  # the replies of subtransactions that were not executed
-        self.steps: dict[int, ScanStep] = {}  # the scans among the commands, by place
         self._client = client
+        self._on_end = on_end
+        self._on_first = on_first
         self._size = 0  # bytes of the replies so far
-        self._merges = merges
-        self._items: list[dict[int, bytes]] = [{} for _ in range(count)]  # replies by part
-        self._missing = len(subtransactions)
+        self._merges = partition.merges
+        self._steps = partition.steps
+        # The replies of each command, by part.
+        self._items: list[dict[int, bytes]] = [{} for _ in range(partition.length)]
+        self._missing = len(partition.subtransactions)
 
     def take(self, number: int, wire: bytes) -> None:
         """Record the reply to a subtransaction. The transaction fails if none was executed."""
@@ -321,33 +330,32 @@ class SplitTransaction:
             items = [wire] * len(positions)
             self.failures.append(wire)
         elif wire == DISCARDED or not self._client.admit(self._size):
-            items = [DISCARDED] * len(
-                positions
-            )  # it was executed, so the other subtransactions must be, too
+            # It was executed, so the other subtransactions must be, too.
+            items = [DISCARDED] * len(positions)
         else:
             items = [
-                self.steps[position].rewrite_reply(item) if position in self.steps else item
+                self._steps[position].rewrite_reply(item) if position in self._steps else item
                 for (position, _), item in zip(positions, read_items(wire), strict=True)
             ]
         for (position, part), item in zip(positions, items, strict=True):
             self._items[position][part] = item
         self._missing -= 1
-        if self.on_first is not None:
-            on_first, self.on_first = self.on_first, None
+        if self._on_first is not None:
+            on_first, self._on_first = self._on_first, None
             on_first()
         if self._missing:
             return
         if len(self.failures) == len(self.subtransactions):
-            self.on_end(self.failures[0])
-        elif any(step.needs_refresh for step in self.steps.values()):
+            self._on_end(self.failures[0])
+        elif any(step.needs_refresh for step in self._steps.values()):
             self._client.pool.dispatcher.refresh(self._end)
         else:
             self._end()
 
     def _end(self) -> None:
-        for position, step in self.steps.items():
+        for position, step in self._steps.items():
             self._items[position][0] = step.confirm(self._items[position][0])
-        self.on_end(write_items(list(map(self._merge, range(len(self._items))))))
+        self._on_end(write_items(list(map(self._merge, range(len(self._items))))))
 
     def _merge(self, position: int) -> bytes:
         """Return the reply of one command."""
@@ -364,11 +372,11 @@ class _WatchCheck:
     """
 
     def __init__(
-        self, transactions: TransactionRouter, client: Client, split: SplitTransaction, wait: Wait
+        self, transactions: TransactionRouter, client: Client, partition: Partition, wait: Wait
     ) -> None:
         self._transactions = transactions
         self._client = client
-        self._split = split
+        self._split = SplitTransaction(client, partition, self._end, self._continue)
         self._wait = wait
         self._watched = list(client.watched)
         self._missing = 0
@@ -377,7 +385,6 @@ class _WatchCheck:
     def begin(self) -> None:
         """Ask all nodes but one whether watched keys have changed."""
         split, client = self._split, self._client
-        split.on_end = self._end
         dispatcher = client.pool.dispatcher
         owners = {dispatcher.owners[slot]: slot for slot in self._watched}
         if split.subtransactions:
@@ -401,7 +408,6 @@ class _WatchCheck:
         if self._is_stale or not self._split.subtransactions:
             self._end(self._split.null if self._is_stale else b"*0\r\n")
             return
-        self._split.on_first = self._continue
         self._transactions.send_part(self._client, self._split, 0, True)
 
     def _continue(self) -> None:
@@ -420,4 +426,4 @@ class _WatchCheck:
 
 
 def _ignore(wire: bytes) -> None:
-    return None
+    """Discard a reply."""

@@ -331,13 +331,14 @@ class Pool:
         on_push: Callable[[bytes], None] | None,
         on_loss: Callable[[UpstreamNode], None] | None,
         on_move: Callable[[int], None] | None,
+        prepare: Callable[[UpstreamNode], Awaitable[list[bytes]]] | None,
     ) -> None:
         self.dispatcher = dispatcher
         self.identity = identity
         self.upstreams: dict[UpstreamNode, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
         self.setup_requests: list[list[bytes]] = []
-        self.prepare: Callable[[UpstreamNode], Awaitable[list[bytes]]] | None = None
+        self.prepare = prepare
         self.on_push = on_push
         self.on_loss = on_loss
         self.on_move = on_move

@@ -102,8 +102,6 @@ class Config:
 
     directory   where relative paths start until a `dir` directive is read; by default the working
                 directory of the process
-    warn        logs a line at level warning; lines from before the server has set it are kept and
-                passed on then
     examine     called with each statement as it is read; may raise ConfigError to reject it
     file        absolute path of the file that CONFIG REWRITE writes, or empty
     loaded      names of the directives that were set explicitly
@@ -117,10 +115,10 @@ class Config:
     2048
     """
 
-    def __init__(self, directory: str = "", warn: Callable[[str], None] | None = None) -> None:
+    def __init__(self, directory: str = "") -> None:
         self.file = ""
         self._early_warnings: list[str] = []
-        self._warn: Callable[[str], None] = warn or self._early_warnings.append
+        self._log_warning: Callable[[str], None] | None = None
         self.statement_checks: list[Callable[[Statement], None]] = []
         self.loaded: set[str] = set()
         self._directory = directory or str(Path.cwd())
@@ -137,16 +135,18 @@ class Config:
         # none. Without a source, those of the file stay.
         self.user_sources: list[Callable[[], Sequence[tuple[bytes, bool]]]] = []
 
-    @property
-    def warn(self) -> Callable[[str], None]:
-        """Write a line to the log, or keep it until there is a log."""
-        return self._warn
+    def warn(self, line: str) -> None:
+        """Log a warning, or keep it until :meth:`log_warnings` is called."""
+        if self._log_warning is None:
+            self._early_warnings.append(line)
+        else:
+            self._log_warning(line)
 
-    @warn.setter
-    def warn(self, warn: Callable[[str], None]) -> None:
-        self._warn = warn
+    def log_warnings(self, log_warning: Callable[[str], None]) -> None:
+        """Pass past and future warnings to the log, which is opened after the file is read."""
+        self._log_warning = log_warning
         for line in self._early_warnings:
-            warn(line)
+            log_warning(line)
         self._early_warnings = []
 
     @property

@@ -184,7 +184,7 @@ class Timings:
     """The periods and timeouts that SENTINEL DEBUG can change, in milliseconds.
 
     DEBUG writes their names with hyphens. It does not show ``election_turn``. The ``script_``
-    timings are used by the driver.
+    values are used by the driver.
     """
 
     def __init__(self) -> None:

@@ -75,7 +75,7 @@ class EmbeddedNode:
         self._thread: threading.Thread | None = None
         self._started = threading.Event()  # or failed
         self._error: BaseException | None = None
-        self._stop: Callable[[], None] = _do_nothing
+        self._stop: Callable[[], None] | None = None  # set once its event loop runs
 
     def __enter__(self) -> Self:
         self.start()
@@ -121,8 +121,9 @@ class EmbeddedNode:
 
     def _stop_silently(self) -> None:
         if self._thread is not None:
-            with contextlib.suppress(trio.RunFinishedError):
-                self._stop()
+            if self._stop is not None:
+                with contextlib.suppress(trio.RunFinishedError):
+                    self._stop()
             self._thread.join()
             self._thread = None
 
@@ -153,7 +154,7 @@ class EmbeddedNode:
         clock = ShiftedClock(self.folder / CLOCK_NAME)
         log = Log(clock, path=str(self.folder / LOG_NAME), role=ROLE_MASTER)
         config = make_config(str(self.folder))
-        config.warn = log.warning
+        config.log_warnings(log.warning)
         own = ["--port", str(self.port), "--bind", HOST, "--dir", str(self.folder)]
         read_configuration(config, [*self.words, *own], log, refuse_statement)
         log.set_level(config.text("loglevel"))
@@ -375,7 +376,3 @@ def _listen(port: int) -> socket.socket:
     listener = socket.create_server((HOST, port), backlog=511)
     listener.setblocking(False)
     return listener
-
-
-def _do_nothing() -> None:
-    return None

@@ -59,7 +59,7 @@ class MonitoringWorld(MachineWorld):
         """Check what must hold after each step of a sentinel."""
         self._step()
         machine = sentinel.machine
-        if machine.deadline > machine.now + machine.settings.ping_period:
+        if machine.deadline > machine.now + machine.timings.ping_period:
             raise Broken(f"{sentinel.ip} plans its next step too late")
 
     # Elections.

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.machine import ClusterDriver, Machine, Settings
 from sentrio.cluster.machine.message import FAILOVER_AUTH_ACK, decode
+from sentrio.cluster.machine.slot_moves import MigrationDriver
 from sentrio.cluster.machine.state import (
     MASTER,
     MYSELF,
@@ -75,6 +76,11 @@ class Peer(Host, ClusterDriver):
         self._planned = Planned(0.0, self.save)
 
     @property
+    def migration_driver(self) -> MigrationDriver:
+        """A driver that does nothing: without data, the node moves no slots."""
+        return MigrationDriver()
+
+    @property
     def name(self) -> str:
         return self.machine.myself.name
 
@@ -101,7 +107,7 @@ class Peer(Host, ClusterDriver):
         myself.port = self.port - 10_000
         myself.bus_port = self.port
         state.set_client_addresses(myself, self.client_addresses)
-        self.machine = Machine(state, self.settings, self, self.draw)
+        self.machine = Machine(state, self.settings, self, self.migration_driver, self.draw)
         self.topology = TopologyEncoder(state, self.replication_offset)
         self.save()
         if myself.master is not None:

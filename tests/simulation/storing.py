@@ -94,6 +94,10 @@ class StoringPeer(Peer, MigrationDriver):
         self.transfers: dict[SlotMove, Transfer] = {}
         self._flushes_before: dict[SlotMove, int] = {}
 
+    @property
+    def migration_driver(self) -> MigrationDriver:
+        return self
+
     # Lives.
 
     def start(self) -> None:
@@ -105,8 +109,6 @@ class StoringPeer(Peer, MigrationDriver):
         self.begin = self.offset
         self.entries = []
         super().start()
-        moves = self.machine.slot_moves
-        moves.driver = self
         self.loading = True
         for entry in list(self.imports.values()):
             self._observe(entry)

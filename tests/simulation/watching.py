@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.config.timings import Statement
+from sentrio.node.config.settings import Statement
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS

@@ -381,7 +381,7 @@ def test_an_interrupted_write_is_undone_before_the_file_is_edited(tmp_path: Path
     config.read_file(str(path))
     assert config.integer("maxmemory") == 100 << 20
     warnings: list[str] = []
-    config.warn = warnings.append  # the log is opened after the file has been read
+    config.log_warnings(warnings.append)  # the log is opened after the file has been read
     assert [f"A write of {path} was cut off." in line for line in warnings] == [True]
     path.write_bytes(path.read_bytes().replace(b"100mb", b"500mb"))
     again = make_config(str(tmp_path))
@@ -403,7 +403,7 @@ def test_listeners_are_told_once_and_only_of_changes(config: Config) -> None:
 def test_a_listener_can_take_everything_back(config: Config) -> None:
     warnings: list[str] = []
     seen: list[int] = []
-    config.warn = warnings.append
+    config.log_warnings(warnings.append)
 
     def refuse() -> None:
         if config.integer("timeout") == 7:

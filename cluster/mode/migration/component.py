@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.slot_moves import FLUSHED, MigrationDriver, SlotMove
+from sentrio.cluster.machine.slot_moves import FLUSHED, MigrationDriver, SlotMove, SlotMoves
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
@@ -93,8 +93,6 @@ class SlotMigration(Component, MigrationDriver):
         self._pause = SlotPause(self.engine, cluster.redirector)
         self._dialer = MigrationDialer(server, cluster)
         self.requests = ImportRequests(self.engine, self._dialer)
-        self._moves = cluster.machine.slot_moves
-        self._moves.driver = self
         self._nursery: trio.Nursery | None = None
         self._exports: dict[SlotMove, Export] = {}
         self._waiting: list[SlotMove] = []  # exports that need a child
@@ -104,14 +102,10 @@ class SlotMigration(Component, MigrationDriver):
         self._was_loading = True
         self.exported_bytes = 0
         self.engine.observers.import_errors.append(self._fail_import)
-        self._config.on_change(
-            ("cluster-slot-migration-log-max-len", "repl-timeout"), self._configure
-        )
-        self._configure()
 
-    def _configure(self) -> None:
-        self._moves.max_log_length = self._config.integer("cluster-slot-migration-log-max-len")
-        self._moves.timeout = self._config.integer("repl-timeout") * 1000
+    @property
+    def _moves(self) -> SlotMoves:
+        return self._cluster.machine.slot_moves
 
     async def run(self) -> None:
         try:

@@ -25,6 +25,7 @@ from sentrio.cluster.machine.message import (
     decode,
     encode,
 )
+from sentrio.cluster.machine.slot_moves import MigrationDriver
 from sentrio.cluster.machine.state import (
     MASTER,
     PFAIL,
@@ -156,7 +157,7 @@ class Stage(ClusterDriver):
             fake.link = None
         state = parse_state(self.disk, self.now)
         self.disk = format_state(state)
-        self.machine = Machine(state, self.settings, self, Random(1))
+        self.machine = Machine(state, self.settings, self, MigrationDriver(), Random(1))
         if state.myself.master is not None:
             self.follow(state.myself.master)
 

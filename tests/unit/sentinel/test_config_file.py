@@ -301,7 +301,7 @@ def test_a_file_that_cannot_be_replaced_is_written_in_place(tmp_path: Path, meth
     path = tmp_path / "sentinel.conf"
     state, config = parse(path, REAL)
     warnings: list[str] = []
-    config.warn = warnings.append
+    config.log_warnings(warnings.append)
     files = FaultyFiles()
     file = ConfigFile(config, files)
     files.fail(method, errno.EBUSY)
