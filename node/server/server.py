@@ -300,13 +300,15 @@ class Server:
         self.ports = [port] if found else []
         port = self.config.integer("tls-port")
         router_port = self.config.integer("router-port")
+        encrypted: list[socket.socket] = []
         try:
-            encrypted = self.listen_on_port(port, "tls") if port else []
+            if port:
+                encrypted = self.listen_on_port(port, "tls")
             if router_port:
                 routed = self.listen_on_port(router_port, "router")
                 (found if self.ports else encrypted).extend(routed)
         except CannotListen:
-            for listener in found:
+            for listener in found + encrypted:
                 listener.close()
             raise
         self.tls_ports = [port] if encrypted else []

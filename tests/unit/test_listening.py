@@ -62,6 +62,32 @@ def test_an_address_that_fails(tmp_path: Path, address: str, error: OSError, sta
     assert ("# Failed listening on port 1 (tcp), aborting." in log) is not starts
 
 
+class BusyPort(SystemNetwork):
+    """A machine on which one port is in use. Records the sockets that it opens for the others."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+        self.opened: list[socket.socket] = []
+
+    def listen(self, host: str, port: int, backlog: int) -> list[socket.socket]:
+        if port == self.port:
+            raise IN_USE
+        listeners = super().listen("127.0.0.1", 0, backlog)
+        self.opened += listeners
+        return listeners
+
+
+def test_all_listeners_are_closed_if_the_router_port_is_in_use() -> None:
+    with LocalServer("--bind", "here", "--port", "1") as local:
+        server = local.server
+        server.config.adopt("tls-port", 2)
+        server.config.adopt("router-port", 3)
+        network = server.network = BusyPort(3)
+        with pytest.raises(CannotListen):
+            server._open_listeners()
+        assert [listener.fileno() for listener in network.opened] == [-1, -1]
+
+
 def test_no_address_of_all_is_there(tmp_path: Path) -> None:
     with LocalServer("--bind", "-lost") as local:
         local.server.network = Machine({"lost": MISSING})
