@@ -15,6 +15,11 @@ class ClientSocket:
         self.is_unix = False
         self.is_tls = False
 
+    @property
+    def is_local(self) -> bool:
+        """True if the client is connected by loopback or a Unix socket."""
+        return self.is_unix or self.address.startswith((b"127.", b"[::1]:"))
+
 
 class ClientInfo:
     """The name and library that a client reports. They do not affect its commands."""

@@ -13,6 +13,7 @@ import trio
 
 from sentrio.node.persistence.aof import OFF
 from sentrio.node.protocol.resp import encode_request
+from sentrio.node.replication.stream import KEEPALIVE
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
 
 # Interval between acknowledgements. Just under a second, because ticks may come early.
 ACK_INTERVAL_NS: Final = 950_000_000
-KEEPALIVE: Final = b"\n"  # sent instead while the data is loaded
 
 
 class AckSender:

@@ -44,6 +44,7 @@ from sentrio.node.replication.replica import (
     WAIT_BGSAVE_START,
     Replica,
 )
+from sentrio.node.replication.stream import KEEPALIVE
 from sentrio.node.replication.synchronizer import Synchronizer
 from sentrio.node.server.barriers import BARRIER_REPLICAS
 from sentrio.node.services.clients.description import describe
@@ -69,7 +70,6 @@ NODE_ID_LENGTH: Final = 40
 FIRST_VALKEY: Final = 9  # the first version of Valkey in which fields of hashes expire
 
 PING: Final = encode_request([b"PING"])
-KEEPALIVE: Final = b"\n"  # keeps the connection alive while a snapshot is made
 
 NO_LINK: Final = b"NOMASTERLINK Can't SYNC while not connected with my master"
 PENDING_OUTPUT: Final = b"ERR SYNC and PSYNC are invalid with pending output"

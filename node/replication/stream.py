@@ -15,6 +15,10 @@ from typing import Final
 from sentrio.node.protocol.resp import take_requests, wire_size
 from sentrio.node.protocol.words import split_words
 
+# An empty line, which the receiver skips. A master sends it while it makes a snapshot, and a
+# replica while it loads one, so that the other side does not time out.
+KEEPALIVE: Final = b"\n"
+
 _MAX_LINE_BYTES: Final = 64 * 1024
 _MAX_BULK_BYTES: Final = 1 << 40
 

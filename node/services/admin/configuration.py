@@ -112,7 +112,7 @@ class Configuration(Component):
             if directive is not None and directive.sensitive:
                 args.redact()
         try:
-            config.set(pairs, local=_is_local(ctx), loading=self._server.loading)
+            config.set(pairs, local=ctx.socket.is_local, loading=self._server.loading)
         except LoadingError as error:
             raise ReplyError(f"LOADING {error}".encode()) from None
         except SetError as error:
@@ -169,7 +169,3 @@ class Configuration(Component):
 
 def _compile(glob: bytes) -> pattern.Matcher:
     return pattern.compile(glob, nocase=True)
-
-
-def _is_local(session: Session) -> bool:
-    return session.socket.is_unix or session.socket.address.startswith((b"127.", b"[::1]", b"::1"))

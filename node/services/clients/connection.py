@@ -97,11 +97,6 @@ def _make_greeting(protocol: int, mode: bytes, role: bytes, zone: bytes) -> list
     return encode(Map(items), protocol).split(gap)
 
 
-def is_local(session: Session) -> bool:
-    """Return whether the client's address is a local one: loopback or a Unix socket."""
-    return session.socket.is_unix or session.socket.address.startswith((b"127.", b"[::1]:"))
-
-
 def set_client_name(hub: Hub, session: Session, name: bytes) -> None:
     """Set the client's name, or remove it (empty).
 
@@ -154,7 +149,7 @@ class Connections(Component):
         """Check a new client before its first request. Return False to reject it."""
         session = connection.session
         default = self._users.default
-        if self._protected and default.needs_no_password and not is_local(session):
+        if self._protected and default.needs_no_password and not session.socket.is_local:
             session.out.append(encode_error(DENIED))
             return False
         session.authenticated = default.is_open

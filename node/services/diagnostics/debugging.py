@@ -48,7 +48,6 @@ from sentrio.node.protocol.resp import (
     encode,
 )
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
-from sentrio.node.services.clients.connection import is_local
 from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.digest import SIZE, dataset_digest
 
@@ -229,7 +228,7 @@ class Debugging(Component):
 
     def _protect(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Return the error if the client may not use DEBUG. This check precedes even MULTI."""
-        return None if self._allowed == "local" and is_local(session) else Error(NOT_ALLOWED)
+        return None if self._allowed == "local" and session.socket.is_local else Error(NOT_ALLOWED)
 
     @GROUP.command(
         "debug",
