@@ -15,7 +15,7 @@ from bench.cluster import HEALING, PARTS, examine_cluster
 from bench.durability import examine_files, examine_logged_writes
 from bench.fixtures import examine_fixtures
 from bench.idle import examine_idle
-from bench.inquiries import examine_inquiries
+from bench.introspection import examine_introspection
 from bench.light_load import KEYS_EACH
 from bench.load import (
     NEWER_TARGETS,
@@ -160,8 +160,8 @@ TYPE_METHOD = (
     "memory of a new process, beside the newest redis-server."
 )
 
-INQUIRY_METHOD = (
-    "`python -m bench --inquiries` measures the commands that report on a server, such as INFO. It "
+INTROSPECTION_METHOD = (
+    "`python -m bench --introspection` measures the commands that report on a server, such as INFO. It "
     "sends one request at a time and reads the server's processor time, so a figure is the whole "
     "cost of a call, including reading the request and sending the reply. Our node and "
     "redis-server take turns in {rounds} rounds with new processes; figures are medians. All other "
@@ -257,7 +257,9 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
     help="Measure only this part of cluster mode. May be repeated. healing needs root.",
 )
 @click.option(
-    "--inquiries", is_flag=True, help="Also measure commands that report on a server, such as INFO."
+    "--introspection",
+    is_flag=True,
+    help="Also measure commands that report on a server, such as INFO.",
 )
 @click.option("--scripts", is_flag=True, help="Also measure scripts.")
 @click.option("--tracking", is_flag=True, help="Also measure client-side caching.")
@@ -304,7 +306,7 @@ def main(
     sentinels: bool,
     failovers: int,
     cluster_parts: tuple[str, ...],
-    inquiries: bool,
+    introspection: bool,
     scripts: bool,
     tracking: bool,
     tls: bool,
@@ -341,7 +343,7 @@ def main(
         ("Benchmarks of cluster mode", CLUSTER_METHOD, cluster),
         ("Benchmarks of moving slots", RESHARD_METHOD, reshard),
         ("Benchmarks of sentinels", SENTINEL_METHOD, sentinels),
-        ("Benchmarks of inquiries", INQUIRY_METHOD, inquiries),
+        ("Benchmarks of introspection", INTROSPECTION_METHOD, introspection),
         ("Benchmarks of scripts", SCRIPT_METHOD, scripts),
         ("Benchmarks of client-side caching", TRACKING_METHOD, tracking),
         ("Benchmarks of TLS", TLS_METHOD, tls),
@@ -411,9 +413,9 @@ def main(
             report.sentinels = examine_sentinels(
                 (ours, theirs), watchers, 1 if quick else failovers
             )
-        if inquiries:
-            progress.print("inquiries")
-            report.inquiries = examine_inquiries(ours, theirs, rounds, seconds)
+        if introspection:
+            progress.print("introspection")
+            report.introspection = examine_introspection(ours, theirs, rounds, seconds)
         if scripts:
             report.comparisons += examine_scripts(ours, theirs, rounds, seconds, progress.print)
         if tracking:

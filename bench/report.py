@@ -145,7 +145,7 @@ class Report:
         self.replication: list[Duel] = []
         self.cluster: list[Duel] = []
         self.sentinels: list[Duel] = []
-        self.inquiries: list[Duel] = []
+        self.introspection: list[Duel] = []
         self.idle: list[Duel] = []
 
     def sections(self) -> list[tuple[str, list[str], Rows]]:
@@ -162,7 +162,7 @@ class Report:
             ("Replication", self.replication),
             ("Cluster", self.cluster),
             ("Sentinels", self.sentinels),
-            ("Inquiries", self.inquiries),
+            ("Introspection", self.introspection),
             ("Idle servers", self.idle),
         ):
             if duels:
@@ -212,7 +212,7 @@ class Report:
             "replication": [each.as_dict() for each in self.replication],
             "cluster": [each.as_dict() for each in self.cluster],
             "sentinels": [each.as_dict() for each in self.sentinels],
-            "inquiries": [each.as_dict() for each in self.inquiries],
+            "introspection": [each.as_dict() for each in self.introspection],
             "idle": [each.as_dict() for each in self.idle],
             "fixtures": [each.as_dict() for each in self.fixtures],
             "pauses": [each.as_dict() for each in self.findings],

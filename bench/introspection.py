@@ -33,7 +33,7 @@ MIN_CALLS: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Inquiry:
+class Query:
     """A request to measure.
 
     ``per_client``: the reply has a part for each client, and the figure is the cost of one part.
@@ -55,29 +55,29 @@ class Inquiry:
         return f"{name} (7.0: {' '.join(self.instead)})" if self.instead else name
 
 
-INQUIRIES: Final = (
-    Inquiry(("INFO",)),
+QUERIES: Final = (
+    Query(("INFO",)),
     # A reply may be cached while nothing else happens. INCR invalidates it.
-    Inquiry(("INFO",), first=("INCR", "counter")),
-    Inquiry(("INFO", "everything")),
-    Inquiry(("INFO", "memory")),
-    Inquiry(("MEMORY", "STATS")),
-    Inquiry(("CLIENT", "LIST"), per_client=True),
-    Inquiry(("CLIENT", "INFO")),
-    Inquiry(("CLIENT", "ID")),
-    Inquiry(("CLIENT", "SETINFO", "LIB-NAME", "bench"), instead=("CLIENT", "SETNAME", "bench")),
-    Inquiry(("HELLO", "3")),
-    Inquiry(("COMMAND",)),
-    Inquiry(("COMMAND", "COUNT")),
-    Inquiry(("COMMAND", "DOCS")),
-    Inquiry(("CONFIG", "GET", "*")),
-    Inquiry(("CONFIG", "GET", "maxmemory")),
+    Query(("INFO",), first=("INCR", "counter")),
+    Query(("INFO", "everything")),
+    Query(("INFO", "memory")),
+    Query(("MEMORY", "STATS")),
+    Query(("CLIENT", "LIST"), per_client=True),
+    Query(("CLIENT", "INFO")),
+    Query(("CLIENT", "ID")),
+    Query(("CLIENT", "SETINFO", "LIB-NAME", "bench"), instead=("CLIENT", "SETNAME", "bench")),
+    Query(("HELLO", "3")),
+    Query(("COMMAND",)),
+    Query(("COMMAND", "COUNT")),
+    Query(("COMMAND", "DOCS")),
+    Query(("CONFIG", "GET", "*")),
+    Query(("CONFIG", "GET", "maxmemory")),
 )
-CLUSTER_INQUIRIES: Final = (
-    Inquiry(("CLUSTER", "SLOTS")),
-    Inquiry(("CLUSTER", "SHARDS")),
-    Inquiry(("CLUSTER", "NODES")),
-    Inquiry(("CLUSTER", "INFO")),
+CLUSTER_QUERIES: Final = (
+    Query(("CLUSTER", "SLOTS")),
+    Query(("CLUSTER", "SHARDS")),
+    Query(("CLUSTER", "NODES")),
+    Query(("CLUSTER", "INFO")),
 )
 
 
@@ -97,7 +97,7 @@ class ProcessorClock:
         return time.clock_gettime_ns(self._id)
 
 
-class Asker:
+class Poller:
     """A client that repeats a request to one server."""
 
     def __init__(self, server: ServerProcess) -> None:
@@ -109,17 +109,17 @@ class Asker:
         """Disconnect."""
         self._client.close()
 
-    def measure(self, inquiry: Inquiry, seconds: float) -> float:
+    def measure(self, query: Query, seconds: float) -> float:
         """Return the server's processor time per call, in µs. Takes about ``seconds``."""
-        request = encode(inquiry.words)
+        request = encode(query.words)
         reply = self._ask(request)
-        if isinstance(reply, hiredis.ReplyError) and inquiry.instead:
-            request = encode(inquiry.instead)
+        if isinstance(reply, hiredis.ReplyError) and query.instead:
+            request = encode(query.instead)
             reply = self._ask(request)
         if isinstance(reply, hiredis.ReplyError):
-            raise RuntimeError(f"{inquiry.name} failed: {reply}")
-        if inquiry.first:
-            request = encode(inquiry.first) + request
+            raise RuntimeError(f"{query.name} failed: {reply}")
+        if query.first:
+            request = encode(query.first) + request
             self._replies = 2
         self._repeat(request, seconds / 4)
         cost = self._repeat(request, seconds)
@@ -155,7 +155,7 @@ class Asker:
                     return reply
 
 
-def examine_inquiries(
+def examine_introspection(
     ours: list[str], theirs: list[str], rounds: int, seconds: float
 ) -> list[Duel]:
     """Return all figures. Each round has new processes, and the servers take turns within it."""
@@ -165,14 +165,14 @@ def examine_inquiries(
     for count in CROWDS:
         allow_files(count + 2 * SPARE_FILES)
         figures = [_ask_crowded(commands, count, share) for _ in range(rounds)]
-        duels += _summarize(INQUIRIES, f"{count:,} clients", figures)
+        duels += _summarize(QUERIES, f"{count:,} clients", figures)
     for ranges in RANGES:
         figures = [_ask_cluster(commands, ranges, share) for _ in range(rounds)]
-        duels += _summarize(CLUSTER_INQUIRIES, f"{ranges:,} ranges of slots", figures)
+        duels += _summarize(CLUSTER_QUERIES, f"{ranges:,} ranges of slots", figures)
     return duels
 
 
-# The results of a round: a pair of figures for each inquiry.
+# The results of a round: a pair of figures for each query.
 Round = list[tuple[float, float]]
 
 
@@ -186,8 +186,8 @@ def _ask_crowded(commands: Commands, count: int, seconds: float) -> Round:
             stack.enter_context(Crowd(server, count - 1))
             servers.append(server)
         return [
-            (ours / count, theirs / count) if inquiry.per_client else (ours, theirs)
-            for inquiry, (ours, theirs) in _take_turns(servers, INQUIRIES, seconds)
+            (ours / count, theirs / count) if query.per_client else (ours, theirs)
+            for query, (ours, theirs) in _take_turns(servers, QUERIES, seconds)
         ]
 
 
@@ -200,28 +200,26 @@ def _ask_cluster(commands: Commands, ranges: int, seconds: float) -> Round:
             ]
             for name, command in zip(NAMES, commands, strict=True)
         ]
-        return [pair for _, pair in _take_turns(nodes, CLUSTER_INQUIRIES, seconds)]
+        return [pair for _, pair in _take_turns(nodes, CLUSTER_QUERIES, seconds)]
 
 
 def _take_turns(
-    servers: Iterable[ServerProcess], inquiries: Iterable[Inquiry], seconds: float
-) -> Iterator[tuple[Inquiry, tuple[float, float]]]:
-    ours, theirs = (Asker(server) for server in servers)
-    for inquiry in inquiries:
+    servers: Iterable[ServerProcess], queries: Iterable[Query], seconds: float
+) -> Iterator[tuple[Query, tuple[float, float]]]:
+    ours, theirs = (Poller(server) for server in servers)
+    for query in queries:
         # Take short turns, since the machine's speed may change from one second to the next.
         share = seconds / TURNS
-        turns = [
-            (ours.measure(inquiry, share), theirs.measure(inquiry, share)) for _ in range(TURNS)
-        ]
+        turns = [(ours.measure(query, share), theirs.measure(query, share)) for _ in range(TURNS)]
         our_cost, their_cost = map(statistics.median, zip(*turns, strict=True))
-        yield inquiry, (our_cost, their_cost)
+        yield query, (our_cost, their_cost)
     ours.close()
     theirs.close()
 
 
-def _summarize(inquiries: Iterable[Inquiry], setting: str, figures: list[Round]) -> list[Duel]:
+def _summarize(queries: Iterable[Query], setting: str, figures: list[Round]) -> list[Duel]:
     duels: list[Duel] = []
-    for inquiry, pairs in zip(inquiries, zip(*figures, strict=True), strict=True):
+    for query, pairs in zip(queries, zip(*figures, strict=True), strict=True):
         ours, theirs = (statistics.median(side) for side in zip(*pairs, strict=True))
-        duels.append(Duel(f"{inquiry.name}, {setting}", "µs", ours, theirs, LIMIT))
+        duels.append(Duel(f"{query.name}, {setting}", "µs", ours, theirs, LIMIT))
     return duels
