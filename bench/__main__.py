@@ -161,9 +161,9 @@ TYPE_METHOD = (
 )
 
 INTROSPECTION_METHOD = (
-    "`python -m bench --introspection` measures the commands that report on a server, such as INFO. It "
-    "sends one request at a time and reads the server's processor time, so a figure is the whole "
-    "cost of a call, including reading the request and sending the reply. Our node and "
+    "`python -m bench --introspection` measures the commands that report on a server, such as "
+    "INFO. It sends one request at a time and reads the server's processor time, so a figure is "
+    "the whole cost of a call, including reading the request and sending the reply. Our node and "
     "redis-server take turns in {rounds} rounds with new processes; figures are medians. All other "
     "clients are idle. A cluster has two masters, whose ranges of slots alternate. Commands that "
     "Redis 7.0 lacks are compared with the most similar one. Our node needs a tenth less time with "

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import statistics
 import subprocess
 import sys
 
+from bench.rounds import column_medians
 from bench.stalls import Finding
 
 SERVER_LIMIT = 500.0
@@ -57,7 +57,7 @@ def examine_fixtures(rounds: int) -> list[Finding]:
     ]
 
 
-def _measure(kind: str, rounds: int, engine: str = "sentrio") -> tuple[float, float]:
+def _measure(kind: str, rounds: int, engine: str = "sentrio") -> list[float]:
     """Return the milliseconds of the start, and of emptying."""
     found = []
     for _ in range(rounds):
@@ -67,5 +67,4 @@ def _measure(kind: str, rounds: int, engine: str = "sentrio") -> tuple[float, fl
             stdout=subprocess.PIPE,
         )
         found.append(json.loads(done.stdout))
-    first, clean = zip(*found, strict=True)
-    return statistics.median(first), statistics.median(clean)
+    return column_medians(found)

@@ -1,7 +1,7 @@
 """What servers cost that have nothing to do: processor time, memory, and the time to start.
 
 `sentrio up` runs a cluster of our nodes with our sentinels, and then one of Redis's nodes, which
-Redis's sentinels monitor.
+Redis's sentinels monitor. The three measurements wait for 80 seconds each (25 with `--quick`).
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ import psutil
 
 from bench.duel import Duel
 from bench.load import Commands
+from bench.rounds import column_medians, run_rounds
 from sentrio.testing import SENTRIO, SentinelProcess, ServerProcess
 
 SENTINELS: Final = 3
@@ -49,7 +50,7 @@ def examine_idle(servers: Commands, sentinel: list[str], seconds: float) -> list
         running = [*_find_processes(document)[1:], *watchers]
         theirs = _measure_share(running, seconds)
         their_memory = _measure_memory(document)
-    starts = [_measure_start(command) for command in servers]
+    starts = [column_medians(found) for found in run_rounds(_measure_start, servers, STARTS)]
     unit = "% of a core"
     return [
         Duel("an idle cluster of 6 nodes and 3 sentinels", unit, ours, theirs, 2.0),
@@ -70,16 +71,15 @@ def examine_idle(servers: Commands, sentinel: list[str], seconds: float) -> list
 @contextmanager
 def _up(node: list[str], sentinels: int) -> Iterator[dict[str, Any]]:
     """Run a cluster of six such nodes in the background, and yield what `sentrio up` says of it."""
-    program = SENTRIO
     with tempfile.TemporaryDirectory(prefix="sentrio-idle-") as folder:
         where = ["--dir", f"{folder}/cluster"]
         options = ["--node-command", shlex.join(node), "--sentinels", str(sentinels)]
-        command = [*program, "up", "--wait", "--json", "--port", "auto", *where, *options]
+        command = [*SENTRIO, "up", "--wait", "--json", "--port", "auto", *where, *options]
         try:
             done = subprocess.run(command, check=True, stdout=subprocess.PIPE, cwd=folder)
             yield json.loads(done.stdout)
         finally:
-            down = [*program, "down", *where]
+            down = [*SENTRIO, "down", *where]
             subprocess.run(down, check=False, stdout=subprocess.DEVNULL, cwd=folder)
 
 
@@ -157,16 +157,13 @@ def _measure_memory(document: dict[str, Any]) -> float:
 
 
 def _measure_start(command: list[str]) -> tuple[float, float]:
-    """Return the processor time and the time until a server answers, in milliseconds (medians)."""
-    spent, waited = [], []
-    for _ in range(STARTS):
-        server = ServerProcess(command, name="bench-start")
-        began = time.perf_counter()
-        server.launch()
-        try:
-            server.wait_until_ready()
-            waited.append((time.perf_counter() - began) * 1000)
-            spent.append(_add_up([psutil.Process(server.pid)]) * 1000)
-        finally:
-            server.stop()
-    return statistics.median(spent), statistics.median(waited)
+    """Return the processor time and the time until a server answers, in milliseconds."""
+    server = ServerProcess(command, name="bench-start")
+    began = time.perf_counter()
+    server.launch()
+    try:
+        server.wait_until_ready()
+        waited = time.perf_counter() - began
+        return _add_up([psutil.Process(server.pid)]) * 1000, waited * 1000
+    finally:
+        server.stop()

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import ctypes
 import os
-import statistics
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
@@ -21,6 +20,7 @@ import hiredis
 from bench.crowd import SPARE_FILES, Crowd, allow_files
 from bench.duel import Duel
 from bench.load import NAMES, Commands
+from bench.rounds import column_medians
 from sentrio.testing import Cluster, ServerProcess
 from tests.wire import Client, encode
 
@@ -211,7 +211,7 @@ def _take_turns(
         # Take short turns, since the machine's speed may change from one second to the next.
         share = seconds / TURNS
         turns = [(ours.measure(query, share), theirs.measure(query, share)) for _ in range(TURNS)]
-        our_cost, their_cost = map(statistics.median, zip(*turns, strict=True))
+        our_cost, their_cost = column_medians(turns)
         yield query, (our_cost, their_cost)
     ours.close()
     theirs.close()
@@ -220,6 +220,6 @@ def _take_turns(
 def _summarize(queries: Iterable[Query], setting: str, figures: list[Round]) -> list[Duel]:
     duels: list[Duel] = []
     for query, pairs in zip(queries, zip(*figures, strict=True), strict=True):
-        ours, theirs = (statistics.median(side) for side in zip(*pairs, strict=True))
+        ours, theirs = column_medians(pairs)
         duels.append(Duel(f"{query.name}, {setting}", "µs", ours, theirs, LIMIT))
     return duels

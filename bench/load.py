@@ -15,11 +15,12 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, astuple, dataclass
 from typing import Any, Final
 
 import psutil
 
+from bench.rounds import column_medians
 from sentrio.testing import ServerProcess
 from tests.wire import Client, Error
 
@@ -182,8 +183,7 @@ class Figures:
     @staticmethod
     def median(rounds: Iterable[Figures]) -> Figures:
         """Return the median of each figure separately."""
-        columns = zip(*[(one.rate, one.p50, one.p99, one.cpu) for one in rounds], strict=True)
-        return Figures(*[statistics.median(column) for column in columns])
+        return Figures(*column_medians(map(astuple, rounds)))
 
 
 @dataclass(frozen=True, slots=True)

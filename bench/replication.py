@@ -33,6 +33,7 @@ from bench.load import (
     compare,
     processor_seconds,
 )
+from bench.rounds import column_medians, measure_medians, run_rounds
 from sentrio.node.client.info import parse_info
 from sentrio.testing import ServerProcess, wait_until
 from sentrio.testing.waiting import poll
@@ -67,14 +68,14 @@ def examine_replicated_writes(
 def examine_replicas(ours: list[str], theirs: list[str], keys: int, rounds: int) -> list[Duel]:
     """Return the duration of full resyncs of ``keys`` keys, and the age of a replica's data."""
     commands = ours, theirs
-    ages: tuple[list[float], list[float]] = ([], [])
-    for _ in range(rounds):
-        for found, command in zip(ages, commands, strict=True):
-            with _leader(command, command, 1, yielding=False) as leader:
-                found.append(measure_age(leader.server, leader.replicas[0]))
-    age = [statistics.median(found) for found in ages]
+    age = measure_medians(_measure_age, commands, rounds)
     what = f"age of the data on a replica at {RATE:,} writes/s"
     return [*_synchronize(commands, keys, rounds), Duel(what, "ms", age[0], age[1], SLOWER)]
+
+
+def _measure_age(command: list[str]) -> float:
+    with _leader(command, command, 1, yielding=False) as leader:
+        return measure_age(leader.server, leader.replicas[0])
 
 
 def _synchronize(commands: Commands, keys: int, rounds: int) -> list[Duel]:
@@ -87,14 +88,8 @@ def _synchronize(commands: Commands, keys: int, rounds: int) -> list[Duel]:
         for master in (our_master, their_master):
             with Client(master, timeout=TIMEOUT) as client:
                 client.send_all(small_strings(keys))
-        pairs = ((our_master, ours), (our_master, theirs), (their_master, ours))
-        found: list[list[float]] = [[] for _ in range(len(pairs) + 1)]
-        for _ in range(rounds):
-            for seconds, (master, command) in zip(
-                found, (*pairs, (their_master, theirs)), strict=True
-            ):
-                seconds.append(_follow(command, master, keys))
-    *each, redis = (statistics.median(seconds) for seconds in found)
+        pairs = [(replica, master) for master in (our_master, their_master) for replica in commands]
+        *each, redis = measure_medians(lambda pair: _follow(*pair, keys), pairs, rounds)
     what = f"full sync of {keys:,} small strings"
     names = (what, f"{what}, our master, their replica", f"{what}, their master, our replica")
     return [Duel(name, "s", taken, redis, SLOWER) for name, taken in zip(names, each, strict=True)]
@@ -189,26 +184,21 @@ def _apply(commands: Commands, count: int, rounds: int) -> list[Duel]:
         encode(["SET", b"key:%012d" % draw.randrange(KEYSPACE), "xxx"]) for _ in range(count)
     ]
     data = encode(["SELECT", 0]) + b"".join(requests)
-    rates: tuple[list[float], list[float]] = ([], [])
-    costs: tuple[list[float], list[float]] = ([], [])
-    for _ in range(rounds):
-        for at, command in enumerate(commands):
-            with (
-                ScriptedMaster() as master,
-                ServerProcess(command, name="bench-replica") as replica,
-            ):
-                replica.call("REPLICAOF", "127.0.0.1", master.port)
-                master.admit()
-                before = processor_seconds([replica])
-                taken = master.stream(data)
-                spent = processor_seconds([replica]) - before
-            rates[at].append(count / taken)
-            costs[at].append(spent / count * 1e6)
-    rate, cost = ([statistics.median(each) for each in pair] for pair in (rates, costs))
+
+    def measure(command: list[str]) -> tuple[float, float]:
+        with ScriptedMaster() as master, ServerProcess(command, name="bench-replica") as replica:
+            replica.call("REPLICAOF", "127.0.0.1", master.port)
+            master.admit()
+            before = processor_seconds([replica])
+            taken = master.stream(data)
+            spent = processor_seconds([replica]) - before
+        return count / taken, spent / count * 1e6
+
+    ours, theirs = map(column_medians, run_rounds(measure, commands, rounds))
     what = f"a replica applies {count:,} SETs"
     return [
-        Duel(what, "/s", rate[0], rate[1], APPLIED, least=True),
-        Duel(f"{what}: CPU per SET", "µs", cost[0], cost[1]),
+        Duel(what, "/s", ours[0], theirs[0], APPLIED, least=True),
+        Duel(f"{what}: CPU per SET", "µs", ours[1], theirs[1]),
     ]
 
 

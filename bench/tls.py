@@ -20,6 +20,7 @@ from bench.load import (
     fill_strings,
     processor_seconds,
 )
+from bench.rounds import run_rounds
 from sentrio.testing import ServerProcess, free_port
 from tests.certificates import Certificates
 
@@ -75,21 +76,20 @@ def _compare_connections(
     rounds: int,
     seconds: float,
 ) -> Comparison:
-    figures: list[list[Figures]] = [[], []]
-    for _ in range(rounds):
-        for contender, port, found in zip(contenders, ports, figures, strict=True):
-            contender.renew()
-            before = processor_seconds([contender.server])
-            times = sorted(_connect(port, certificates, seconds))
-            spent = processor_seconds([contender.server]) - before
-            found.append(
-                Figures(
-                    rate=len(times) / seconds,
-                    p50=times[len(times) // 2] * 1000,
-                    p99=times[len(times) * 99 // 100] * 1000,
-                    cpu=spent / len(times) * 1e6,
-                )
-            )
+    def measure(side: int) -> Figures:
+        contender = contenders[side]
+        contender.renew()
+        before = processor_seconds([contender.server])
+        times = sorted(_connect(ports[side], certificates, seconds))
+        spent = processor_seconds([contender.server]) - before
+        return Figures(
+            rate=len(times) / seconds,
+            p50=times[len(times) // 2] * 1000,
+            p99=times[len(times) * 99 // 100] * 1000,
+            cpu=spent / len(times) * 1e6,
+        )
+
+    figures = run_rounds(measure, range(len(contenders)), rounds)
     return Comparison("new connections", NEW_CLIENTS, *map(Figures.median, figures))
 
 

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from bench.load import (
     Comparison,
+    Contender,
     Figures,
     Setting,
     Workload,
     fill_strings,
     start_contenders,
 )
+from bench.rounds import run_rounds
 
 READS: Final = 10_000  # of each client
 CLIENTS: Final = 50
@@ -32,13 +35,13 @@ def examine_tracking(
     found: list[Comparison] = []
     with start_contenders(ours, theirs) as contenders:
         for setting in SETTINGS:
-            figures: tuple[list[Figures], list[Figures]] = ([], [])
-            for _ in range(rounds):
-                for each, measured in zip(contenders, figures, strict=True):
-                    each.renew()
-                    each.run(WORKLOAD, setting, CLIENTS * READS // 4)  # warm up
-                    measured.append(each.run(WORKLOAD, setting, CLIENTS * READS))
-            medians = [Figures.median(measured) for measured in figures]
-            found.append(Comparison(WORKLOAD.name, setting, *medians))
+            figures = run_rounds(partial(_measure, setting), contenders, rounds)
+            found.append(Comparison(WORKLOAD.name, setting, *map(Figures.median, figures)))
             tell(f"{WORKLOAD.name}, {setting.name}: {found[-1].ratio:.2f}")
     return found
+
+
+def _measure(setting: Setting, contender: Contender) -> Figures:
+    contender.renew()
+    contender.run(WORKLOAD, setting, CLIENTS * READS // 4)  # warm up
+    return contender.run(WORKLOAD, setting, CLIENTS * READS)
