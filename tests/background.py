@@ -23,6 +23,11 @@ class Background(ABC):
     def run(self) -> None:
         """Work until ``stopping`` is set."""
 
+    @property
+    def has_failed(self) -> bool:
+        """True if :meth:`run` has raised an exception, which :meth:`stop` will raise."""
+        return self._error is not None
+
     def start(self) -> Self:
         """Start the thread."""
         self._thread.start()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import random
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -22,6 +21,7 @@ from redis.retry import Retry
 from sentrio.cluster.operator.tool.commands import cluster as tool_command
 from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
 from sentrio.testing.access import Access
+from tests.background import Background
 from tests.servers import node_command
 from tests.wire import OK, Argument, Client, Error, Reply, ask, call
 
@@ -173,10 +173,8 @@ class Books:
     def __init__(self, nodes: Sequence[ClusterNode], clients: int = 2, keys: int = 120) -> None:
         self._nodes = nodes
         self._count = keys
-        self._stop = threading.Event()
         self._failures: list[str] = []
         self._workers = [_Worker(self._connect(), n, keys, self._failures) for n in range(clients)]
-        self._threads: list[threading.Thread] = []
 
     def _connect(self) -> RedisCluster:
         start = [
@@ -193,15 +191,14 @@ class Books:
     def __enter__(self) -> Books:
         for worker in self._workers:
             worker.fill()
-            thread = threading.Thread(target=worker.run, args=(self._stop,), daemon=True)
-            self._threads.append(thread)
-            thread.start()
+            worker.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        for thread in self._threads:
-            thread.join(scale_timeout(60))
+        for worker in self._workers:
+            worker.stopping.set()
+        for worker in self._workers:
+            worker.stop()
 
     def audit(self, masters: Sequence[ClusterNode]) -> None:
         """Assert that no key is lost, duplicated or stale. The traffic must have ended."""
@@ -219,10 +216,11 @@ class Books:
         assert {key for key in held if key.startswith(b"books:")} == expected
 
 
-class _Worker:
+class _Worker(Background):
     """One client. No other client uses its keys."""
 
     def __init__(self, db: Any, number: int, keys: int, failures: list[str]) -> None:
+        super().__init__()
         self.requests = 0
         self._db = db
         self._number = number
@@ -256,8 +254,8 @@ class _Worker:
         self._sorted[f"{big}:sorted"] = {item: float(n) for n, item in enumerate(items[:5000])}
         self._strings[f"{big}:string"] = b"y" * 3_000_000
 
-    def run(self, stop: threading.Event) -> None:
-        """Run random operations until ``stop`` is set or a check fails."""
+    def run(self) -> None:
+        """Run random operations until it is stopped or a check fails."""
         kinds: list[Callable[[], None]] = [
             self._string,
             self._number_,
@@ -269,7 +267,7 @@ class _Worker:
             self._big,
         ]
         try:
-            while not stop.is_set() and not self._failures:
+            while not self.stopping.is_set() and not self._failures:
                 self._random.choice(kinds)()
                 self.requests += 1
         except Exception as error:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -13,6 +12,7 @@ from typing import Any, Final
 from redis import Redis
 
 from sentrio.testing import scale_timeout, wait_until
+from tests.background import Background
 
 CLIENTS: Final = 4
 KEYS: Final = 60
@@ -72,26 +72,20 @@ def use_ioredis(port: int, packages: Path) -> Execute:
     return execute
 
 
-class Worker:
+class Worker(Background):
     """One client, with keys of its own. Its pipelines reach all nodes."""
 
-    def __init__(self, execute: Execute, number: int, stop: threading.Event) -> None:
+    def __init__(self, execute: Execute, number: int) -> None:
+        super().__init__()
         self._execute = execute
-        self._stop = stop
         self._counts = dict.fromkeys((f"{number}:{key}" for key in range(KEYS)), 0)
         self.rounds = 0
         self.uncertain = 0  # writes of which the router did not know whether they were executed
-        self.failure = ""
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
 
-    def _run(self) -> None:
-        try:
-            while not self._stop.is_set():
-                self._work()
-                self.rounds += 1
-        except Exception as error:
-            self.failure = repr(error)
+    def run(self) -> None:
+        while not self.stopping.is_set():
+            self._work()
+            self.rounds += 1
 
     def _work(self) -> None:
         """Increment each key twice, and read it after each time."""
@@ -117,29 +111,23 @@ class Worker:
             raise AssertionError((name, self._counts[name], found))
         self._counts[name] += 2
 
-    def end(self) -> None:
-        """Wait until the last round is complete, and assert that all went well."""
-        self._thread.join(scale_timeout(60))
-        assert not self.failure, self.failure
-        assert not self._thread.is_alive()
-
 
 class Crowd:
     """Several clients that work at the same time, all of which must succeed."""
 
     def __init__(self, port: int, use: Callable[[int], Execute] = use_redis_py) -> None:
         Redis(port=port).flushall()
-        self._stop = threading.Event()
-        self._workers = [Worker(use(port), number, self._stop) for number in range(CLIENTS)]
+        self._workers = [Worker(use(port), number).start() for number in range(CLIENTS)]
 
     def __enter__(self) -> Crowd:
         self.go_on()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stop.set()
         for worker in self._workers:
-            worker.end()
+            worker.stopping.set()
+        for worker in self._workers:
+            worker.stop()
 
     @property
     def uncertain(self) -> int:
@@ -150,7 +138,7 @@ class Crowd:
         """Wait until each client has completed several rounds."""
         goals = [(worker, worker.rounds + 5) for worker in self._workers]
         wait_until(
-            lambda: all(worker.failure or worker.rounds > goal for worker, goal in goals),
+            lambda: all(worker.has_failed or worker.rounds > goal for worker, goal in goals),
             "further requests of all clients",
             60,
         )

@@ -9,7 +9,6 @@ import os
 import random
 import shutil
 import subprocess
-import threading
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -18,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
+from tests.background import Background
 from tests.conftest import StartServer, require_oracle, require_program
 from tests.integration.test_snapshots import DEBUG, LOADING, TIMEOUT_SECONDS, fill, messages
 from tests.replicas import digest
@@ -231,21 +231,20 @@ def can_connect(server: ServerProcess) -> bool:
     return True
 
 
-class Load:
+class Load(Background):
     """A client that writes increasing numbers, and records when each was acknowledged."""
 
     def __init__(self, server: ServerProcess, number: int) -> None:
+        super().__init__()
         self._server = server
         self._key = f"load:{number}"
         self.acknowledged: list[tuple[float, int]] = []
-        self._thread = threading.Thread(target=self._work)
-        self._thread.start()
 
-    def _work(self) -> None:
+    def run(self) -> None:
         try:
             with Client(self._server) as client:
                 value = 0
-                while True:
+                while not self.stopping.is_set():
                     for _ in range(10):
                         value += 1
                         client.send("SET", self._key, value)
@@ -260,10 +259,6 @@ class Load:
     def has_come(self, count: int) -> bool:
         """Return whether more than ``count`` writes have been acknowledged."""
         return len(self.acknowledged) > count
-
-    def wait(self) -> None:
-        """Wait until the thread ends, which it does when the server has been killed."""
-        self._thread.join()
 
     def lost(self, client: Client, before: float) -> int:
         """Return how many of the writes acknowledged before a time are missing."""
@@ -313,7 +308,7 @@ def test_nothing_acknowledged_is_lost_by_kills(policy: str, grace: float) -> Non
         for turn in range(KILLS):
             with Client(server) as client:
                 assert client("MSET", *(f"key:{n // 2}" for n in range(2 * FILLER))) == OK
-                loads = [Load(server, number) for number in range(3)]
+                loads = [Load(server, number).start() for number in range(3)]
                 if turn % 3 == 1:
                     wait_until(partial(is_rewriting, client))
                 elif turn % 3 == 2:
@@ -325,7 +320,7 @@ def test_nothing_acknowledged_is_lost_by_kills(policy: str, grace: float) -> Non
             server.kill()
             killed = time.monotonic()
             for load in loads:
-                load.wait()
+                load.stop()
             server.restart(timeout=TIMEOUT_SECONDS)
             with Client(server) as client:
                 assert sum(load.lost(client, killed - grace) for load in loads) == 0
@@ -349,14 +344,14 @@ def test_a_rewrite_under_load(start_node: StartServer) -> None:
     with Client(node) as client:
         assert client("DEBUG", "POPULATE", 3000) == OK
         assert client("BGREWRITEAOF") == STARTED
-        loads = [Load(node, number) for number in range(2)]
+        loads = [Load(node, number).start() for number in range(2)]
         wait_until(lambda: have_come(loads, 300))
         rewritten(client)
         wait_until(lambda: have_come(loads, 600))
     node.kill()
     killed = time.monotonic()
     for load in loads:
-        load.wait()
+        load.stop()
     node.restart()
     with Client(node) as client:
         assert sum(load.lost(client, killed - 2.0) for load in loads) == 0
@@ -366,7 +361,7 @@ def test_a_rewrite_under_load(start_node: StartServer) -> None:
 
 def test_on_and_off_under_load(start_node: StartServer) -> None:
     node = start_node("--save", "", "--appendonly", "no", "--appendfsync", "always", *DEBUG)
-    loads = [Load(node, number) for number in range(2)]
+    loads = [Load(node, number).start() for number in range(2)]
     with Client(node) as client:
         for _ in range(3):
             assert client("CONFIG", "SET", "appendonly", "yes") == OK
@@ -380,7 +375,7 @@ def test_on_and_off_under_load(start_node: StartServer) -> None:
     node.kill()
     killed = time.monotonic()
     for load in loads:
-        load.wait()
+        load.stop()
     node.directives[node.directives.index("no")] = "yes"
     node.restart()
     with Client(node) as client:
