@@ -6,7 +6,7 @@ and `lines` to the lines of CONFIG REWRITE. A directive does not hold its value;
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, TypedDict, Unpack
 
 from sentrio.node.config.syntax import (
     INT64_MAX,
@@ -31,6 +31,18 @@ class ConfigError(Exception):
     """An invalid value. The text is Redis's message, without any prefix."""
 
 
+class DirectiveOptions(TypedDict, total=False):
+    """The keyword arguments that every kind of directive accepts. See :class:`Directive`."""
+
+    aliases: tuple[str, ...]
+    mutable: bool
+    hidden: bool
+    protected: bool
+    sensitive: bool
+    deny_loading: bool
+    has_effect: bool
+
+
 class Directive:
     """The base of all directives.
 
@@ -44,7 +56,7 @@ class Directive:
     sensitive     the value is kept out of SLOWLOG and MONITOR
     deny_loading  CONFIG SET is refused while a dataset is being loaded
     multiple      takes any number of arguments; otherwise exactly one
-    meaning       if False, the value is accepted, kept and reported, but has no effect
+    has_effect    if False, the value is accepted, kept and reported, but has no effect
     volatile      CONFIG SET takes effect even with the same value, because it names a file
     """
 
@@ -142,23 +154,10 @@ class Bool(Directive):
         default: bool,
         help: str,
         *,
-        aliases: tuple[str, ...] = (),
-        mutable: bool = True,
-        hidden: bool = False,
-        deny_loading: bool = False,
-        has_effect: bool = True,
         check: Callable[[bool], None] | None = None,
+        **options: Unpack[DirectiveOptions],
     ) -> None:
-        super().__init__(
-            name,
-            default,
-            help,
-            aliases=aliases,
-            mutable=mutable,
-            hidden=hidden,
-            deny_loading=deny_loading,
-            has_effect=has_effect,
-        )
+        super().__init__(name, default, help, **options)
         self.check = check
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
@@ -194,21 +193,10 @@ class Integer(Directive):
         upper: int,
         help: str,
         *,
-        aliases: tuple[str, ...] = (),
-        mutable: bool = True,
-        hidden: bool = False,
-        has_effect: bool = True,
         clamp: tuple[int, int] | None = None,
+        **options: Unpack[DirectiveOptions],
     ) -> None:
-        super().__init__(
-            name,
-            default,
-            help,
-            aliases=aliases,
-            mutable=mutable,
-            hidden=hidden,
-            has_effect=has_effect,
-        )
+        super().__init__(name, default, help, **options)
         self.lower = lower
         self.upper = upper
         self.clamp = clamp
@@ -279,23 +267,11 @@ class Memory(Integer):
         upper: int,
         help: str,
         *,
-        aliases: tuple[str, ...] = (),
-        mutable: bool = True,
-        has_effect: bool = True,
         clamp: tuple[int, int] | None = None,
         percent: bool = False,
+        **options: Unpack[DirectiveOptions],
     ) -> None:
-        super().__init__(
-            name,
-            default,
-            lower,
-            upper,
-            help,
-            aliases=aliases,
-            mutable=mutable,
-            has_effect=has_effect,
-            clamp=clamp,
-        )
+        super().__init__(name, default, lower, upper, help, clamp=clamp, **options)
         self.percent = percent
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
@@ -347,24 +323,11 @@ class Enum(Directive):
         choices: tuple[str, ...],
         help: str,
         *,
-        aliases: tuple[str, ...] = (),
-        mutable: bool = True,
-        hidden: bool = False,
-        deny_loading: bool = False,
-        has_effect: bool = True,
         synonyms: tuple[tuple[str, str], ...] = (),
         listed: tuple[str, ...] = (),
+        **options: Unpack[DirectiveOptions],
     ) -> None:
-        super().__init__(
-            name,
-            default,
-            help,
-            aliases=aliases,
-            mutable=mutable,
-            hidden=hidden,
-            deny_loading=deny_loading,
-            has_effect=has_effect,
-        )
+        super().__init__(name, default, help, **options)
         self.choices = choices
         self.synonyms = synonyms
         self.listed = listed or choices
@@ -401,11 +364,10 @@ class Flags(Directive):
         choices: tuple[str, ...],
         help: str,
         *,
-        mutable: bool = True,
-        has_effect: bool = True,
         check: Callable[[tuple[str, ...]], None] | None = None,
+        **options: Unpack[DirectiveOptions],
     ) -> None:
-        super().__init__(name, (), help, mutable=mutable, multiple=True, has_effect=has_effect)
+        super().__init__(name, (), help, multiple=True, **options)
         self.none = none
         self.choices = choices
         self.check = check
@@ -444,29 +406,12 @@ class Text(Directive):
         default: str,
         help: str,
         *,
-        aliases: tuple[str, ...] = (),
-        mutable: bool = True,
-        hidden: bool = False,
-        protected: bool = False,
-        sensitive: bool = False,
-        deny_loading: bool = False,
-        has_effect: bool = True,
         absent_if_empty: bool = False,
         volatile: bool = False,
         check: Callable[[str], None] | None = None,
+        **options: Unpack[DirectiveOptions],
     ) -> None:
-        super().__init__(
-            name,
-            default,
-            help,
-            aliases=aliases,
-            mutable=mutable,
-            hidden=hidden,
-            protected=protected,
-            sensitive=sensitive,
-            deny_loading=deny_loading,
-            has_effect=has_effect,
-        )
+        super().__init__(name, default, help, **options)
         self.absent_if_empty = absent_if_empty
         self.volatile = volatile
         self.check = check

@@ -31,6 +31,11 @@ _WRITTEN_ESCAPES: Final = {
     ord("\a"): b"\\a",
     ord("\b"): b"\\b",
 }
+_QUOTED: Final = [
+    _WRITTEN_ESCAPES.get(byte, b"%c" % byte if 0x20 <= byte < 0x7F else b"\\x%02x" % byte)
+    for byte in range(256)
+]
+_UNESCAPED: Final = bytes([byte for byte in range(256) if len(_QUOTED[byte]) == 1])
 _PLAIN: Final = re.compile(rb"[!#-&(-~]+")  # printable ASCII without blanks and quotes
 _HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
 
@@ -117,17 +122,9 @@ def _after_quote(line: bytes, at: int) -> int:
 
 def quote(word: bytes) -> bytes:
     """Return the word in double quotes, as printable ASCII that `split_words` can parse."""
-    out = bytearray(b'"')
-    for byte in word:
-        written = _WRITTEN_ESCAPES.get(byte)
-        if written is not None:
-            out += written
-        elif 0x20 <= byte < 0x7F:
-            out.append(byte)
-        else:
-            out += b"\\x%02x" % byte
-    out += b'"'
-    return bytes(out)
+    if not word.translate(None, _UNESCAPED):
+        return b'"' + word + b'"'
+    return b'"' + b"".join([_QUOTED[byte] for byte in word]) + b'"'
 
 
 def quote_if_needed(word: bytes) -> bytes:

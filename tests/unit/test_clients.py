@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.node.engine.session import GATE_NO_TOUCH
+from sentrio.node.protocol.words import quote
 from sentrio.node.server.connection import Connection
 from sentrio.node.services.clients.commands import HELP
 from sentrio.node.services.clients.pause import Pause
-from sentrio.node.services.diagnostics.monitor import quote
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import (
     NULL_ARRAY,

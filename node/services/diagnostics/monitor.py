@@ -15,33 +15,12 @@ from sentrio.node.engine.command import ADMIN, SKIP_MONITOR, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, GATE_REPLY, REPLY_OFF, Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
+from sentrio.node.protocol.words import quote
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-
-_ESCAPED: Final = {
-    ord("\\"): b"\\\\",
-    ord('"'): b'\\"',
-    ord("\n"): b"\\n",
-    ord("\r"): b"\\r",
-    ord("\t"): b"\\t",
-    ord("\a"): b"\\a",
-    ord("\b"): b"\\b",
-}
-_SHOWN: Final = [
-    _ESCAPED.get(byte, b"%c" % byte if 32 <= byte < 127 else b"\\x%02x" % byte)
-    for byte in range(256)
-]
-_PLAIN: Final = bytes(byte for byte in range(256) if len(_SHOWN[byte]) == 1)
-
-
-def quote(text: bytes) -> bytes:
-    """Return ``text`` in double quotes, with escapes for all but graphic ASCII (``sdscatrepr``)."""
-    if not text.translate(None, _PLAIN):
-        return b'"' + text + b'"'
-    return b'"' + b"".join([_SHOWN[byte] for byte in text]) + b'"'
 
 
 class Monitor(Component):
