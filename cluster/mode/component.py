@@ -38,6 +38,7 @@ from sentrio.cluster.mode.slot_contents import SlotContents
 from sentrio.cluster.mode.slot_keys import HiddenSlots, SlotIndex
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
+from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.server.barriers import BARRIER_STATE_FILE
@@ -101,7 +102,7 @@ class ClusterMode(Component, ClusterDriver):
         self._invalidations = node.tracking.invalidations
         self.hidden_slots = HiddenSlots()
         for db in self.engine.keyspace.databases:
-            db.index_keys(SlotIndex(self.hidden_slots, self._select_foreign))
+            index_keys(db, SlotIndex(self.hidden_slots, self._select_foreign))
         self.contents = SlotContents(self.engine)
         # Offset from the monotonic clock to Unix milliseconds, unaffected by wall clock jumps.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000

@@ -13,7 +13,7 @@ import trio
 
 from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.node.engine.engine import Engine
-from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.database import EVENT_GENERIC, Database
 from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.server.waiting import wait_for_script
 
@@ -72,7 +72,7 @@ class SlotContents:
         The deletions are logged. See :meth:`delete` for ``announce``.
         """
         for db, keys in self.batches(slots):
-            db.delete_all(keys, announce)
+            _delete_keys(db, keys, announce)
 
     async def delete(
         self, slots: int, should_delete: Callable[[int], bool], announce: bool = False
@@ -88,7 +88,7 @@ class SlotContents:
         for db in self._databases:
             for slot in iterate_slots(slots if db.count else 0):
                 while should_delete(slot) and (keys := slot_index(db).keys(slot, left)):
-                    db.delete_all(keys, announce)
+                    _delete_keys(db, keys, announce)
                     left -= len(keys)
                     if not left:
                         self._engine.propagation.settle_background()
@@ -96,3 +96,15 @@ class SlotContents:
                         await wait_for_script(self._engine)
                         left = BATCH_KEYS
         self._engine.propagation.settle_background()
+
+
+def _delete_keys(db: Database, keys: list[bytes], emit_events: bool) -> None:
+    """Delete existing ``keys``, and log this as one request.
+
+    Watches fail and caches are invalidated. Events are emitted only with ``emit_events``.
+    """
+    event_class = EVENT_GENERIC if emit_events else 0
+    for key in keys:
+        db.delete(key)
+        db.changed(key, None, event_class, b"del")
+    db.keyspace.report_deletion(db, [db.keyspace.expire_command, *keys])

@@ -233,18 +233,6 @@ class Database:
         self.keyspace.statistics.evicted += 1
         self._delete_automatically(key, EVENT_EVICTED, b"evicted", self.keyspace.evict_command)
 
-    def delete_all(self, keys: list[bytes], emit_events: bool) -> None:
-        """Delete existing ``keys`` because their slot is emptied. Log this as one request.
-
-        Watches fail and caches are invalidated. Events are emitted only with ``emit_events``.
-        """
-        event_class = EVENT_GENERIC if emit_events else 0
-        for key in keys:
-            self.delete(key)
-            self.changed(key, None, event_class, b"del")
-        keyspace = self.keyspace
-        keyspace.report_deletion(self, [keyspace.expire_command, *keys])
-
     def _delete_automatically(
         self, key: bytes, event_class: int, event: bytes, command: bytes
     ) -> None:
@@ -529,14 +517,6 @@ class Database:
 
     # Iteration.
 
-    def index_keys(self, index: KeyIndex) -> None:
-        """Add all keys to an empty ``index``, and keep it up to date from now on."""
-        self.key_index = index
-        for key in self.keys():
-            entry = self.table.get_entry(key)
-            assert entry is not None
-            self.value_memory += index.add(entry)
-
     def __len__(self) -> int:
         """Return the number of keys that are not hidden, including expired ones."""
         return self.count - (0 if self.key_index is None else self.key_index.hidden_count)
@@ -561,11 +541,6 @@ class Database:
         while slot < self.table.size:
             slot, rows = self.table.rows(slot, KEYS_PER_BATCH)
             yield from rows
-
-    def items(self) -> Iterator[tuple[bytes, Value]]:
-        """Iterate over all (key, value) pairs, under the same conditions as :meth:`rows`."""
-        for key, value, _, _ in self.rows():
-            yield key, value
 
     # Observers of single keys.
 

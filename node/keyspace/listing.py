@@ -1,4 +1,4 @@
-"""Counts, selects and draws the keys of a database that its key index does not hide."""
+"""Builds a database's key index, and counts, selects and draws the keys that it does not hide."""
 
 from __future__ import annotations
 
@@ -6,9 +6,19 @@ from itertools import filterfalse
 from typing import Final
 
 from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.key_index import KeyIndex
 
 MAX_DRAWS: Final = 100
 """The number of random draws before falling back to a linear search for a visible key."""
+
+
+def index_keys(db: Database, index: KeyIndex) -> None:
+    """Add all keys to an empty ``index``. The database keeps it up to date from now on."""
+    db.key_index = index
+    for key in db.keys():  # noqa: SIM118 (not a dict)
+        entry = db.table.get_entry(key)
+        assert entry is not None
+        db.value_memory += index.add(entry)
 
 
 def count_listed(db: Database) -> int:

@@ -21,7 +21,7 @@ def describe_data(keyspace: Keyspace) -> dict[str, object]:
     data: dict[str, object] = {"libraries": sorted(keyspace.libraries)}
     for db in keyspace.databases:
         if db.count:
-            for key, value in db.items():
+            for key, value, _, _ in db.rows():
                 data[f"{db.index} {key!r}"] = _describe_value(value), db.deadline(key)
     return data
 

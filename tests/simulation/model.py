@@ -50,7 +50,7 @@ def _entries(keyspace: Keyspace) -> Iterator[tuple[Name, Plain, int]]:
     for db in keyspace.databases:
         if not db.count:
             continue
-        for key, value in db.items():
+        for key, value, _, _ in db.rows():
             deadline = db.deadline(key)
             yield (db.index, key), _plain(value), NO_DEADLINE if deadline is None else deadline
 

@@ -65,7 +65,7 @@ def press(client: LocalClient, count: int, *options: str) -> None:
 
 
 def left_of(db: Database, prefix: bytes) -> int:
-    return sum(1 for key, _ in db.items() if key.startswith(prefix + b":"))
+    return sum(1 for key, *_ in db.rows() if key.startswith(prefix + b":"))
 
 
 # Refusals.

@@ -78,7 +78,7 @@ def test_what_is_due_goes_and_the_rest_stays(server: LocalServer) -> None:
     while db.volatile > 20:
         run_slices(server, db, 100)
     assert server.keyspace.statistics.expired == 5000
-    assert sorted(key.partition(b":")[0] for key, _ in db.items()) == (
+    assert sorted(key.partition(b":")[0] for key, *_ in db.rows()) == (
         [b"later"] * 20 + [b"persistent"] * 5000
     )
 

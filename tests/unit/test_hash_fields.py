@@ -43,7 +43,7 @@ def check(db: Database) -> None:
     """Check that the database knows when each hash's next field expires."""
     earliest = {
         key: float(value.min_deadline)
-        for key, value in db.items()
+        for key, value, _, _ in db.rows()
         if isinstance(value, Hash) and value.min_deadline != NO_DEADLINE
     }
     assert earliest == expiring_hashes(db)
@@ -302,7 +302,7 @@ def test_a_late_replay_has_the_same_result(
                 key: (sorted(value.iter_deadlines()), sorted(value.items()))
                 if isinstance(value, Hash)
                 else TYPES.value_digest(value)
-                for key, value in each.keyspace.databases[0].items()
+                for key, value, _, _ in each.keyspace.databases[0].rows()
             }
             for each in (server, other)
         )

@@ -17,7 +17,7 @@ from sentrio.node.keyspace.key_table import (
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.listing import random_key
 from sentrio.node.keyspace.observer import KeyspaceObserver
-from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.collection import Limits, Value
 from sentrio.node.structures.table import find_position
 from sentrio.node.types.set.value import Set
 from tests.implementations import Implementation
@@ -25,6 +25,10 @@ from tests.keyspaces import TYPES, observe_events
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import KeyTable
+
+
+def contents(db: Database) -> dict[bytes, Value]:
+    return {key: value for key, value, _, _ in db.rows()}
 
 
 def make_keyspace(seed: int = 0, implementation: Implementation | None = None) -> Keyspace:
@@ -82,7 +86,7 @@ def test_random_changes_keep_the_invariants(seed: int, implementation: Implement
             else:
                 assert db.persist(key) == (deadlines.pop(key, None) is not None)
     check(db)
-    assert dict(db.items()) == model
+    assert contents(db) == model
     assert {key: db.deadline(key) for key in deadlines} == deadlines
     for key in list(model):
         db.delete(key)
@@ -268,7 +272,7 @@ def test_swap_exchanges_the_data(implementation: Implementation) -> None:
     second.put(b"b", b"2")
     second.set_deadline(b"b", keyspace.now + 5)
     keyspace.swap(0, 1)
-    assert (dict(first.items()), dict(second.items())) == ({b"b": b"2"}, {b"a": b"1"})
+    assert (contents(first), contents(second)) == ({b"b": b"2"}, {b"a": b"1"})
     assert first.deadline(b"b") == keyspace.now + 5
     check(first)
     check(second)
@@ -349,8 +353,8 @@ def test_keys_stored_at_once_are_as_those_stored_one_by_one(
             elif step % 3 == 1:
                 db.put(key, Set.from_members(db.keyspace.limits, [b"a", b"b"]))
             check(db)
-    assert dict(one.items()).keys() == dict(other.items()).keys()
-    for key, value in one.items():
+    assert set(one.keys()) == set(other.keys())
+    for key, value in contents(one).items():
         if isinstance(value, bytes):
             assert other.stored(key) == value
         assert other.deadline(key) == one.deadline(key)
@@ -384,5 +388,5 @@ def test_many_keys_found_at_once_are_as_those_found_one_by_one(
     first, second = (keyspace.statistics for keyspace in pair)
     assert (first.hits, first.misses) == (second.hits, second.misses)
     assert first.expired == second.expired > 0
-    assert all(lfu or other.clock(key) == one.clock(key) for key, _ in one.items())
+    assert all(lfu or other.clock(key) == one.clock(key) for key in contents(one))
     check(other)

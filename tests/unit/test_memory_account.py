@@ -65,7 +65,7 @@ def test_commands_keep_the_account(server: LocalServer, family: str, data: st.Da
     client = server.connect()
     for db in server.keyspace.databases:
         client("SELECT", db.index)
-        for key in [key for key, _ in db.items()]:
+        for key in list(db.keys()):
             client("DEL", key)
         assert db.memory == 0
     client.close()

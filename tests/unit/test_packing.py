@@ -16,6 +16,7 @@ from sentrio.cluster.mode.slot_keys import SlotIndex
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.fields import ALL_BUCKETS, make_fields
 from sentrio.node.types.hash.value import Hash
@@ -235,7 +236,7 @@ def test_the_elements_of_one_command_are_packed_at_once() -> None:
         client = server.connect()
         db = server.keyspace.databases[0]
         index = SlotIndex()
-        db.index_keys(index)
+        index_keys(db, index)
         assert client("HSET", "hash", "a", 1, "b", 2) == 2
         assert client("SADD", "set", "a", "b") == 2
         assert client("ZADD", "sorted", 2, "a", 1.5, "b") == 2

@@ -31,7 +31,9 @@ def stored_memory(server: LocalServer) -> int:
     total = 0
     for db in server.keyspace.databases:
         total += db.table.memory
-        total += sum(object_memory(value) for _, value in db.items() if type(value) is not bytes)
+        total += sum(
+            object_memory(value) for _, value, _, _ in db.rows() if type(value) is not bytes
+        )
     return total
 
 

@@ -18,6 +18,7 @@ from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table, set_tables_shared
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.structures.collection import Limits
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
@@ -114,7 +115,7 @@ def check(db: Database) -> None:
 def server() -> Iterator[LocalServer]:
     with LocalServer("--enable-debug-command", "yes") as local:
         for db in local.keyspace.databases:
-            db.index_keys(SlotIndex())
+            index_keys(db, SlotIndex())
         yield local
 
 
@@ -153,7 +154,7 @@ def test_an_index_of_what_is_there_already() -> None:
             client("SET", f"key:{n}", n)
         db = local.keyspace.databases[0]
         before = db.memory
-        db.index_keys(SlotIndex())
+        index_keys(db, SlotIndex())
         check(db)
         assert db.memory - before == slot_index(db).memory > 0
 
@@ -171,7 +172,7 @@ def test_a_server_that_ended_during_a_save_leaves_nothing_behind() -> None:
 def test_eviction_is_heard_of() -> None:
     with LocalServer("--maxmemory-policy", "allkeys-random") as local:
         db = local.keyspace.databases[0]
-        db.index_keys(SlotIndex())
+        index_keys(db, SlotIndex())
         client = local.connect()
         for n in range(2000):
             client("SET", f"key:{n}", n)
@@ -185,7 +186,7 @@ def test_a_full_synchronization_brings_an_index() -> None:
     with LocalServer() as local:
         keyspace = local.keyspace
         db = keyspace.databases[0]
-        db.index_keys(SlotIndex())
+        index_keys(db, SlotIndex())
         local.connect()("SET", "old", 1)
         fresh = keyspace.sibling()
         for n in range(100):
@@ -202,7 +203,7 @@ def test_a_full_synchronization_brings_an_index() -> None:
 def test_memory_of_a_flushed_database_is_counted_until_it_is_free() -> None:
     keyspace = Keyspace(1, TYPES, Limits())
     db = keyspace.databases[0]
-    db.index_keys(SlotIndex())
+    index_keys(db, SlotIndex())
     tracemalloc.start()
     try:
         for n in range(5000):

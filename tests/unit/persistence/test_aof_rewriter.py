@@ -112,7 +112,7 @@ def test_packed_values() -> None:
         octets, steps = commands(one.keyspace)
         assert steps[-1] == db.count == 2000
         requests = parse(octets)
-        written = [argv for key, value in db.items() for argv in encode_all(db, key, value)]
+        written = [argv for key, value, _, _ in db.rows() for argv in encode_all(db, key, value)]
         assert sorted(map(order, requests[1:])) == sorted(map(order, written))
 
 
