@@ -1,0 +1,61 @@
+"""The sentinel's side: stores the records, as an acceptor of Paxos.
+
+Each epoch of a shard is one instance of single-decree Paxos. A sentinel votes only on the record
+that follows the newest one it knows, and discards that vote when it learns the outcome.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from sentrio.node.replication.sync.machine.messages import Report, Vote, VoteRequest, VoteResponse
+
+REPORT_VALIDITY_MS: Final = 5_000
+"""How long a node counts as running after its last request, unless its connection closes."""
+
+
+class Acceptor:
+    """The votes of one sentinel. Times are milliseconds of a monotonic clock.
+
+    ``voter`` and ``votes`` must survive a crash, or be lost together. While ``unsaved`` is set, no
+    response may be sent. The caller clears it when it saves them.
+    """
+
+    def __init__(self, voter: str = "") -> None:
+        self.voter = voter
+        self.votes: dict[str, Vote] = {}  # by shard
+        self.unsaved = False
+        # By run: the shard, the last report, and when it arrived.
+        self._reports: dict[str, tuple[str, Report, int]] = {}
+
+    def handle(self, request: VoteRequest, now: int, monitored: str | None = None) -> VoteResponse:
+        """Learn the request's record, vote if it asks for that, and return the response."""
+        before = vote = self.votes.get(request.shard, Vote())
+        epoch = 0 if request.record is None else request.record.epoch
+        if epoch > vote.epoch:
+            vote = Vote(request.record)
+        ballot = request.ballot
+        if ballot and epoch == vote.epoch and (vote.promised is None or ballot >= vote.promised):
+            vote = replace(vote, promised=ballot)
+            if request.proposal is not None:
+                vote = replace(vote, accepted=ballot, proposal=request.proposal)
+        if vote != before:
+            self.votes[request.shard] = vote
+            self.unsaved = True
+        self._reports[request.report.run] = (request.shard, request.report, now)
+        reports = self.list_reports(request.shard, now)
+        return VoteResponse(request.shard, self.voter, vote, reports, monitored)
+
+    def disconnect(self, run: str) -> None:
+        """Discard the report of a process whose connection has closed."""
+        self._reports.pop(run, None)
+
+    def list_reports(self, shard: str, now: int) -> tuple[Report, ...]:
+        """Return the reports of a shard's running nodes."""
+        self._reports = {
+            run: entry
+            for run, entry in self._reports.items()
+            if now - entry[2] < REPORT_VALIDITY_MS
+        }
+        return tuple(report for name, report, _ in self._reports.values() if name == shard)

@@ -1,0 +1,59 @@
+"""The text form of the protocol's dataclasses, on the wire and in files: one line of JSON.
+
+Unknown fields are ignored and missing ones get their defaults, so that processes of different
+versions work together.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, fields, is_dataclass
+from functools import cache
+from types import UnionType
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+
+T = TypeVar("T")
+
+
+def encode(value: Any) -> bytes:
+    """Return a dataclass as JSON.
+
+    >>> from sentrio.node.replication.sync.machine.messages import Ballot
+    >>> encode(Ballot(1, "a"))
+    b'{"round":1,"run":"a"}'
+    >>> decode(Ballot, b'{"round":1,"run":"a"}')
+    Ballot(round=1, run='a')
+    """
+    return json.dumps(asdict(value), separators=(",", ":")).encode()
+
+
+def decode(kind: type[T], text: bytes | str) -> T:
+    """Return the dataclass that ``text`` describes. Raises ValueError if it is malformed."""
+    try:
+        value: T = _convert(kind, json.loads(text), kind.__name__)
+    except RecursionError:
+        raise ValueError(f"{kind.__name__} is nested too deeply") from None
+    return value
+
+
+def _convert(kind: Any, value: object, name: str) -> Any:
+    if isinstance(kind, UnionType):  # always X | None
+        return None if value is None else _convert(get_args(kind)[0], value, name)
+    if get_origin(kind) is tuple and isinstance(value, list):
+        return tuple(_convert(get_args(kind)[0], item, name) for item in value)
+    if isinstance(kind, type) and is_dataclass(kind) and isinstance(value, dict):
+        given = [(key, hint) for key, hint in _list_fields(kind) if key in value]
+        try:
+            return kind(**{key: _convert(hint, value[key], key) for key, hint in given})
+        except TypeError:
+            raise ValueError(f"'{name}' lacks a field") from None
+    # Names end up in INFO and in log lines.
+    if type(value) is not kind or (isinstance(value, str) and not value.isprintable()):
+        raise ValueError(f"'{name}' has an invalid value")
+    return value
+
+
+@cache
+def _list_fields(kind: Any) -> list[tuple[str, Any]]:
+    hints = get_type_hints(kind)
+    return [(field.name, hints[field.name]) for field in fields(kind)]

@@ -1,0 +1,157 @@
+"""A master's in-sync set: which replicas it waits for, and which should join or leave."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.replication.sync.machine.commit import CommitPoint, Progress
+from sentrio.node.replication.sync.machine.record import Member, Record
+
+RECONNECT_TIMEOUT_MS: Final = 100
+"""How long a member whose connection has closed may take to return. One that runs does at once."""
+MAX_SILENCE_MS: Final = 2_500
+"""How long a replica may be silent while nothing is asked of it. It reports once a second."""
+MAX_JOIN_LAG_MS: Final = 250
+"""How far behind a replica may be when the master begins to wait for it."""
+
+
+class InSyncSet:
+    """The replicas of a master, from its promotion until it is replaced or steps down.
+
+    ``record`` is the current one, and names this master. ``open_at`` is when the lease that this
+    node granted to the previous master expires. Offsets are those of the master's history.
+    """
+
+    def __init__(self, record: Record, open_at: int, offset: int, now: int) -> None:
+        self.record = record
+        self.open_at = open_at
+        self.commit = CommitPoint()
+        self.proposed: Record | None = None  # a change that may be decided at any time
+        self.replicas = {m.run: Progress(m, offset, now) for m in record.members[1:]}  # by run
+
+    def is_listed(self, run: str) -> bool:
+        """Return whether a replica is a member, or has been proposed as one."""
+        return any(record.find((run,)) for record in (self.record, self.proposed) if record)
+
+    @property
+    def may_be_alone(self) -> bool:
+        """Whether the master is the only member, or has proposed that."""
+        return any(len(record.members) == 1 for record in (self.record, self.proposed) if record)
+
+    # Connections.
+
+    def connect(self, member: Member, offset: int, now: int) -> Progress:
+        """Return the progress of a replica that has connected. ``offset`` is the master's."""
+        for other in self.replicas.values():
+            is_former = other.member.node == member.node and other.member.run != member.run
+            # A run that is still connected shows that the newcomer has a copy of its files.
+            if is_former and not other.is_connected:
+                other.must_leave = True
+        if not self.is_listed(member.run):
+            self.replicas[member.run] = Progress(member, offset, now)
+        progress = self.replicas[member.run]
+        progress.is_connected = True
+        progress.asked = progress.lost_at = 0
+        progress.heard_at = now
+        return progress
+
+    def disconnect(self, progress: Progress, now: int) -> None:
+        """Note that a replica's connection has closed."""
+        progress.is_connected = False
+        progress.lost_at = now
+
+    def admit_full_resync(self, progress: Progress) -> bool:
+        """Return whether a replica may delete its data. If not, it will be removed first."""
+        kept = [
+            other
+            for run, other in self.replicas.items()
+            if self.is_listed(run)
+            and (
+                other is progress
+                or (other.must_leave and other.member.node == progress.member.node)
+            )
+        ]
+        for other in kept:
+            other.must_leave = True
+        if not kept:
+            progress.offset = progress.join_offset = -1
+        return not kept
+
+    # Reviews.
+
+    def review(self, offset: int, timeout: int, since: int, now: int) -> None:
+        """Find out which replicas lag, and which have caught up.
+
+        ``offset`` is the master's. A replica may take ``timeout`` to acknowledge. Delays before
+        ``since`` do not count, because the master itself was not running.
+        """
+        for run, progress in list(self.replicas.items()):
+            if progress.has_replied:
+                progress.has_replied = False
+                progress.heard_at = now
+            if self._has_reached_target(progress, now):
+                self._advance_target(progress, offset, now)
+            elif progress.lost_at:
+                progress.is_lagging |= now - max(progress.lost_at, since) >= RECONNECT_TIMEOUT_MS
+            else:
+                progress.is_lagging |= now - max(progress.target_at, since) > timeout
+            if not self.is_listed(run):
+                if not progress.is_connected:
+                    del self.replicas[run]
+                elif progress.is_lagging or not progress.is_eligible:
+                    progress.join_offset = -1
+
+    def _has_reached_target(self, progress: Progress, now: int) -> bool:
+        return (
+            progress.is_connected
+            and progress.is_eligible
+            and progress.offset >= progress.target_offset
+            and (not progress.is_required or progress.granted >= progress.target_lease)
+            and now - progress.heard_at <= MAX_SILENCE_MS
+        )
+
+    def _advance_target(self, progress: Progress, offset: int, now: int) -> None:
+        is_close = progress.offset >= offset or now - progress.target_at <= MAX_JOIN_LAG_MS
+        # Only after the previous master's lease: the new member knows nothing of it.
+        if is_close and self.commit.is_open and not progress.is_required:
+            progress.join_offset = offset
+            progress.must_leave = False
+        progress.is_lagging = False
+        progress.target_offset = offset
+        progress.target_lease = self.commit.asked
+        progress.target_at = now
+
+    def list_wanted(self) -> tuple[Member, ...]:
+        """Return the members that the next record should have."""
+        wanted = [self.record.members[0]]
+        for run, progress in self.replicas.items():
+            is_fit = progress.is_eligible and not progress.is_lagging and not progress.must_leave
+            if is_fit and (
+                self.record.find((run,)) or 0 <= progress.join_offset <= progress.offset
+            ):
+                wanted.append(progress.member)
+        return tuple(wanted)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether all members are connected and up to date, and no replica is joining."""
+        return self.commit.is_open and all(
+            progress.is_connected and progress.join_offset < 0 and not progress.is_lagging
+            for progress in self.replicas.values()
+            if progress.is_required
+        )
+
+    def adopt(self, record: Record) -> None:
+        """Continue with the next record, which this master has proposed."""
+        for run, progress in self.replicas.items():
+            if self.is_listed(run):
+                progress.join_offset = -1
+        self.record = record
+        self.proposed = None
+
+    def update_commit(self, *, is_open: bool, has_aof: bool) -> None:
+        """Make replies wait for the members, for those that are joining, and perhaps the disk."""
+        for run, progress in self.replicas.items():
+            progress.is_required = progress.join_offset >= 0 or self.is_listed(run)
+        required = [progress for progress in self.replicas.values() if progress.is_required]
+        self.commit.configure(required, is_open, has_aof and self.may_be_alone)

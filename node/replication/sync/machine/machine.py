@@ -1,0 +1,601 @@
+"""One node's part in synchronous replication: when it is promoted, follows, and steps down.
+
+A node is the master only by a record that it has proposed in its current run. So each promotion is
+a compare-and-set, whoever asks for it, and so is the return of a master that has restarted.
+
+Sentinels and operators ask for promotions. A node asks by itself only if no other would:
+
+- The shard has no members yet, and this node has the role of a master.
+- It has all data, and either the record names it as the master, or it has the role of a master
+  and nothing has changed that for ``CLAIM_DELAY_MS``.
+- All members have restarted uncleanly, and it has the best log (:mod:`.recovery`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Final, Protocol
+
+from sentrio.node.replication.sync.machine.commit import GRANT_MS
+from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
+from sentrio.node.replication.sync.machine.messages import Report, VoteRequest, VoteResponse
+from sentrio.node.replication.sync.machine.proposer import Proposer
+from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.recovery import choose_successor, list_missing
+from sentrio.node.replication.sync.machine.state import CleanShutdown, SavedState, generate_id
+
+TICK_MS: Final = 100  # between two ticks while anything is unsettled
+# Between two requests to the sentinels: while anything is unsettled, and otherwise.
+FAST_POLL_MS: Final = 200
+MASTER_POLL_MS: Final = 2_000
+REPLICA_POLL_MS: Final = 10_000
+CLAIM_DELAY_MS: Final = 3_000
+PROMOTION_TIMEOUT_MS: Final = 5_000  # for a requested promotion to be proposed
+STALL_MS: Final = 500  # a longer time between two events may mean that the process did not run
+
+
+class SyncDriver(Protocol):
+    """The machine's interface to its node. No method may call back into the machine."""
+
+    def send(self, sentinel: str, request: VoteRequest) -> None:
+        """Send a request to the sentinel at this address. It may be lost."""
+
+    def save(self) -> None:
+        """Write the machine's ``state`` to disk, if the disk works."""
+
+    def is_master(self) -> bool:
+        """Return whether the node has the role of a master."""
+
+    def may_begin(self) -> bool:
+        """Return whether this master is ready to propose the first record of its shard."""
+
+    def position(self) -> tuple[str, int]:
+        """Return the replication ID and offset of the node's data."""
+
+    def written(self) -> int:
+        """Return the offset after the last request in the stream that changed data."""
+
+    def sync_aof(self) -> bool:
+        """Sync the whole append-only file, with its position. Return False if that fails."""
+
+    def drop_master(self) -> None:
+        """Close the connection to the master, whatever its state."""
+
+    def log(self, level: str, text: str) -> None:
+        """Write a line to the log. ``level`` is "notice" or "warning"."""
+
+
+@dataclass(slots=True)
+class SyncSettings:
+    """What the node is configured with. :meth:`SyncMachine.configure` applies a change."""
+
+    shard: str  # used until there is a record
+    name: str  # see `Member.name`
+    sentinels: tuple[str, ...]  # addresses
+    server_id: str = ""  # ``run_id`` in INFO
+    is_enabled: bool = True  # if not, the node only empties a record that names it as the master
+    replica_timeout: int = 1_000
+    min_replicas: int = 0
+    has_aof: bool = False
+    syncs_always: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PromotionRequest:
+    """A promotion that a sentinel or an operator has asked for."""
+
+    deadline: int
+    is_planned: bool  # the master takes part, and stays a member
+    accepts_loss: bool
+
+
+class SyncMachine:
+    """The state machine of one node.
+
+    Each ``now`` is a reading, in milliseconds and greater than 0, of a monotonic clock that
+    includes suspension. The caller calls :meth:`tick` about once a second, ten times a second while
+    replies are waiting, and as soon as ``deadline`` is reached, unless that is 0.
+
+    After each call, the caller checks ``in_sync``. If there is a new one, the node has been
+    promoted: it takes the role of a master, begins a new history, and calls :meth:`take_over`.
+    If there is none any more, no reply that is still waiting may be sent.
+
+    ``loaded`` is the position of the data that the node has loaded at its start.
+    """
+
+    def __init__(
+        self,
+        state: SavedState,
+        settings: SyncSettings,
+        loaded: tuple[str, int],
+        driver: SyncDriver,
+        random: Random,
+        now: int,
+    ) -> None:
+        self.state = state
+        self.settings = settings
+        self.run = generate_id(random)
+        self.deadline = now
+        self.in_sync: InSyncSet | None = None  # set while this node is the shard's master
+        self.request: PromotionRequest | None = None
+        self.has_promotion_failed = False  # the last request has timed out
+        self.is_linked = False  # it receives the stream of the record's master
+        self.follows_async = False  # its last master does not take part in the protocol
+        self.resumed_at = now  # since when the process has run without a stall
+        self._driver = driver
+        self._random = random
+        self._now = now
+        self._runs = (self.run, *state.take_runs(*loaded))  # whose data this node has
+        self._log_epoch = state.find_epoch(loaded[0])
+        # Whether a crash of the previous process has lost no acknowledged write.
+        self._was_durable = state.syncs_always or (state.has_aof and self._is_alone())
+        self._has_taken_over = False
+        self._master_epoch = 0  # that of the master to which a connection is open; 0: none
+        self._granted_until = now + GRANT_MS  # the previous process may have granted a lease
+        self._stepped_down_at = now - CLAIM_DELAY_MS
+        self._master_changed_at = now
+        self._polled_at = now - REPLICA_POLL_MS
+        self._proposer = self._make_proposer()
+        if loaded[1] < state.min_offset:
+            driver.log(
+                "warning",
+                f"The data on disk end at offset {loaded[1]}, but were synced up to "
+                f"{state.min_offset}. This node is no longer a member of its in-sync set.",
+            )
+            state.node = generate_id(random)
+            state.min_offset = 0
+        self._save()
+
+    # Queries.
+
+    @property
+    def record(self) -> Record | None:
+        """The newest record that this node knows."""
+        return self.state.record
+
+    @property
+    def shard(self) -> str:
+        return self.settings.shard if self.record is None else self.record.shard
+
+    @property
+    def member(self) -> Member:
+        """The entry with which a record would list this node."""
+        return Member(self.state.node, self.run, self.settings.name)
+
+    @property
+    def has_members(self) -> bool:
+        """Whether the shard is known to use synchronous replication."""
+        return self.record is not None and bool(self.record.members)
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this node has all acknowledged writes, as far as it knows the record."""
+        return self.record is not None and self.record.find(self._runs) is not None
+
+    @property
+    def may_be_promoted(self) -> bool:
+        """Whether a request for a promotion may succeed."""
+        return self.is_member or not self.has_members or self.follows_async
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether this node must not follow any master, because it may be promoted."""
+        own = self._proposer.own
+        return self.request is not None or (own is not None and bool(own.members))
+
+    @property
+    def is_deposed(self) -> bool:
+        """Whether the shard has members, and this node is neither their master nor about to be."""
+        if not self.has_members or self.in_sync is not None or self.is_fenced:
+            return False
+        return not (self.is_member and self._is_named())
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether this master can keep a write on two nodes or on a disk, and on enough nodes."""
+        if self.in_sync is None:
+            return False
+        replicas = len(self.in_sync.record.members) - 1
+        return replicas >= self.settings.min_replicas and (replicas > 0 or self.settings.has_aof)
+
+    def list_awaited(self) -> list[Member]:
+        """Return the members of which one must be promoted, or all must restart, for a master."""
+        if self.record is None or self.is_member or self.is_linked:
+            return []
+        return list_missing(self.record, self._list_reports())
+
+    def count_voters(self, now: int) -> int:
+        """Return how many of the record's voters have answered recently."""
+        return self._proposer.count_voters(now - 2 * self._poll_interval() - STALL_MS)
+
+    def _has_voters(self) -> bool:
+        return self.record is not None and 2 * self.count_voters(self._now) > len(
+            self.record.voters
+        )
+
+    def _is_alone(self) -> bool:
+        return self.record is not None and len(self.record.members) == 1
+
+    def _report(self) -> Report:
+        epoch = 0 if self.record is None else self.record.epoch
+        offset = self._driver.position()[1]
+        return Report(self.state.node, self.run, epoch, self.is_member, self._log_epoch, offset)
+
+    def _list_reports(self) -> list[Report]:
+        others = [each for each in self._proposer.list_reports(self._now) if each.run != self.run]
+        return [self._report(), *others]
+
+    # Events.
+
+    def tick(self, now: int) -> None:
+        """Do all work that is due. Call it after a change of the in-sync set's connections, too."""
+        self._enter(now)
+        self._advance()
+
+    def receive(self, sentinel: str, response: VoteResponse, now: int) -> None:
+        """Process the response of the sentinel at this address."""
+        self._enter(now)
+        if response.shard == self.shard:
+            decided = self._proposer.receive(sentinel, response, now)
+            if decided is not None:
+                self._learn(decided)
+        self._advance()
+
+    def learn(self, record: Record, now: int) -> None:
+        """Adopt a record that another node knows to be decided, if it is this shard's and newer."""
+        self._enter(now)
+        if record.shard == self.shard and (self.record is None or record.epoch > self.record.epoch):
+            self._learn(record)
+            self._advance()
+
+    def configure(self, settings: SyncSettings, now: int) -> None:
+        """Apply other settings."""
+        self._enter(now)
+        old, self.settings = self.settings, settings
+        if self.record is None and settings.shard != old.shard:
+            self._proposer = self._make_proposer()
+        self._proposer.sentinels = settings.sentinels
+        if old.is_enabled != settings.is_enabled:
+            self._forfeit()
+            self._driver.drop_master()
+        if (old.has_aof, old.syncs_always) != (settings.has_aof, settings.syncs_always):
+            self._save()
+        self._polled_at = now - REPLICA_POLL_MS
+        self._advance()
+
+    def shut_down(self) -> None:
+        """Record a clean shutdown. The node's files are complete, and it executes nothing more."""
+        listed = self.record.find(self._runs) if self.record is not None else None
+        runs = (self.run,) if listed is None else (self.run, listed.run)
+        history, offset = self._driver.position()
+        self.state.shutdown = CleanShutdown(history, offset, runs)
+        if self.in_sync is not None and self.in_sync.commit.needs_disk:
+            self.state.min_offset = offset
+        self._save()
+
+    # Changes of the role.
+
+    def promote(self, now: int, *, is_planned: bool = False, accepts_loss: bool = False) -> None:
+        """Try to become the master. ``request`` is set until that has succeeded or failed.
+
+        ``accepts_loss`` overrides the in-sync set, and the voters if all configured sentinels
+        agree. It is the only event after which an acknowledged write may be lost.
+        """
+        self._enter(now)
+        if self.in_sync is None or (accepts_loss and not self._has_voters()):
+            self.request = PromotionRequest(now + PROMOTION_TIMEOUT_MS, is_planned, accepts_loss)
+            self.has_promotion_failed = False
+            self._fence()
+            self._polled_at = now - REPLICA_POLL_MS
+        self._advance()
+
+    def take_over(self, now: int) -> None:
+        """Note that the node has the role of a master and a new history, after its promotion."""
+        self._enter(now)
+        assert self.in_sync is not None
+        self._has_taken_over = True
+        self._log_epoch = self.in_sync.record.master_epoch
+        self._save()
+        self._advance()
+
+    def follow(self, now: int) -> None:
+        """Note that the node is to follow another master. A master stays a member."""
+        self._enter(now)
+        self.request = None
+        if self.in_sync is not None:
+            self.in_sync = None
+            self._stepped_down_at = self._master_changed_at = now
+        self._advance()
+
+    def leave(self, now: int) -> None:
+        """Forget the shard, because the node now belongs to another one."""
+        self._enter(now)
+        self.state.node = generate_id(self._random)
+        self.state.record = None
+        self.follows_async = False
+        self._log_epoch = 0
+        self._forfeit()
+        self._proposer = self._make_proposer()
+        self._save()
+        self._advance()
+
+    def adopt_shard(self, record: Record, now: int) -> None:
+        """Leave the shard for that of a master in a cluster, which has this record."""
+        self.leave(now)
+        self._learn(record)
+
+    # As a replica.
+
+    def admit_master(self, record: Record | None, now: int) -> bool:
+        """Return whether to sync with a master that has this record. None: it takes no part."""
+        if record is not None:
+            self.learn(record, now)
+        known = self.record
+        if self.is_fenced or self.in_sync is not None:
+            return False
+        if record is not None and (known is None or known.master_epoch != record.master_epoch):
+            return False
+        self._master_epoch = 0 if record is None else record.master_epoch
+        return True
+
+    def discard_data(self, now: int) -> None:
+        """Note that a full resync is about to replace the data."""
+        self._enter(now)
+        self._note_master()
+        self._runs = (self.run,)
+        self._log_epoch = self.state.min_offset = 0
+        self._save()
+
+    def link_up(self, now: int) -> None:
+        """Note that the stream of the admitted master begins."""
+        self._enter(now)
+        self._note_master()
+        self.is_linked = not self.follows_async
+        self._log_epoch = self._master_epoch
+        self._save()
+        self._advance()
+
+    def _note_master(self) -> None:
+        self.follows_async = not self._master_epoch
+        if self.follows_async:
+            self._forfeit()
+
+    def link_down(self, now: int) -> None:
+        """Note that the connection to the master has closed."""
+        self.is_linked = False
+        self._master_epoch = 0
+        self.deadline = now
+
+    def grant(self, now: int) -> None:
+        """Grant the master a lease. Only while ``is_linked`` may the node acknowledge anything."""
+        self._granted_until = now + GRANT_MS
+
+    def diverge(self, now: int) -> None:
+        """Note that the data differ from the master's, because one of its commands has failed."""
+        self._forfeit()
+        self.deadline = now
+
+    def _fence(self) -> None:
+        self.is_linked = False
+        self._master_epoch = 0
+        self._driver.drop_master()
+
+    def _forfeit(self) -> None:
+        """Continue as a new run, which no record lists and no master waits for."""
+        self.run = generate_id(self._random)
+        self._runs = (self.run,)
+        self._was_durable = self.is_linked = False
+        self.in_sync = self.request = None
+        self.state.min_offset = 0
+
+    # The record.
+
+    def _enter(self, now: int) -> None:
+        if now - self._now > STALL_MS:
+            self.resumed_at = now
+        self._now = now
+
+    def _make_proposer(self) -> Proposer:
+        return Proposer(self.record, self.settings.sentinels, self.run, self._random)
+
+    def _save(self) -> None:
+        state = self.state
+        state.note_history(self._driver.position()[0], self._log_epoch)
+        state.has_aof = self.settings.has_aof
+        state.syncs_always = self.settings.syncs_always
+        self._driver.save()
+
+    def _learn(self, record: Record) -> None:
+        old = self.record
+        is_own = record == self._proposer.own
+        is_mine = record.master is not None and record.master.run == self.run
+        self.state.record = record
+        self._proposer = self._make_proposer()
+        self._polled_at = self._now - REPLICA_POLL_MS  # tell the sentinels
+        if old is None or old.master_epoch != record.master_epoch:
+            self._master_changed_at = self._now
+        if not (self._is_alone() and record.members[0].node == self.state.node):
+            self.state.min_offset = 0
+        if is_own:
+            self.request = None
+        if is_own and is_mine and record.is_promotion:
+            self._begin(record, old)
+        elif self.in_sync is not None:
+            self._continue(self.in_sync, record)
+        elif self._master_epoch and self._master_epoch != record.master_epoch:
+            self._fence()
+        self._save()
+
+    def _begin(self, record: Record, old: Record | None) -> None:
+        self.in_sync = InSyncSet(record, self._granted_until, self._driver.written(), self._now)
+        self._runs = (self.run,)
+        self._has_taken_over = self.follows_async = False
+        self._driver.log(
+            "notice",
+            f"Promoted to the master of {record.shard} in epoch {record.epoch}. "
+            f"In sync: {record.describe()}",
+        )
+        if record.loss and (old is None or record.loss != old.loss):
+            self._driver.log("warning", f"Recovery of {record.shard}: {record.loss}")
+
+    def _continue(self, in_sync: InSyncSet, record: Record) -> None:
+        if record.master_epoch == in_sync.record.master_epoch:
+            in_sync.adopt(record)
+            self._driver.log("notice", f"In sync since epoch {record.epoch}: {record.describe()}")
+        else:
+            self.in_sync = None
+            self._driver.log(
+                "warning",
+                f"This node is no longer the master of {record.shard}. In sync since epoch "
+                f"{record.epoch}: {record.describe()}",
+            )
+
+    # Decisions.
+
+    def _advance(self) -> None:
+        now = self._now
+        proposer = self._proposer
+        in_sync = self.in_sync
+        if in_sync is not None:
+            self._update_commit(in_sync)
+            timeout = self.settings.replica_timeout
+            in_sync.review(self._driver.written(), timeout, self.resumed_at, now)
+            self._update_commit(in_sync)
+        if self.request is not None and proposer.own is None and now >= self.request.deadline:
+            self.request = None
+            self.has_promotion_failed = True
+            self._driver.log("warning", f"The promotion has failed: {self.explain_failure(now)}")
+        proposer.is_forced |= self.request is not None and self.request.accepts_loss
+        is_new = proposer.advance(self._plan(), self._prepare, now)
+        interval = self._poll_interval()
+        if interval and self.shard and (is_new or now - self._polled_at >= interval):
+            self._polled_at = now
+            request = VoteRequest(
+                self.shard, self.record, self._report(), proposer.ballot, proposer.proposal
+            )
+            for sentinel in self.settings.sentinels:
+                self._driver.send(sentinel, request)
+        times = [now + TICK_MS if interval == FAST_POLL_MS else 0, proposer.retry_at]
+        if in_sync is not None:
+            times.append(in_sync.open_at)
+        self.deadline = min((time for time in times if time > now), default=0)
+
+    def explain_failure(self, now: int) -> str:
+        """Return why this node is not promoted, and what would help."""
+        record = self.record
+        voters = len(self.settings.sentinels if record is None else record.voters)
+        needed = voters if record is None else voters // 2 + 1
+        if record is not None and self.has_members and not self.is_member:
+            awaited = ",".join(member.name for member in self.list_awaited()) or record.describe()
+            return (
+                f"this node is not in the in-sync set of {self.shard}, and may lack acknowledged "
+                f"writes. Promote or restart {awaited}, or use FAILOVER ACCEPT-LOSS."
+            )
+        if self.count_voters(now) < needed:
+            return (
+                f"{self.count_voters(now)} of the {voters} sentinels that store the in-sync set of "
+                f"{self.shard} answer, and {needed} must. Check sync-sentinels."
+            )
+        if not self.has_members:
+            return f"the sentinels do not monitor this node as the master {self.shard} yet."
+        return f"the sentinels have not recorded it as the master of {self.shard} yet."
+
+    def _update_commit(self, in_sync: InSyncSet) -> None:
+        is_open = self._has_taken_over and self._now >= in_sync.open_at
+        in_sync.update_commit(is_open=is_open, has_aof=self.settings.has_aof)
+
+    def _poll_interval(self) -> int:
+        """Return the milliseconds between two requests to the sentinels. 0: none are needed."""
+        if self._proposer.ballot is not None or self.is_fenced:
+            return FAST_POLL_MS
+        if not self.settings.is_enabled:
+            return FAST_POLL_MS if self._is_named() else 0
+        if self.in_sync is not None:
+            return MASTER_POLL_MS if self.in_sync.is_settled else FAST_POLL_MS
+        if self._driver.is_master():
+            return FAST_POLL_MS if self.has_members or self._driver.may_begin() else MASTER_POLL_MS
+        if self.is_linked or self.follows_async or not self.has_members:
+            return REPLICA_POLL_MS
+        return FAST_POLL_MS
+
+    def _is_named(self) -> bool:
+        """Return whether the record names this node as the master, in any of its runs."""
+        master = None if self.record is None else self.record.master
+        return master is not None and master.node == self.state.node
+
+    def _plan(self) -> Record | None:
+        """Return the record that this node wants to follow the current one, if any."""
+        record = self.record
+        if not self.settings.is_enabled or (self.follows_async and self.request is None):
+            # The record would promise what no master keeps.
+            return self._plan_promotion(()) if self._is_named() else None
+        if self.in_sync is not None:
+            return self._plan_change(self.in_sync)
+        if record is None or not record.members:
+            return self._plan_promotion((self.member,)) if self._may_begin() else None
+        listed = record.find(self._runs)
+        if listed is not None and (self.request is not None or self._may_claim(listed)):
+            is_planned = self.request is not None and self.request.is_planned
+            others = [each for each in record.members[0 if is_planned else 1 :] if each != listed]
+            if not (self.request is not None and self.request.accepts_loss):
+                return self._plan_promotion((self.member, *others))
+            return self._plan_promotion((self.member,))
+        if self.request is not None and self.request.accepts_loss:
+            return self._plan_promotion((self.member,), "an operator has accepted their loss")
+        best = choose_successor(record, self._list_reports())
+        if best is None or best.run != self.run or self.is_linked:
+            return None
+        cause = "" if self._was_durable else "all members had restarted uncleanly"
+        return self._plan_promotion((self.member,), cause)
+
+    def _may_begin(self) -> bool:
+        if self.request is not None:
+            return True
+        return (
+            self._driver.is_master()
+            and self._driver.may_begin()
+            and not self._proposer.is_monitored_elsewhere(self.settings.server_id)
+        )
+
+    def _may_claim(self, listed: Member) -> bool:
+        """Return whether this member is to become the master without a request."""
+        if any(report.run == listed.run != self.run for report in self._list_reports()):
+            return False  # this process runs on a copy of that one's files
+        if self._is_named():
+            return self._now - self._stepped_down_at >= CLAIM_DELAY_MS
+        return self._driver.is_master() and self._now - self._master_changed_at >= CLAIM_DELAY_MS
+
+    def _plan_promotion(self, members: tuple[Member, ...], cause_of_loss: str = "") -> Record:
+        record = self.record
+        epoch = 1 if record is None else record.epoch + 1
+        loss = "" if record is None else record.loss
+        if cause_of_loss:
+            offset = self._driver.position()[1]
+            loss = f"writes after offset {offset} may be lost in epoch {epoch}: {cause_of_loss}"
+        return Record(self.shard, epoch, epoch, members, self._plan_voters(), loss)
+
+    def _plan_change(self, in_sync: InSyncSet) -> Record | None:
+        record = in_sync.record
+        members = in_sync.list_wanted()
+        voters = self._plan_voters()
+        if set(members) == set(record.members) and voters == record.voters:
+            return None
+        return replace(record, epoch=record.epoch + 1, members=members, voters=voters)
+
+    def _plan_voters(self) -> tuple[str, ...]:
+        """Return the configured sentinels once all have answered, and else the current voters."""
+        return self._proposer.list_voters() or (self.record.voters if self.record else ())
+
+    def _prepare(self, record: Record) -> bool:
+        """Do what must precede the proposal of a record. Return False if that is impossible."""
+        if record.is_promotion and record.members:
+            self._fence()
+        if len(record.members) == 1 and self.settings.has_aof:
+            if not self._driver.sync_aof():
+                return False
+            self.state.min_offset = self._driver.position()[1]
+        if self.in_sync is not None:
+            self.in_sync.proposed = record
+            self._update_commit(self.in_sync)
+        return True

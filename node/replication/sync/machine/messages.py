@@ -1,0 +1,89 @@
+"""The messages between a node and a sentinel.
+
+A response is a snapshot of all that the sentinel knows about the shard. So it needs no matching
+with a request, and messages may be lost, repeated or reordered.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sentrio.node.replication.sync.machine.record import Record
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Ballot:
+    """One attempt to decide on a shard's next record. ``run`` is the proposer's."""
+
+    round: int
+    run: str
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """A running node's account of its data, which the sentinels pass on to the shard's other nodes.
+
+    epoch       that of the node's record
+    is_member   the node is a member in that record, and so has all acknowledged writes
+    log_epoch   the ``master_epoch`` of the master from which its data came; 0: unknown
+    offset      its replication offset
+    """
+
+    node: str
+    run: str
+    epoch: int
+    is_member: bool
+    log_epoch: int
+    offset: int
+
+
+@dataclass(frozen=True, slots=True)
+class VoteRequest:
+    """A node's request. ``record`` is the newest one that it knows to be decided, if any.
+
+    With a ``ballot``, it asks for a promise (phase 1 of Paxos). With a ``proposal`` as well, it
+    asks the sentinel to accept that as the next record (phase 2).
+    """
+
+    shard: str
+    record: Record | None
+    report: Report
+    ballot: Ballot | None = None
+    proposal: Record | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Vote:
+    """What a sentinel stores durably about a shard.
+
+    record      the newest one that it knows to be decided
+    promised    for the next record, it accepts no lower ballot
+    accepted    the ballot with which it has accepted ``proposal`` as the next record
+    """
+
+    record: Record | None = None
+    promised: Ballot | None = None
+    accepted: Ballot | None = None
+    proposal: Record | None = None
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of ``record``, or 0."""
+        return 0 if self.record is None else self.record.epoch
+
+
+@dataclass(frozen=True, slots=True)
+class VoteResponse:
+    """A sentinel's response.
+
+    voter       its ID, which it loses together with its votes
+    reports     those of the shard's nodes that are in contact with it
+    monitored   the run ID (``run_id`` in INFO) of the master that it monitors under the shard's
+                name; "" if that is unknown, and None if it monitors no master of that name
+    """
+
+    shard: str
+    voter: str
+    vote: Vote
+    reports: tuple[Report, ...]
+    monitored: str | None = None

@@ -1,0 +1,128 @@
+"""The node's side of Paxos: changes the shard's record by compare-and-set on its epoch.
+
+The voters of a record decide on the next one, which may name other voters. The first record has no
+predecessor, and needs all configured sentinels. So a node that has lost its files cannot begin a
+shard again while any sentinel remembers it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from sentrio.node.replication.sync.machine.messages import Ballot, Report, Vote, VoteResponse
+from sentrio.node.replication.sync.machine.record import Record
+
+MAX_BACKOFF_MS: Final = 50  # after another node's higher ballot; doubles with each
+MAX_BACKOFF_DOUBLINGS: Final = 5
+RESPONSE_VALIDITY_MS: Final = 1_000  # for the reports and the monitored master in a response
+
+
+class Proposer:
+    """The decision on the record that follows ``base``. Each epoch gets a new instance.
+
+    ``ballot`` and ``proposal`` are what the sentinels are to be sent. ``own`` is the value that
+    this node has proposed. It may be decided at any later time, even after its ballot has lost,
+    so it stays the same and the node continues until it knows the outcome.
+    """
+
+    def __init__(
+        self, base: Record | None, sentinels: tuple[str, ...], run: str, random: Random
+    ) -> None:
+        self.base = base
+        self.sentinels = sentinels  # the configured addresses
+        self.ballot: Ballot | None = None
+        self.proposal: Record | None = None
+        self.own: Record | None = None
+        # An operator lets the configured sentinels decide, if all agree, though they are no voters.
+        self.is_forced = False
+        self.retry_at = 0  # no new ballot before this time
+        self._run = run
+        self._random = random
+        self._round = 0  # the highest one seen
+        self._defeats = 0
+        # The last response of each sentinel in this epoch, and when it arrived, by address.
+        self._responses: dict[str, tuple[VoteResponse, int]] = {}
+
+    def receive(self, sentinel: str, response: VoteResponse, now: int) -> Record | None:
+        """Process a response. Return the record that it shows to be decided after ``base``."""
+        vote = response.vote
+        epoch = 0 if self.base is None else self.base.epoch
+        if vote.epoch != epoch:
+            return vote.record if vote.epoch > epoch else None
+        self._responses[sentinel] = (response, now)
+        if vote.accepted and self._has_quorum(lambda other: other.accepted == vote.accepted):
+            return vote.proposal
+        if vote.promised is not None:
+            self._round = max(self._round, vote.promised.round)
+            if self.ballot is not None and vote.promised > self.ballot:
+                self.ballot = self.proposal = None
+                limit = MAX_BACKOFF_MS << min(self._defeats, MAX_BACKOFF_DOUBLINGS)
+                self.retry_at = now + self._random.randrange(limit)
+                self._defeats += 1
+        return None
+
+    def advance(self, wanted: Record | None, prepare: Callable[[Record], bool], now: int) -> bool:
+        """Take the next step towards ``wanted``. Return whether there is something new to send.
+
+        ``prepare`` is called before ``wanted`` is first proposed, and refuses by returning False.
+        """
+        if wanted is None and self.own is None and self.proposal is None:
+            self.ballot = None
+            return False
+        if self.ballot is None:
+            if now < self.retry_at:
+                return False
+            self._round += 1
+            self.ballot = Ballot(self._round, self._run)
+            return True
+        if self.proposal or not self._has_quorum(lambda vote: vote.promised == self.ballot):
+            return False
+        self.proposal = self._find_accepted()
+        if self.proposal is None:
+            if self.own is None and wanted is not None and prepare(wanted):
+                self.own = wanted
+            self.proposal = self.own
+        return self.proposal is not None
+
+    def _find_accepted(self) -> Record | None:
+        """Return the value that may have been decided already, and so must be proposed again."""
+        votes = [response.vote for response, _ in self._responses.values()]
+        accepted = {
+            v.accepted: v.proposal for v in votes if v.accepted and v.promised == self.ballot
+        }
+        return accepted[max(accepted)] if accepted else None
+
+    def _has_quorum(self, agrees: Callable[[Vote], bool]) -> bool:
+        agreeing = {r.voter for r in self._list_responses() if agrees(r.vote)}
+        if self.base is not None:
+            voters = self.base.voters
+            if 2 * len(agreeing.intersection(voters)) > len(voters):
+                return True
+        return (self.base is None or self.is_forced) and 0 < len(agreeing) == len(self.sentinels)
+
+    def _list_responses(self, since: int | None = None) -> list[VoteResponse]:
+        found = [self._responses[each] for each in self.sentinels if each in self._responses]
+        return [response for response, at in found if since is None or at >= since]
+
+    # What the responses show.
+
+    def list_voters(self) -> tuple[str, ...]:
+        """Return the IDs of the configured sentinels, or () unless all have answered."""
+        voters = sorted({response.voter for response in self._list_responses()})
+        return tuple(voters) if len(voters) == len(self.sentinels) else ()
+
+    def count_voters(self, since: int) -> int:
+        """Return how many voters of ``base`` have answered since that time."""
+        answered = {response.voter for response in self._list_responses(since)}
+        return len(answered if self.base is None else answered.intersection(self.base.voters))
+
+    def list_reports(self, now: int) -> list[Report]:
+        """Return the recent reports of the shard's nodes, with repetitions."""
+        responses = self._list_responses(now - RESPONSE_VALIDITY_MS)
+        return [report for response in responses for report in response.reports]
+
+    def is_monitored_elsewhere(self, server_id: str) -> bool:
+        """Return whether a sentinel may know another server as the master of this name."""
+        return any(r.monitored not in (None, server_id) for r in self._list_responses())

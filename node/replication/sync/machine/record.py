@@ -1,0 +1,63 @@
+"""What the sentinels store about a shard."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One run of a node's process.
+
+    ``node`` identifies the node's files, and stays the same across restarts. ``run`` is new with
+    each start. ``name`` is an address for operators, on which no decision depends.
+    """
+
+    node: str
+    run: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """A shard's master and in-sync set in one epoch.
+
+    shard          the shard's name
+    epoch          1 for the first record, and one more with each change
+    master_epoch   the epoch in which the master was promoted
+    members        the in-sync set, beginning with the master. Empty once synchronous replication
+                   has been switched off: any master may then begin again.
+    voters         the IDs of the sentinels of which a majority decides on the next record
+    loss           which writes the last recovery may have lost; "" if none ever did
+    """
+
+    shard: str
+    epoch: int
+    master_epoch: int
+    members: tuple[Member, ...]
+    voters: tuple[str, ...]
+    loss: str = ""
+
+    @property
+    def master(self) -> Member | None:
+        """The master, or None if there are no members."""
+        return self.members[0] if self.members else None
+
+    @property
+    def is_promotion(self) -> bool:
+        """Whether this record is the first one with its master."""
+        return self.epoch == self.master_epoch
+
+    def find(self, runs: Collection[str]) -> Member | None:
+        """Return the member that is one of these runs, or None."""
+        return next((member for member in self.members if member.run in runs), None)
+
+    def describe(self) -> str:
+        """Return the members' names, separated by commas.
+
+        >>> members = (Member("n1", "r1", "10.0.0.1:6379"), Member("n2", "r2", "10.0.0.2:6379"))
+        >>> Record("cache", 2, 1, members, ("s1", "s2", "s3")).describe()
+        '10.0.0.1:6379,10.0.0.2:6379'
+        """
+        return ",".join(member.name for member in self.members)

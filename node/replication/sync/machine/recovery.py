@@ -1,0 +1,44 @@
+"""The choice of a master after all members have restarted uncleanly, as in a power cut.
+
+None of them can vouch for its data. So the shard waits until all are back, and promotes the one
+with the longest log of the newest epoch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sentrio.node.replication.sync.machine.messages import Report
+from sentrio.node.replication.sync.machine.record import Member, Record
+
+
+def list_missing(record: Record, reports: Sequence[Report]) -> list[Member]:
+    """Return the members that have not reported an unclean restart in the record's epoch."""
+    return [member for member in record.members if _find(record, member, reports) is None]
+
+
+def choose_successor(record: Record, reports: Sequence[Report]) -> Report | None:
+    """Return the report of the node to promote, or None while a member is missing.
+
+    Among equal logs, the former master is preferred.
+    """
+    found = [_find(record, member, reports) for member in record.members]
+    restarted = [report for report in found if report is not None]
+    if len(restarted) < len(found):
+        return None
+    return max(restarted, key=_rank, default=None)
+
+
+def _find(record: Record, member: Member, reports: Sequence[Report]) -> Report | None:
+    own = [report for report in reports if report.node == member.node]
+    # A node may run twice, from a copy of its files. The copy must not replace the original.
+    if any(report.run == member.run and report.is_member for report in own):
+        return None
+    current = [report for report in own if report.epoch == record.epoch]
+    if any(report.is_member for report in current):
+        return None
+    return max(current, key=_rank, default=None)
+
+
+def _rank(report: Report) -> tuple[int, int]:
+    return report.log_epoch, report.offset

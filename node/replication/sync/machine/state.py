@@ -1,0 +1,73 @@
+"""What a node remembers across a restart, and what that says about the data that it has loaded."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+from typing import Final
+
+from sentrio.node.replication.sync.machine.record import Record
+
+MAX_HISTORIES: Final = 16
+
+
+def generate_id(random: Random) -> str:
+    """Return a new ID for a node, a run or a voter: 32 hexadecimal digits."""
+    return f"{random.getrandbits(128):032x}"
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryEpoch:
+    """A replication ID, and the ``master_epoch`` of the master that wrote that history."""
+
+    id: str
+    epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class CleanShutdown:
+    """The position at which a process ended, and the runs whose data it had."""
+
+    id: str
+    offset: int
+    runs: tuple[str, ...]
+
+
+@dataclass(slots=True)
+class SavedState:
+    """The state of a node that outlives its process.
+
+    node           the ID of the node's files
+    record         the newest that it knows
+    shutdown       set by a clean shutdown, and cleared by the next start
+    histories      the latest first. Files name their replication ID, and this gives its epoch.
+    min_offset     the only member has synced its append-only file at least up to here
+    has_aof        the append-only file is on
+    syncs_always   and each write is synced before it is acknowledged
+    """
+
+    node: str
+    record: Record | None = None
+    shutdown: CleanShutdown | None = None
+    histories: tuple[HistoryEpoch, ...] = ()
+    min_offset: int = 0
+    has_aof: bool = False
+    syncs_always: bool = False
+
+    def find_epoch(self, id: str) -> int:
+        """Return the epoch of the history with this replication ID, or 0."""
+        return next((history.epoch for history in self.histories if history.id == id), 0)
+
+    def note_history(self, id: str, epoch: int) -> None:
+        """Remember the epoch of the current history."""
+        others = [history for history in self.histories if history.id != id]
+        self.histories = (HistoryEpoch(id, epoch), *others)[:MAX_HISTORIES]
+
+    def take_runs(self, id: str, offset: int) -> tuple[str, ...]:
+        """Return the earlier runs whose data are complete in files that end at this position.
+
+        There are none after a crash, or if the files have changed since the shutdown.
+        """
+        shutdown, self.shutdown = self.shutdown, None
+        is_clean = shutdown is not None and (shutdown.id, shutdown.offset) == (id, offset)
+        return shutdown.runs if shutdown is not None and is_clean else ()
