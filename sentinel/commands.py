@@ -96,6 +96,12 @@ HELP: Final = (
     "    Set options of a master or cluster.",
     "SIMULATE-FAILURE [CRASH-AFTER-ELECTION] [CRASH-AFTER-PROMOTION] [HELP]",
     "    Make this sentinel crash during the next failover that it leads.",
+    "SYNC-FORGET <name>",
+    "    Delete the in-sync set of a shard that no longer exists.",
+    "SYNC-SETS",
+    "    Return the in-sync sets that this sentinel stores.",
+    "SYNC-VOTE <request>",
+    "    Vote on the next in-sync set of a shard. Used by nodes.",
 )
 
 

@@ -23,6 +23,7 @@ from sentrio.sentinel.commands import SentinelCommands
 from sentrio.sentinel.driver import SentinelDriver
 from sentrio.sentinel.options import OptionCommands
 from sentrio.sentinel.telemetry import collect_master_samples
+from sentrio.sentinel.votes import VoteCommands
 
 if TYPE_CHECKING:
     from sentrio.node.config import Config
@@ -102,6 +103,7 @@ def compose(
             commands,
             MonitoredClusterCommands(driver, commands),
             OptionCommands(driver),
+            VoteCommands(driver),
             Restriction(server.engine),
             # After the restriction: rules name commands that exist.
             AccessControl(server, connections),

@@ -24,6 +24,8 @@ from sentrio.node.config.rewriting import Line, describe, merge
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote_if_needed
+from sentrio.node.replication.sync.machine import codec
+from sentrio.node.replication.sync.machine.messages import Vote
 from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.sentinel.machine.hello import MAX_EPOCH
@@ -74,7 +76,7 @@ GLOBALS: Final = frozenset(
     (
         *("myid", "current-epoch", "announce-ip", "announce-port", "sentinel-user"),
         *("sentinel-pass", "deny-scripts-reconfig", "resolve-hostnames", "announce-hostnames"),
-        "announce-for",
+        *("announce-for", "sync-voter"),
     )
 )
 PER_MASTER: Final = frozenset(
@@ -83,7 +85,7 @@ PER_MASTER: Final = frozenset(
         *("notification-script", "client-reconfig-script", "auth-pass", "auth-user"),
         *("master-reboot-down-after-period", "config-epoch", "leader-epoch"),
         *("known-replica", "known-sentinel", "rename-command"),
-        *("monitor-cluster", "known-cluster-node"),
+        *("monitor-cluster", "known-cluster-node", "sync-vote"),
     )
 )
 
@@ -121,6 +123,8 @@ class ConfigReader:
             "sentinel-pass": (GLOBAL, (1,), self._set_sentinel_pass),
             "resolve-hostnames": (GLOBAL, (1,), self._set_resolve_hostnames),
             "announce-hostnames": (GLOBAL, (1,), self._set_announce_hostnames),
+            "sync-voter": (GLOBAL, (1,), self._set_voter),
+            "sync-vote": (GLOBAL, (2,), self._add_vote),
             "monitor": (MASTERS, (4,), self._monitor),
             "monitor-cluster": (MASTERS, (4,), self._monitor_cluster),
             "known-cluster-node": (NODES, (6,), self._add_cluster_node),
@@ -251,6 +255,12 @@ class ConfigReader:
 
     def _set_announce_hostnames(self, words: Sequence[str]) -> None:
         self.state.announce_hostnames = _yes_or_no(words[0], "announce-hostnames option")
+
+    def _set_voter(self, words: Sequence[str]) -> None:
+        self.state.acceptor.voter = words[0]
+
+    def _add_vote(self, words: Sequence[str]) -> None:
+        self.state.acceptor.votes[words[0]] = codec.decode(Vote, words[1])
 
     # Masters and their options.
 
@@ -433,6 +443,10 @@ def format_state(state: SentinelState) -> Iterator[Line]:
     for master in state.masters.values():
         yield from _format_master(state, master)
     yield _line(True, "current-epoch", str(state.current_epoch))
+    if state.acceptor.voter:
+        yield _line(True, "sync-voter", state.acceptor.voter)
+    for shard, vote in state.acceptor.votes.items():
+        yield _line(True, "sync-vote", shard, decode(codec.encode(vote)))
     if state.announce_ip:
         yield _line(True, "announce-ip", state.announce_ip)
     yield _line(state.announce_port != 0, "announce-port", str(state.announce_port))

@@ -115,7 +115,8 @@ class Election:
         elif not self._votes_requested:
             self._request_votes()
         elif len(self._votes) >= self._quorum():
-            self._win()
+            if machine.driver.may_take_over(machine.manual_failover.is_planned):
+                self._win()
         else:
             self._log_cant_failover(WAITING_FOR_VOTES)
 

@@ -105,7 +105,15 @@ class ClusterDriver:
         raise NotImplementedError
 
     def leave_shard(self) -> None:
-        """Note that this node's data are not those of the master that it is about to follow."""
+        """Note that this node's data are not those of the shard that it is about to belong to."""
+
+    def may_take_over(self, is_planned: bool) -> bool:
+        """Return whether this replica may replace its master now. ``is_planned``: with its help.
+
+        With synchronous replication, the promotion must be recorded first. The driver then asks for
+        that, and calls :meth:`.ownership.Ownership.force_take_over` when it is.
+        """
+        return True
 
     def promote(self) -> None:
         """Become a master, and keep the data."""
@@ -452,6 +460,7 @@ class Machine:
 
     def _leave_shard(self) -> None:
         self.state.make_master(self.myself)
+        self.driver.leave_shard()
         self.driver.promote()
         self.myself.shard = random_name(self.random)
 

@@ -47,6 +47,11 @@ class ManualFailover:
         return self._deadline != 0
 
     @property
+    def is_planned(self) -> bool:
+        """Return whether this node is a replica for which its master has paused."""
+        return self._offset != UNKNOWN
+
+    @property
     def is_pausing(self) -> bool:
         """Return whether this node is a master that is paused for one of its replicas.
 

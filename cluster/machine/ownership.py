@@ -87,6 +87,13 @@ class Ownership:
         machine.recheck_state()
         machine.schedule_pong_broadcast()
 
+    def force_take_over(self, now: int) -> None:
+        """Replace this replica's master without an election, in a new epoch."""
+        self._machine.now = now
+        self._machine.manual_failover.reset()
+        self.bump_epoch()
+        self.take_over()
+
     def take_over(self) -> None:
         """Replace this replica's master (``clusterFailoverReplaceYourMaster``).
 

@@ -36,6 +36,7 @@ from sentrio.cluster.mode.routing import Redirector
 from sentrio.cluster.mode.saving import Saver
 from sentrio.cluster.mode.slot_contents import SlotContents
 from sentrio.cluster.mode.slot_keys import HiddenSlots, SlotIndex
+from sentrio.node.client.address import Address
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
 from sentrio.node.keyspace.listing import index_keys
@@ -77,6 +78,7 @@ DIRECTIVES: Final = (
     "cluster-announce-client-port",
     "cluster-announce-client-tls-port",
     "repl-ping-replica-period",
+    "sync-replication",
     "port",
     "tls-port",
     "tls-cluster",
@@ -97,6 +99,7 @@ class ClusterMode(Component, ClusterDriver):
         self._clock = server.clock
         self._replication = node.replication
         self._replication.role.clustered = True
+        self.sync = node.replication.sync
         self._pause = node.pause
         self._pubsub = node.pubsub
         self._invalidations = node.tracking.invalidations
@@ -132,6 +135,8 @@ class ClusterMode(Component, ClusterDriver):
         server.shutdown_hooks.insert(0, self._refuse_unsafe_shutdown)
         server.shutdown_hooks.append(lambda _: self.saver.save_on_shutdown())
         server.loaded_hooks.append(self._check_data)
+        self.sync.on_promotion.append(self._take_over)
+        self._describe_shard()
         self._replication.restart.on_change.append(self._recheck_state)
         if state.myself.master is not None and state.myself.master.has_address:
             self.follow(state.myself.master)
@@ -194,10 +199,29 @@ class ClusterMode(Component, ClusterDriver):
         machine.settle(self.now())
         self.engine.suspension.defer_if_active(self.settle)  # some decisions wait for a script
         self.saver.hold_packets()
+        self._describe_shard()
         if self.state.moved:
             self._leave_slots()
         if self._server.hub.idling and self.idle_time() < 1 / TICKS_PER_SECOND:
             self._server.end_idling()
+
+    # Synchronous replication.
+
+    def _describe_shard(self) -> None:
+        machine = self.machine
+        myself = machine.myself
+        has_slots = bool(myself.slot_count or self.state.importing) or bool(
+            machine.slot_moves.all and machine.slot_moves.imported
+        )
+        address = Address(myself.ip or myself.name, myself.port or myself.tls_port)
+        self.sync.join_shard(myself.shard, str(address), has_slots)
+
+    def _take_over(self) -> None:
+        """Replace the master, since the sentinels have recorded this node's promotion."""
+        self.settle()  # an election may have been waiting for that
+        if self.machine.myself.master is not None:
+            self.machine.ownership.force_take_over(self.now())
+            self.settle()
 
     # Configuration.
 
@@ -208,7 +232,10 @@ class ClusterMode(Component, ClusterDriver):
         settings.node_timeout = config.integer("cluster-node-timeout")
         settings.ping_interval = config.integer("cluster-ping-interval")
         settings.replica_validity_factor = config.integer("cluster-replica-validity-factor")
-        settings.replica_no_failover = config.boolean("cluster-replica-no-failover")
+        # With synchronous replication, only the sentinels replace a master.
+        settings.replica_no_failover = config.boolean(
+            "cluster-replica-no-failover"
+        ) or config.boolean("sync-replication")
         settings.replica_ping_period = config.integer("repl-ping-replica-period") * 1000
         settings.manual_failover_timeout = config.integer("cluster-manual-failover-timeout")
         settings.blacklist_ttl = config.integer("cluster-blacklist-ttl") * 1000
@@ -364,9 +391,13 @@ class ClusterMode(Component, ClusterDriver):
 
     def leave_shard(self) -> None:
         self._replication.history.lacks_data = True
+        self.sync.leave_shard()
+
+    def may_take_over(self, is_planned: bool) -> bool:
+        return self.sync.request_promotion(is_planned=is_planned)
 
     def promote(self) -> None:
-        self._replication.promote()
+        self._replication.become_master()
 
     def is_following(self, master: ClusterNode) -> bool:
         link = self._replication.link

@@ -221,9 +221,8 @@ class RouterGuard:
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Return None if this server executes the request, an error, or NO_REPLY."""
         client = session.promises
-        if client is None:
+        if not isinstance(client, Client):
             return None if self.fallback is None else self.fallback(session, command, argv)
-        assert isinstance(client, Client)
         kind = self._kinds.get(command, -1)
         if (
             kind == FIRST

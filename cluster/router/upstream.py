@@ -101,7 +101,7 @@ class Sender(Promises):
     __slots__ = ("connection", "dropped", "wrote")
 
     def __init__(self, connection: Connection) -> None:
-        super().__init__(connection.session)
+        super().__init__(connection.session, is_routed=True)
         self.connection = connection
         self.dropped = 0
         self.wrote: dict[UpstreamNode, int] = {}

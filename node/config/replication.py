@@ -2,8 +2,17 @@
 
 from typing import Final
 
-from sentrio.node.config.directive import INT_MAX, Bool, Directive, Enum, Integer, Memory, Text
-from sentrio.node.config.special import MasterAddress
+from sentrio.node.config.directive import (
+    INT_MAX,
+    Bool,
+    ConfigError,
+    Directive,
+    Enum,
+    Integer,
+    Memory,
+    Text,
+)
+from sentrio.node.config.special import MasterAddress, ServerAddresses
 from sentrio.node.config.syntax import INT64_MAX
 from sentrio.node.protocol.ports import MAX_PORT
 
@@ -187,7 +196,72 @@ LINKS: Final[list[Directive]] = [
     ),
 ]
 
+NO_SENTINELS: Final = "sync-replication needs the addresses of the sentinels in sync-sentinels"
+
+
+def _check_name(name: str) -> None:
+    if not name or not name.isprintable() or " " in name:
+        raise ConfigError("the name must not be empty, and must have no spaces")
+
+
+SYNCHRONOUS: Final[list[Directive]] = [
+    Bool(
+        "sync-replication",
+        False,
+        "Reply to a write only when all in-sync replicas have it, and promote no other replica.",
+        deny_loading=True,
+    ),
+    ServerAddresses(
+        "sync-sentinels",
+        (),
+        "The sentinels that store the in-sync set. It changes only while most of them answer.",
+        multiple=True,
+    ),
+    Text(
+        "sync-master-name",
+        "mymaster",
+        "Name under which the sentinels monitor this node's master. Not used in a cluster.",
+        check=_check_name,
+    ),
+    Text(
+        "sync-sentinel-user",
+        "",
+        "User name for authentication with `sync-sentinels`.",
+        sensitive=True,
+        absent_if_empty=True,
+    ),
+    Text(
+        "sync-sentinel-pass",
+        "",
+        "Password for authentication with `sync-sentinels`.",
+        sensitive=True,
+        absent_if_empty=True,
+    ),
+    Integer(
+        "min-sync-replicas",
+        0,
+        0,
+        INT_MAX,
+        "With `sync-replication`, refuse writes if fewer replicas than this are in sync.",
+    ),
+    Bool("sync-eligible", True, "Let this replica join the in-sync set, and so be promoted."),
+    Integer(
+        "sync-replica-timeout",
+        1000,
+        100,
+        INT_MAX,
+        "Milliseconds for which a replica may delay replies before it leaves the in-sync set.",
+    ),
+    Text(
+        "sync-state-file",
+        "sync-state.json",
+        "File in which the node keeps its identity in the in-sync set.",
+        mutable=False,
+    ),
+]
+
 SECTIONS: Final[list[tuple[str, list[Directive]]]] = [
     ("Replicas", MASTERS),
     ("Being a replica", LINKS),
+    ("Synchronous replication", SYNCHRONOUS),
 ]

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from sentrio.node.config.directive import ConfigError, Directive, Value
+from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.config.special import OUTPUT_BUFFER_CLASSES
 from sentrio.node.config.syntax import decode, encode, options_text
 from sentrio.node.protocol.words import split_words
@@ -428,6 +429,9 @@ class Config:
         if self.find("cluster-enabled") is not None and self.find("replicaof") is not None:
             if self.boolean("cluster-enabled") and self.values("replicaof"):
                 raise ConfigFileError("replicaof directive not allowed in cluster mode")
+        if self.find("sync-replication") is not None and self.boolean("sync-replication"):
+            if not self.values("sync-sentinels"):
+                raise ConfigFileError(NO_SENTINELS)
 
     def statements(self, name: str) -> list[Statement]:
         """Return the statements with this name, in order, for the component that executes them."""

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from sentrio.node.client.address import Address, parse_address
 from sentrio.node.config.directive import INT_MAX, ConfigError, Directive, Text, Value
 from sentrio.node.config.syntax import (
     encode,
@@ -249,6 +250,34 @@ class MasterAddress(Directive):
         if not value:
             return []
         return [(_format_line(self.name, value), True)]
+
+
+class ServerAddresses(Directive):
+    """Any number of `host:port`, held as a tuple."""
+
+    __slots__ = ()
+
+    kind = "host:port, repeated"
+
+    def parse(self, words: Sequence[str], current: Value) -> Value:
+        """Return the addresses, or an empty tuple for one empty argument."""
+        addresses: list[str] = []
+        for word in " ".join(words).split():
+            try:
+                address = parse_address(word)
+            except ValueError:
+                address = Address("", 0)
+            if not address.host or not word.isprintable():
+                raise ConfigError("an address must have the form host:port")
+            if str(address) in addresses:
+                raise ConfigError(f"{address} is listed twice")
+            addresses.append(str(address))
+        return tuple(addresses)
+
+    def lines(self, value: Value) -> list[tuple[bytes, bool]]:
+        """Return all addresses on one line, or no line if there are none."""
+        assert isinstance(value, tuple)
+        return [(_format_line(self.name, value), True)] if value else []
 
 
 class ClientRoutes(Directive):

@@ -28,6 +28,7 @@ from librt.vecs import vec
 from mypy_extensions import i64
 
 from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error
 
@@ -350,12 +351,19 @@ HISTOGRAM_BUCKETS: Final = 65
 """The number of buckets in a latency histogram. Their bounds are powers of two."""
 
 
+def _find_access(flags: int) -> int:
+    if flags & READONLY:
+        return ACCESS_READ
+    return ACCESS_WRITE if flags & (WRITE | NO_MANDATORY_KEYS) else 0  # the latter are scripts
+
+
 class Command:
     """A command as installed in one engine: its declaration, bound handler and statistics.
 
     name      in lower case; ``b"container|subcommand"`` for a subcommand
     arity     the length of ``argv``, including the name; -n means at least n
     flags     a combination of WRITE, READONLY and the other flags of this module
+    access    ACCESS_READ or ACCESS_WRITE if its reply depends on the data, otherwise 0
     handler   called as ``handler(session, argv)``, see :meth:`Group.command`
 
     ``CommandTable.install`` creates it from a :class:`CommandSpec`. It corresponds to ``struct
@@ -367,6 +375,7 @@ class Command:
         "name",
         "arity",
         "flags",
+        "access",
         "handler",
         "subcommands",
         "container",
@@ -382,6 +391,7 @@ class Command:
         self.name: bytes = spec.name.encode()
         self.arity = spec.arity
         self.flags = spec.flags
+        self.access = _find_access(spec.flags)
         self.handler = handler
         self.container: Command | None = None  # the parent of a subcommand
         self.subcommands: dict[bytes, Command] | None = None  # by lower-case name, for containers

@@ -41,6 +41,7 @@ from sentrio.node.engine.observers import EngineObservers
 from sentrio.node.engine.output_limits import OutputLimits
 from sentrio.node.engine.propagation import Propagation
 from sentrio.node.engine.proxies import is_shared
+from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import (
     GATE_CACHING,
     GATE_IMPORT,
@@ -161,6 +162,8 @@ class Engine:
         self._refresh_ns = 0  # when the keyspace's time must be updated
         self._next_warning_ns = 0  # when the warning about HTTP requests may be logged again
 
+        # Replies that depend on the data are marked, for synchronous replication.
+        self.marks_replies = False
         # Memory is exhausted, and no more keys can be evicted (maxmemory).
         self.is_full = False
         # Payloads of RESTORE and RDB files are read without comparing their checksums (DEBUG
@@ -281,6 +284,7 @@ class Engine:
                     self._execute_gated(session, command, argv)
                     return
         reply = self.call(session, command, argv)
+        start = len(session.out)
         # Fast path: encode the most common reply types inline.
         if session.reply_mode:
             self.reply(session, reply)
@@ -294,6 +298,8 @@ class Engine:
             size = self._queue(session, reply)
             if size > self.meter.large_reply:
                 self.meter.report(session, command, argv, 0, size)
+        if session.marks.next and session.blocked is None:
+            session.marks.add_reply(start, len(session.out))
 
     def execute_half_closed(self, session: Session, argv: list[bytes]) -> None:
         """Execute a request of a client that has closed its side and may have disconnected.
@@ -353,6 +359,8 @@ class Engine:
         scripts, which call this directly, do their own checks.
         """
         session.running = command
+        if self.marks_replies:
+            session.marks.next |= command.access
         try:
             reply = command.handler(session, argv)
         except ReplyError as error:
@@ -374,9 +382,9 @@ class Engine:
         statistics = self.statistics
         statistics.spent_ns += duration_ns
         if reply is NO_REPLY and session.blocked is not None:
-            session.blocked.spent += (
-                duration_ns  # all attempts count as one call when the wait ends
-            )
+            session.blocked.spent += duration_ns  # all attempts count as one call
+            if session.marks.next and session.blocked.keys:
+                session.marks.next = ACCESS_READ  # so far it has only found that there is no data
         else:
             command.nanoseconds += duration_ns
             command.histogram[_count_bits(duration_ns)] += 1
@@ -441,6 +449,13 @@ class Engine:
 
         Return the number of bytes queued.
         """
+        start = len(session.out)
+        size = self._apply_reply_mode(session, reply)
+        if session.marks.next and session.blocked is None:
+            session.marks.add_reply(start, len(session.out))
+        return size
+
+    def _apply_reply_mode(self, session: Session, reply: Reply) -> int:
         if session.gate & GATE_REPLY and session.reply_mode:
             if reply is NO_REPLY and session.blocked is not None:
                 return 0  # the wait's reply is the one that CLIENT REPLY SKIP refers to

@@ -114,12 +114,14 @@ class OutputLimits:
         """
         promises = session.promises
         if is_shared(session):
-            session.is_congested = (
-                session.out_size + sum(map(len, session.out)) > MAX_PROXY_OUTPUT_BYTES
-            )
+            size = session.out_size + sum(map(len, session.out))
+            held = 0 if promises is None else promises.reply_size
+            session.is_congested = size + held > MAX_PROXY_OUTPUT_BYTES
         elif self.find_hard_limit(session):
             if promises is not None and promises.count:
                 size = promises.reply_size
+                if not promises.is_routed:
+                    size += sum(map(len, session.out))
             else:
                 size = sum(map(len, session.out))
             if self.reaches_hard_limit(session, size):
@@ -144,11 +146,11 @@ class OutputLimits:
         """Return whether unsent output is at the hard limit, or at the soft limit for too long."""
         hard, soft, seconds = self._find(session)
         size = session.out_size
+        if session.promises is not None:
+            size += session.promises.reply_size
         if is_shared(session):
             session.is_congested = size > MAX_PROXY_OUTPUT_BYTES
             return False
-        if session.promises is not None:
-            size += session.promises.reply_size
         exceeded = hard > 0 and size >= hard
         if soft > 0 and size >= soft:
             now = self._engine.keyspace.now / 1000

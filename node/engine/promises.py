@@ -4,6 +4,8 @@ A forwarded request leaves a *promise* in ``Session.out``: an empty placeholder,
 when the reply arrives. Later requests are executed at once, but their replies wait behind the
 placeholder. The hub calls :meth:`Promises.settle` before sending, which leaves only the replies in
 ``Session.out`` that are ready to be sent.
+
+Synchronous replication holds replies in the same way, until they are confirmed.
 """
 
 from __future__ import annotations
@@ -59,6 +61,7 @@ class Promises:
 
     __slots__ = (
         "session",
+        "is_routed",
         "count",
         "request_size",
         "reply_size",
@@ -68,8 +71,9 @@ class Promises:
         "_current",
     )
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, is_routed: bool = False) -> None:
         self.session = session
+        self.is_routed = is_routed  # a router forwards the client's requests
         self.count = 0  # unfulfilled promises
         self.request_size = 0  # bytes that the hub has read since `count` was last 0
         self.reply_size = 0  # bytes of the fulfilled replies in all batches
@@ -97,6 +101,21 @@ class Promises:
             return batch, SUPPRESSED
         out.append(b"")
         return batch, len(out) - 1
+
+    def hold(self) -> ReplyBatch:
+        """Keep all queued replies back, until the batch is fulfilled with the index SUPPRESSED."""
+        out = self.session.out
+        batch = self._current
+        if batch is None:
+            batch = self._current = ReplyBatch(self, out)
+        batch.missing += 1
+        self.count += 1
+        size = 0
+        for wire in out:
+            size += len(wire)
+        self.reply_size += size - batch.size
+        batch.size = size
+        return batch
 
     def abandon(self) -> None:
         """Forget all replies, because the client has disconnected."""

@@ -34,7 +34,7 @@ STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refu
 
 def is_shared(session: Session) -> bool:
     """Return whether a connection is a proxy's, and gets nothing but this server's replies."""
-    if not session.is_proxy or session.promises is not None:
+    if not session.is_proxy or session.is_routed:
         return False
     return not session.gate & (GATE_SUBSCRIBED | GATE_PUSHED | GATE_NO_KEYSPACE)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.reply_marks import ACCESS_MESSAGE, ReplyMarks
 from sentrio.node.engine.session_parts import (
     ClientAccount,
     ClientInfo,
@@ -112,6 +113,7 @@ class Session:
         "out",
         "has_large_parts",
         "promises",
+        "marks",
         "deferred",
         "reply_mode",
         "socket",
@@ -166,9 +168,9 @@ class Session:
         # Replies.
         self.out: list[bytes] = []  # encoded replies that the connection has not taken yet
         self.has_large_parts = False  # `out` has large strings as separate items
-        # Replies to requests that were forwarded to other servers. None: all requests are executed
-        # here.
+        # Replies that wait for another server, or for their confirmation. None: none ever did.
         self.promises: Promises | None = None
+        self.marks = ReplyMarks()
         # Messages that the running command has caused for this client. They follow its reply.
         self.deferred: list[bytes] = []
         self.reply_mode = REPLY_ON  # GATE_REPLY is set while this is anything else
@@ -249,8 +251,13 @@ class Session:
         return self.from_master or self.id == 0
 
     @property
+    def is_routed(self) -> bool:
+        """True if the client's requests are forwarded to other servers."""
+        return self.promises is not None and self.promises.is_routed
+
+    @property
     def no_pending_replies(self) -> bool:
-        """True if no forwarded request is still waiting for its reply (:mod:`.promises`)."""
+        """True if no reply is waiting for another server or a confirmation (:mod:`.promises`)."""
         return self.promises is None or not self.promises.count
 
     def propagate(self, *argv: bytes) -> None:
@@ -286,6 +293,8 @@ class Session:
         if self.closing:
             return
         self.out.append(wire)
+        if self.engine.marks_replies:
+            self.marks.add(ACCESS_MESSAGE, len(self.out) - 1, len(self.out))
         if self.wake is not None:
             self.wake()
 

@@ -57,6 +57,7 @@ REPLICA_ROLE: Final = 1 << 2  # the master deletes expired keys, and replicates 
 APPLYING_MASTER_STREAM: Final = 1 << 3
 # A script is suspended, and other code is running. Only `Suspension.pause` refers to this.
 SCRIPT_SUSPENDED: Final = 1 << 4
+UNCONFIRMED_MASTER: Final = 1 << 5  # with sync-replication, another node may be the real master
 # For these reasons, expired keys are not even hidden.
 EXPIRED_KEYS_VISIBLE: Final = LOADING_DATA | APPLYING_MASTER_STREAM
 

@@ -142,6 +142,7 @@ class AppendOnlyFile(Component):
         # The command log's callback for each change. Attached only while the AOF is being written.
         self._reader: Reader = self.writer.buffer.append
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
+        self._wants_group_commit = False
         self._guarding = False  # whether `guard` is installed in the engine
         self._config.on_change(
             ("appendfsync", "no-appendfsync-on-rewrite", "aof-timestamp-enabled"), self.configure
@@ -157,7 +158,7 @@ class AppendOnlyFile(Component):
         self.writer.skip_sync_during_child = config.boolean("no-appendfsync-on-rewrite")
         reader = self.writer.buffer.append
         if self.state != OFF:
-            self._server.hub.group_commit = self.writer.policy == ALWAYS
+            self._update_group_commit()
         self._set_reader(
             self._append_with_timestamp if config.boolean("aof-timestamp-enabled") else reader
         )
@@ -194,7 +195,16 @@ class AppendOnlyFile(Component):
         if self._reader not in self.engine.command_log.readers:
             self.engine.command_log.attach(self._reader)
             self._server.hub.barriers.add(BARRIER_AOF, self.writer.flush)
-        self._server.hub.group_commit = self.writer.policy == ALWAYS
+        self._update_group_commit()
+
+    def set_group_commit(self, is_wanted: bool) -> None:
+        """Gather large batches whatever the policy, because another component syncs each one."""
+        self._wants_group_commit = is_wanted
+        if self.state == ON:
+            self._update_group_commit()
+
+    def _update_group_commit(self) -> None:
+        self._server.hub.group_commit = self._wants_group_commit or self.writer.policy == ALWAYS
 
     def _detach(self) -> None:
         if self._reader in self.engine.command_log.readers:
@@ -369,6 +379,10 @@ class AppendOnlyFile(Component):
                 files.close(descriptor)
                 return False
         self.writer.open(descriptor, 0)
+        if manifest is not None and self._config.boolean("sync-replication"):
+            # The new base will lack the position, by which members are compared after a crash.
+            self.writer.annotate()
+            self.writer.make_durable()
         return True
 
     def _remove_history(self) -> None:

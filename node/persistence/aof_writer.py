@@ -465,6 +465,27 @@ class AofWriter:
         self._last_sync_ns = self._clock.monotonic_ns()
         self._confirm(self.mark())
 
+    def make_durable(self) -> bool:
+        """Write and sync all changes now, whatever the policy. Return whether they are durable.
+
+        After a failure, the periodic work tries again, and writes are refused until it succeeds.
+        """
+        if not self.is_open or self.error:
+            return False
+        self.flush(force=True)
+        if not self.buffer and self.durable != self._written:
+            began = self._clock.monotonic_ns()
+            try:
+                self._files.fdatasync(self.descriptor)
+            except OSError as error:
+                self._fail_sync(error)
+                return False
+            self.synced = self.offset
+            self._last_sync_ns = self._clock.monotonic_ns()
+            self._report_stall(b"aof-fsync-always", self._last_sync_ns - began)
+            self._confirm(self.mark())
+        return not self.buffer and self.durable == self._written
+
     def finish(self) -> None:
         """Write and sync everything at shutdown."""
         if not self.is_open:

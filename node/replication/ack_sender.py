@@ -12,13 +12,16 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.persistence.aof import OFF
+from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.stream import KEEPALIVE
+from sentrio.node.replication.sync.frames import LEASE, NO_LEASE
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.replication.history import History
     from sentrio.node.replication.link import MasterLink
+    from sentrio.node.replication.sync.replica_side import SyncReplicaSide
 
 # Interval between acknowledgements. Just under a second, because ticks may come early.
 ACK_INTERVAL_NS: Final = 950_000_000
@@ -33,6 +36,7 @@ class AckSender:
         "_link",
         "_history",
         "_aof",
+        "_membership",
         "_due_ns",
         "_due",
         "_wanted",
@@ -40,13 +44,16 @@ class AckSender:
         "_unsent",
     )
 
-    def __init__(self, link: MasterLink, history: History, aof: AppendOnlyFile) -> None:
+    def __init__(
+        self, link: MasterLink, history: History, aof: AppendOnlyFile, membership: SyncReplicaSide
+    ) -> None:
         # The master supports only SYNC, and is sent no offsets.
         self.is_pre_psync = False
         self._first_ack_due = False  # send the next acknowledgement even if `is_pre_psync`
         self._link = link
         self._history = history
         self._aof = aof
+        self._membership = membership
         self._due_ns = 0
         self._due = False  # an acknowledgement is due that is not a reply
         self._wanted = trio.Event()  # set when the task should send an acknowledgement
@@ -55,17 +62,23 @@ class AckSender:
         # The rest of an acknowledgement that send_now() has sent in part. The task sends it first.
         self._unsent = b""
 
-    def encode_ack(self) -> bytes:
-        """Return REPLCONF ACK: the offset, and the one that is synced to the append-only file."""
+    def encode_ack(self, is_complete: bool = True) -> bytes:
+        """Return REPLCONF ACK: the offset, and the one that is synced to the append-only file.
+
+        Unless it ``is_complete``, it has the latter only if each write is synced anyway.
+        """
         argv = [b"REPLCONF", b"ACK", b"%d" % (-1 if self.is_pre_psync else self._link.position)]
         aof = self._aof
-        if aof.state != OFF:
+        if aof.state != OFF and (is_complete or aof.writer.policy == ALWAYS):
             aof.writer.flush()
             logged = aof.durable_offset
             if logged >= 0:
                 argv += [b"FACK", b"%d" % logged]
         if self._history.failures:
             argv += [b"FAILED", b"%d" % self._history.failures]  # Redis and Valkey ignore it
+        lease = self._membership.lease
+        if lease != NO_LEASE:
+            argv += [LEASE, b"%d" % lease]
         return encode_request(argv)
 
     def tick(self, now_ns: int) -> None:
@@ -87,12 +100,12 @@ class AckSender:
         self._first_ack_due = True
         self._wanted.set()
 
-    def send_now(self, sock: socket.socket | None) -> None:
+    def send_now(self, sock: socket.socket | None, is_complete: bool) -> None:
         """Send an acknowledgement over the socket at once, or else leave it to the task."""
         if sock is None or self._sending or self._unsent or self.is_pre_psync:
             self._wanted.set()
             return
-        data = self.encode_ack()
+        data = self.encode_ack(is_complete)
         try:
             sent = sock.send(data)
         except OSError:

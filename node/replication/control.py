@@ -16,7 +16,13 @@ class ReplicationControl(Protocol):
         """Become a replica of the master at this address."""
 
     def promote(self) -> None:
-        """Become a master."""
+        """Become a master. With synchronous replication, only once that has been recorded."""
+
+    def begin_history(self, *, is_forked: bool) -> None:
+        """On a master: have the replicas resync, in a new history with a backlog."""
+
+    def drop_master(self) -> None:
+        """Close the connection to the master, if there is one. It is opened again when allowed."""
 
     def acknowledge(self) -> None:
         """Tell the master this replica's offset."""

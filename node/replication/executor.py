@@ -27,6 +27,7 @@ from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.protocol.resp import Error
 from sentrio.node.replication.stream import StreamParser
+from sentrio.node.replication.sync.frames import FRAME
 
 MULTI: Final = b"multi"
 # Values of `propagation-error-behavior`. All others make the process exit.
@@ -56,6 +57,7 @@ class StreamExecutor:
     __slots__ = (
         "session",
         "halted",
+        "frames",
         "_engine",
         "_end",
         "_on_failure",
@@ -76,6 +78,8 @@ class StreamExecutor:
         self.session = session
         # A command has failed, and nothing after it may be executed.
         self.halted = False
+        # Frames of synchronous replication that have arrived. They are not part of the history.
+        self.frames: list[list[bytes]] = []
         self._engine = engine
         self._end = end
         self._on_failure = on_failure
@@ -124,13 +128,21 @@ class StreamExecutor:
             return self._advance(requests[:count], self._parser.end_of(count, requests))
         return self._advance(requests, self._parser.used)
 
+    def take_frames(self) -> list[list[bytes]]:
+        """Remove and return the frames."""
+        frames, self.frames = self.frames, []
+        return frames
+
     def _execute(self, argv: list[bytes]) -> None:
         engine = self._engine
         session = self.session
         command = engine.table.find(argv)
         if type(command) is not Command:
             assert type(command) is Error
-            self._handle_error(command, argv[0])
+            if argv[0] == FRAME and session.transaction is None:
+                self.frames.append(argv)
+            else:
+                self._handle_error(command, argv[0])
             return
         if not command.accepts(len(argv)):
             self._handle_error(wrong_arity(command), argv[0])
@@ -202,7 +214,7 @@ class StreamExecutor:
             executed = parser.end_of(begun, requests) if begun >= 0 else 0
         applied = b""
         if executed:
-            applied = data[:executed]
+            applied = self._cut_frames(requests, executed) if self.frames else data[:executed]
             if self._open:
                 applied = b"".join([*self._open, applied])
                 self._open = []
@@ -211,3 +223,15 @@ class StreamExecutor:
             self._open.append(data[executed:used])
             self._open_size += used - executed
         return applied
+
+    def _cut_frames(self, requests: list[list[bytes]], end: int) -> bytes:
+        """Return the parser's data up to ``end``, without the frames among ``requests``."""
+        parser = self._parser
+        parts: list[bytes] = []
+        start = 0
+        for index, argv in enumerate(requests):
+            if argv and argv[0] == FRAME and any(argv is frame for frame in self.frames):
+                parts.append(parser.data[start : parser.end_of(index, requests)])
+                start = parser.end_of(index + 1, requests)
+        parts.append(parser.data[start:end])
+        return b"".join(parts)

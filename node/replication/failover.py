@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.history import History
     from sentrio.node.replication.master_side import MasterSide
     from sentrio.node.replication.role import Role
+    from sentrio.node.replication.sync.component import SyncReplication
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
@@ -86,6 +87,7 @@ class Failover(Component):
         history: History,
         master_side: MasterSide,
         pause: Pause,
+        sync: SyncReplication,
         control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
@@ -95,6 +97,7 @@ class Failover(Component):
         self._history = history
         self._master_side = master_side
         self._pause = pause
+        self._sync = sync
         self._control = control
         self._log = server.log
         # The replica's address. None: the first that is in sync, which is then set here.
@@ -118,10 +121,16 @@ class Failover(Component):
         since="6.2.0",
         complexity="O(1)",
         summary="Hands the master's role over to a replica.",
-        syntax="[TO target=<host port [FORCE]>] [ABORT] [TIMEOUT milliseconds]",
+        syntax="[TO target=<host port [FORCE]>] [ABORT] [TIMEOUT milliseconds] [ACCEPT-LOSS]",
     )
     def failover(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK at once; ``master_failover_state`` in INFO shows the progress."""
+        """Return OK at once; ``master_failover_state`` in INFO shows the progress.
+
+        ACCEPT-LOSS is Sentrio's. It makes this node the master of a shard with synchronous
+        replication, even if it is not in the in-sync set, and returns OK when that is recorded.
+        """
+        if len(argv) == 2 and argv[1].lower() == b"accept-loss":
+            return self._sync.accept_loss(ctx, argv)
         if self._role.clustered:
             raise ReplyError(
                 b"ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."
@@ -164,6 +173,8 @@ class Failover(Component):
                 raise ReplyError(b"ERR FAILOVER target replica is not online.")
         if all(replica.has_diverged for replica in replicas):
             raise ReplyError(DIVERGED)
+        if not set(replicas).intersection(self._master_side.list_successors()):
+            raise ReplyError(b"ERR FAILOVER requires a replica that is in the in-sync set.")
 
     def _describe_target(self) -> str:
         return "any replica" if self._target is None else f"{self._target[0]}:{self._target[1]}"
@@ -189,7 +200,9 @@ class Failover(Component):
             else:
                 self.abort("Replica never caught up before timeout")
             return
-        candidates = [each for each in self._master_side.replicas if not each.has_diverged]
+        if self._master_side.members.is_holding_replies:
+            return
+        candidates = self._master_side.list_successors()
         if self._target is not None:
             candidates = [replica for replica in candidates if replica.is_at(*self._target)]
         for replica in candidates:

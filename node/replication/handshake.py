@@ -6,7 +6,9 @@ Theory of operation:
 2. It sends AUTH and several REPLCONF at once, and reads the replies in order. Only a failed AUTH is
    fatal, since an old master may not support every option of REPLCONF. In a cluster it also asks
    for the server's node ID, since another node may have the master's address by now.
-3. Before an automatic resync it may send a claim (:mod:`.claim`), and stops if the reply is BEHIND.
+3. With synchronous replication it introduces itself (:mod:`.sync.introduction`). Unless the master
+   takes part in that, it may send a claim before an automatic resync (:mod:`.claim`), and stops if
+   the reply is BEHIND.
 4. It sends PSYNC with its replication ID and offset, or ``PSYNC ... FAILOVER`` if the other server
    is to become the master.
 
@@ -32,6 +34,9 @@ from typing import Final
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.claim import Claim
 from sentrio.node.replication.history import ID_LENGTH
+from sentrio.node.replication.sync.introduction import ASYNC, OPTION
+from sentrio.node.replication.sync.machine.codec import decode
+from sentrio.node.replication.sync.machine.record import Record
 
 # Errors in reply to PING that are expected, since AUTH has not been sent yet, or since the master
 # waits for its replicas.
@@ -43,6 +48,7 @@ _HARMLESS: Final = (
 _TRANSIENT: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
 _IDENTITY: Final = "CLUSTER MYID"
 _CLAIM: Final = "REPLCONF history"
+_INTRODUCTION: Final = "REPLCONF in-sync"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +66,7 @@ class ReplicaInfo:
     node_id: bytes = b""
     own_id: bytes = b""
     claim: Claim | None = None
+    introduction: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +115,7 @@ class ReplicaHandshake:
     __slots__ = (
         "outcome",
         "psync_sent",
+        "record",
         "is_approved",
         "is_denied",
         "log_lines",
@@ -123,8 +131,9 @@ class ReplicaHandshake:
     ) -> None:
         # None until the handshake is over.
         self.outcome: Outcome | None = None
-        # PSYNC has been sent.
+        # PSYNC has been sent, or an introduction, which asks for a failover in its place.
         self.psync_sent = False
+        self.record: Record | None = None  # set if the master replicates synchronously
         # The master has accepted the claim: it has all of the replica's data.
         self.is_approved = False
         self.is_denied = False  # the password is missing or wrong
@@ -164,22 +173,39 @@ class ReplicaHandshake:
             self._check_node_id(line)
         elif request == _CLAIM:
             self.is_approved = True
+        elif request == _INTRODUCTION and line[1:] != ASYNC:
+            self._read_record(line[1:])
         if self._outstanding or self.outcome is not None:
             return b""
+        if self._info.introduction and request not in (_INTRODUCTION, _CLAIM):
+            self.psync_sent = True
+            self._outstanding.append(_INTRODUCTION)
+            return encode_request([b"REPLCONF", OPTION, self._info.introduction])
         claim = self._info.claim
-        if claim is None or request == _CLAIM:
+        if claim is None or self.is_approved or request == _CLAIM:
             return self._send_psync()
         # Sent after the identity check, since a claim can make the wrong node withhold its data.
         self._outstanding.append(_CLAIM)
         return encode_request([b"REPLCONF", b"history", claim.encode()])
+
+    def _read_record(self, text: bytes) -> None:
+        try:
+            self.record = decode(Record, text)
+        except ValueError as error:
+            self.outcome = HandshakeFailure(f"Master replied with a malformed record: {error}")
+        else:
+            self.is_approved = True
+            self._failover = False  # it has taken over already
 
     def _handle_error(self, request: str, line: bytes) -> None:
         if request == "AUTH":
             self.outcome = HandshakeFailure(f"Unable to AUTH to MASTER: {_show(line)}")
         elif request == _CLAIM and line.startswith(b"-BEHIND"):
             self.outcome = Behind()
-        elif request in (_IDENTITY, _CLAIM) and line.startswith(_TRANSIENT):
+        elif request in (_IDENTITY, _CLAIM, _INTRODUCTION) and line.startswith(_TRANSIENT):
             self.outcome = _transient_failure(line)
+        elif request == _INTRODUCTION and not line.startswith(b"-ERR Unrecognized REPLCONF"):
+            self.outcome = HandshakeFailure(f"Master refuses {request}: {_show(line)}")
         elif request == _IDENTITY and b"cluster support disabled" in line:
             self.outcome = HandshakeFailure(
                 "The server at the master's address is not in cluster mode."

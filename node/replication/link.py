@@ -76,6 +76,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.history import History
     from sentrio.node.replication.master_side import MasterSide
     from sentrio.node.replication.safeguard import Safeguard
+    from sentrio.node.replication.sync.replica_side import SyncReplicaSide
     from sentrio.node.server.server import Server
 
 # A master of Valkey writes its snapshot for a replica of this version. For an older one, it refuses
@@ -132,6 +133,7 @@ class MasterLink:
         loader: Loading,
         child: ForkChild,
         safeguard: Safeguard,
+        membership: SyncReplicaSide,
     ) -> None:
         # The master's address; empty and 0 if there is no master.
         self.host = ""
@@ -159,6 +161,7 @@ class MasterLink:
         self._aof = aof
         self._loader = loader
         self._child = child
+        self._membership = membership
         # The stream's selected database at the current offset, while `session` is None.
         self._selected = 0
         self._dirty = 0  # the keyspace's count of changes after the last chunk of the stream
@@ -168,7 +171,7 @@ class MasterLink:
         self._executor: StreamExecutor | None = None
         self._reader: MasterReader | None = None
         self._scheduling = Scheduling()
-        self._ack_sender = AckSender(self, history, aof)
+        self._ack_sender = AckSender(self, history, aof, membership)
         # Set when the task should check whether an attempt is due.
         self._wake = trio.Event()
         self._scope = trio.CancelScope()  # covers the whole current connection
@@ -246,7 +249,11 @@ class MasterLink:
             fields.append(("master_lacks_history", 1))
         # Sentinels never promote a replica of priority 0. They recognize one that has never been
         # connected by the fields above.
-        is_unfit = self._history.failures or (self._history.lacks_data and self.down_since)
+        is_unfit = (
+            self._history.failures
+            or (self._history.lacks_data and self.down_since)
+            or not self._membership.sync.may_be_promoted
+        )
         return [
             *fields,
             ("slave_failed_commands", self._history.failures),
@@ -294,6 +301,13 @@ class MasterLink:
         self._history.failures = 0
         self.restart_aof()
 
+    def reconnect(self) -> None:
+        """Close the connection, if there is one, and open another as soon as that is allowed."""
+        if self.state not in (NONE, CONNECT):
+            self._end()
+            self.state = CONNECT
+            self._reconnect_now()
+
     def acknowledge(self) -> None:
         """Send the offset to the master, once the data received so far have been executed."""
         if self._reader is not None and self._reader.is_executing:
@@ -338,6 +352,7 @@ class MasterLink:
             self._engine.close_session(session)
             self._log.notice("Connection with master lost.")
             self._log.notice("Caching the disconnected master state.")
+        self._membership.link_down()
 
     # The task.
 
@@ -351,7 +366,7 @@ class MasterLink:
                 await self._connect(self.host, self.port)
 
     def _is_due(self) -> bool:
-        if self.state != CONNECT or self._server.loading:
+        if self.state != CONNECT or self._server.loading or self._membership.sync.is_fenced:
             return False
         return trio.current_time() >= self._retry_at
 
@@ -432,6 +447,7 @@ class MasterLink:
         if self.state == SYNC:
             self._log.notice(f"Reconnecting to MASTER {self.host}:{self.port} after failure")
         self.state = CONNECT
+        self._membership.link_down()
 
     @property
     def loading(self) -> bool:
@@ -530,8 +546,12 @@ class MasterLink:
         assert outcome is not None
         if not self.safeguard.accepts(handshake):
             raise ResyncRefused
+        is_admitted = self._membership.admit(handshake.record)
         if failover.in_progress:
             failover.succeed()
+        if not is_admitted:
+            raise LinkLost("The server is not the recorded master of this replica's shard.")
+        await _exit_if_cancelled()
         return outcome, rest
 
     async def _exchange(self, stream: trio.abc.Stream, handshake: ReplicaHandshake) -> bytes:
@@ -575,6 +595,7 @@ class MasterLink:
             self.node_id.encode(),
             b"" if self._engine.cluster is None else self._engine.cluster.node_id.encode(),
             self.safeguard.make_claim(),
+            self._membership.introduce(self._failover.in_progress),
         )
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:
@@ -602,6 +623,7 @@ class MasterLink:
         if isinstance(outcome, FullResync):
             self._ack_sender.send_first_ack()
             self.restart_aof()
+        self._membership.link_up()
         await self._apply_stream(stream, executor, rest)
 
     async def _apply_stream(
@@ -623,7 +645,9 @@ class MasterLink:
             self._feed_replicas,
             on_halt=self._on_reader_halt,
             on_getack=self._ack_sender.send_now,
+            on_frame=self._membership.receive,
         )
+        reader.acknowledges_all = self._membership.is_linked
         try:
             while True:
                 while reader.must_wait:
@@ -685,6 +709,7 @@ class MasterLink:
     ) -> bytes:
         """Perform a full resync; return the part of the stream received after the snapshot."""
         self.state = SYNC
+        self._membership.discard_data()
         self._ack_sender.is_pre_psync = not outcome.id
 
         async def receive() -> bytes:
@@ -710,6 +735,7 @@ class MasterLink:
 
     def _count_failure(self) -> None:
         self._history.failures += 1
+        self._membership.diverge()
 
     def _abandon_data(self) -> None:
         """Note that the data will no longer be a copy of the master's."""

@@ -45,15 +45,19 @@ class MasterReader:
 
     ``on_receive`` is called with the size of each chunk, and ``feed`` with the bytes that were
     applied. ``on_halt`` is called when reading stops because of a pause or a failure, but not after
-    :meth:`end`. ``on_getack`` sends an acknowledgement over the given socket.
+    :meth:`end`. ``on_getack`` sends an acknowledgement over the given socket, and is told whether
+    the master has requested it. ``on_frame`` is called with each frame of synchronous replication,
+    after the chunk that it was in.
     """
 
     __slots__ = (
         "is_executing",
         "ack_requested",
+        "acknowledges_all",
         "failure",
         "_on_halt",
         "_on_getack",
+        "_on_frame",
         "_hub",
         "_engine",
         "_executor",
@@ -80,12 +84,14 @@ class MasterReader:
         on_receive: Callable[[int], None],
         feed: Callable[[bytes], None],
         on_halt: Callable[[], None],
-        on_getack: Callable[[socket.socket | None], None],
+        on_getack: Callable[[socket.socket | None, bool], None],
+        on_frame: Callable[[list[bytes]], None],
     ) -> None:
         # A chunk is being executed.
         self.is_executing = False
         # The chunk being executed requests an acknowledgement: call `on_getack` after it.
         self.ack_requested = False
+        self.acknowledges_all = False  # each chunk does, because the master's replies wait for it
         # Why the hub stopped reading: OSError, EOFError, StreamError, Halted, or any other
         # exception if there is a bug. None: no failure.
         self.failure: Exception | None = None
@@ -100,6 +106,7 @@ class MasterReader:
         self._feed = feed
         self._on_halt = on_halt
         self._on_getack = on_getack
+        self._on_frame = on_frame
         self._listening = False  # the hub reads the socket
         self._ended = False  # nothing may be executed any more
         self._delaying = False  # the hub was told to delay the next read
@@ -211,10 +218,15 @@ class MasterReader:
             self._feed(applied)
         if self._executor.halted:
             raise Halted
-        if self.ack_requested:
+        if self._executor.frames:
+            self.ack_requested = True
+            for frame in self._executor.take_frames():
+                self._on_frame(frame)
+        if self.ack_requested or (applied and self.acknowledges_all):
+            is_requested = self.ack_requested
             self.ack_requested = False
             self._getack_ns = self._engine.ended_ns
-            self._on_getack(self._sock)
+            self._on_getack(self._sock, is_requested)
 
 
 def _receive_nothing(size: int) -> bytes:

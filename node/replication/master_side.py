@@ -45,6 +45,8 @@ from sentrio.node.replication.replica import (
     Replica,
 )
 from sentrio.node.replication.stream import KEEPALIVE
+from sentrio.node.replication.sync.introduction import OPTION
+from sentrio.node.replication.sync.master_side import SyncMasterSide
 from sentrio.node.replication.synchronizer import Synchronizer
 from sentrio.node.server.barriers import BARRIER_REPLICAS
 from sentrio.node.services.clients.description import describe
@@ -59,6 +61,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.history import History
     from sentrio.node.replication.restart import Restart
     from sentrio.node.replication.role import Role
+    from sentrio.node.replication.sync.component import SyncReplication
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.pause import Pause
 
@@ -88,11 +91,13 @@ class MasterSide(Component):
         server: Server,
         role: Role,
         history: History,
+        feed: Feed,
         aof: AppendOnlyFile,
         child: ForkChild,
         snapshots: Snapshots,
         pause: Pause,
         restart: Restart,
+        sync: SyncReplication,
         control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
@@ -104,7 +109,9 @@ class MasterSide(Component):
         self._pause = pause
         self._restart = restart
         self._control = control
-        self._feed = Feed(self.engine, role, history)
+        self._feed = feed
+        self._sync = sync
+        self.members = SyncMasterSide(sync, role)
         self._synchronizer = Synchronizer(server, role, history, self._feed, child, snapshots)
         # A component of its own, to be installed beside this one.
         self.acknowledgements = Acknowledgements(server, role, history, self._feed, aof)
@@ -208,6 +215,8 @@ class MasterSide(Component):
                 if ctx.from_master:
                     self._control.acknowledge()
                 return NO_REPLY
+            if option == OPTION and len(argv) == 3 and ctx.client_class != CLASS_REPLICA:
+                return self.members.introduce(self._replica_of(ctx), argv)
             self._configure_replica(ctx, option, args.previous(), args.take())
         return OK
 
@@ -280,6 +289,8 @@ class MasterSide(Component):
         if replica.offset < 0:
             self._tune_for_outages(replica)
         self._synchronizer.on_ack(replica)
+        if replica.progress is not None:
+            self.members.acknowledge(replica, argv)
         self.acknowledgements.on_ack(replica, offset, -1 if logged is None else logged)
 
     @GROUP.command(
@@ -296,6 +307,8 @@ class MasterSide(Component):
             return NO_REPLY
         if len(argv) > 3 and argv[3].lower() == b"failover":
             self._take_over(ctx, argv[1])
+            if self._role.is_replica:
+                return self._sync.await_promotion(ctx, argv, argv[:3])
         self._check_request(ctx)
         replica = self._replica_of(ctx)
         self._log.notice(f"Replica {replica.name} asks for synchronization")
@@ -343,6 +356,7 @@ class MasterSide(Component):
             raise ReplyError(b"ERR PSYNC FAILOVER replid must match my replid.")
         if self._history.failures:
             raise ReplyError(DIVERGED)
+        self._sync.check_promotion()
         self._control.promote()
         who = describe(ctx, self._hub).decode(errors="replace")
         self._log.notice(f"MASTER MODE enabled (failover request from '{who}')")
@@ -355,6 +369,7 @@ class MasterSide(Component):
             raise ReplyError(PENDING_OUTPUT)
         replica = self._replica_of(ctx)
         self._restart.admit(replica.name)
+        self.members.check_resync(replica, is_full=False)
         if replica.snapshot_options.filtered and not replica.capa_eof:
             raise ReplyError(NEEDS_MARK)
 
@@ -435,7 +450,8 @@ class MasterSide(Component):
         self._feed.begin(replica)
 
     def _synchronize(self, replica: Replica) -> None:
-        """Start a full resync."""
+        """Start a full resync. Raises ReplyError."""
+        self.members.check_resync(replica, is_full=True)
         log = self._log
         history = self._history
         self.full_syncs += 1
@@ -453,6 +469,8 @@ class MasterSide(Component):
 
     def session_closed(self, session: Session) -> None:
         replica = self._known.pop(session.id, None)
+        if replica is not None:
+            self.members.remove(replica)
         if replica is None or session.id not in self._feed.replicas:
             return
         self._log.notice(f"Connection with replica {replica.name} lost.")
@@ -543,7 +561,7 @@ class MasterSide(Component):
         """Free the backlog after ``repl-backlog-ttl`` seconds without replicas."""
         seconds = self._config.integer("repl-backlog-ttl")
         history = self._history
-        if self._feed.replicas or not seconds or history.backlog is None:
+        if self._feed.replicas or not seconds or history.backlog is None or self._sync.is_enabled:
             return
         if not self._role.is_replica and now_ns - self._no_replicas_since_ns > seconds * SECOND_NS:
             history.drop_backlog()
@@ -558,6 +576,11 @@ class MasterSide(Component):
     def replicas(self) -> list[Replica]:
         """All replicas whose PSYNC or SYNC was accepted."""
         return list(self._feed.replicas.values())
+
+    def list_successors(self) -> list[Replica]:
+        """Return the replicas to which this master may hand its role over."""
+        fit = [replica for replica in self.replicas if not replica.has_diverged]
+        return list(filter(self.members.may_take_over, fit))
 
     def list_online(self) -> list[Reply]:
         """Return address, port and offset of each replica that receives the stream, for ROLE."""

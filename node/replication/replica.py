@@ -8,6 +8,7 @@ from sentrio.node.engine.session import Session
 
 if TYPE_CHECKING:
     from sentrio.node.replication.full_sync import FullSync
+    from sentrio.node.replication.sync.machine.commit import Progress
 
 # States of a replica, in order. A partial resync goes straight to CATCHING_UP.
 UNKNOWN: Final = 0  # has not sent PSYNC or SYNC: an ordinary client so far
@@ -59,6 +60,7 @@ class Replica:
         "offset",
         "logged",
         "has_diverged",
+        "progress",
         "port",
         "address",
         "node_id",
@@ -87,6 +89,7 @@ class Replica:
         # Offset up to which its append-only file is synced, by its own account; -1: unknown.
         self.logged = -1
         self.has_diverged = False  # commands have failed on it, so its data probably differ
+        self.progress: Progress | None = None  # set if it takes part in synchronous replication
         # As announced by REPLCONF; 0 and empty: not announced.
         self.port = 0
         self.address = ""

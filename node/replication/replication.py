@@ -23,6 +23,7 @@ from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.replication.failover import NONE as NO_FAILOVER
 from sentrio.node.replication.failover import Failover
+from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.history import FAILURES, ID_LENGTH, History, Position, read_failures
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.master_side import MasterSide
@@ -32,6 +33,8 @@ from sentrio.node.replication.role import Role
 from sentrio.node.replication.safeguard import Safeguard
 from sentrio.node.replication.shutdown import Shutdown
 from sentrio.node.replication.supervision import Supervision
+from sentrio.node.replication.sync.component import SyncReplication
+from sentrio.node.replication.sync.replica_side import SyncReplicaSide
 from sentrio.node.services.clients.description import describe
 
 if TYPE_CHECKING:
@@ -75,16 +78,19 @@ class Replication(Component):
         supervision = Supervision(server, role, pubsub)
         # Withholds a restarted master's data while a replica has more.
         self.restart = restart = Restart(server, role, history, supervision, self)
+        self._feed = feed = Feed(self.engine, role, history)
+        self.sync = sync = SyncReplication(server, role, history, feed, aof, pause, restart, self)
         # Serves this server's replicas, on a master and on a replica.
         self.master_side = master_side = MasterSide(
-            server, role, history, aof, child, snapshots, pause, restart, self
+            server, role, history, feed, aof, child, snapshots, pause, restart, sync, self
         )
         # FAILOVER on a master.
-        self.failover = failover = Failover(server, role, history, master_side, pause, self)
+        self.failover = failover = Failover(server, role, history, master_side, pause, sync, self)
         safeguard = Safeguard(supervision, server.clock, server.log)
+        membership = SyncReplicaSide(sync, role, history, aof, self)
         # Idle on a master.
         self.link = MasterLink(
-            server, history, master_side, failover, aof, loading, child, safeguard
+            server, history, master_side, failover, aof, loading, child, safeguard, membership
         )
         # Components that are to be installed beside this one.
         self.parts: Sequence[Component] = (
@@ -95,8 +101,11 @@ class Replication(Component):
             ReplicaRestrictions(server, role, self.link, failover),
             supervision,
             restart,
+            sync,
         )
         role.on_change.insert(0, master_side.role_changed)
+        role.on_change.append(sync.poke)
+        sync.on_promotion.append(self._on_promotion)
         snapshots.replication_aux_sources.append(self._snapshot_aux_fields)
         loading.on_header.append(self._restore_from_aux)
         aof.on_position.append(self._restore_position)
@@ -204,6 +213,11 @@ class Replication(Component):
         """
         if self.engine.suspension.defer_if_active(self.follow, host, port, node_id):
             return
+        with self.sync.event():
+            self._follow(host, port, node_id)
+
+    def _follow(self, host: str, port: int, node_id: str) -> None:
+        self.sync.step_down()
         if not node_id or node_id != self.link.node_id:
             self.link.safeguard.allow_resync()
         if not self.is_replica:
@@ -236,8 +250,18 @@ class Replication(Component):
         engine.propagation.call_after_unit(check)
 
     def promote(self) -> None:
-        """Become a master, with a new history that continues the previous one."""
-        if self.engine.suspension.defer_if_active(self.promote) or not self.is_replica:
+        """Become a master. With synchronous replication, only once that has been recorded."""
+        if self.sync.request_promotion():
+            self.become_master()
+
+    def _on_promotion(self) -> None:
+        if not self.role.clustered:
+            self.become_master()
+            self._log.notice("MASTER MODE enabled (recorded by the sentinels)")
+
+    def become_master(self) -> None:
+        """Take the role of a master, with a new history that continues the previous one."""
+        if self.engine.suspension.defer_if_active(self.become_master) or not self.is_replica:
             return
         self.link.leave()
         self._config.adopt("replicaof", ())
@@ -250,6 +274,23 @@ class Replication(Component):
         # The replicas learn the new ID when they reconnect.
         self.master_side.disconnect_all()
         self.role.set(is_replica=False)
+
+    def begin_history(self, *, is_forked: bool) -> None:
+        """On a master: have the replicas resync, in a new history with a backlog.
+
+        ``is_forked``: the node has just been a replica, and so has begun the history already.
+        """
+        history = self.history
+        if history.backlog is None:
+            history.serve(self._config.integer("repl-backlog-size"))
+        elif not is_forked:
+            history.fork()
+        self._feed.follow_log()
+        self.master_side.disconnect_all()
+
+    def drop_master(self) -> None:
+        """Close the connection to the master, if there is one. It is opened again when allowed."""
+        self.link.reconnect()
 
     def change_id(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG CHANGE-REPL-ID: begin a new history, for tests."""
@@ -305,17 +346,18 @@ class Replication(Component):
         syntax="<host port | NO ONE>",
     )
     def replicaof(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK at once; the connection is made in the background."""
+        """Return OK at once; the connection is made in the background.
+
+        With synchronous replication, NO ONE is refused unless the node is in the in-sync set.
+        Outside a transaction it returns when the sentinels have recorded the promotion.
+        """
         if self.role.clustered:
             raise ReplyError(b"ERR REPLICAOF not allowed in cluster mode.")
         if self.failover.state != NO_FAILOVER:
             raise ReplyError(b"ERR REPLICAOF not allowed while failing over.")
         who = describe(ctx, self._server.hub, argv).decode(errors="replace")
         if argv[1].lower() == b"no" and argv[2].lower() == b"one":
-            if self.is_replica:
-                self.promote()
-                self._log.notice(f"MASTER MODE enabled (user request from '{who}')")
-            return OK
+            return self._promote_on_request(ctx, argv, who)
         if ctx.client_class == CLASS_REPLICA and not ctx.monitor:
             raise ReplyError(b"ERR Command is not valid when client is a replica.")
         port = parse_integer(argv[2])
@@ -334,6 +376,19 @@ class Replication(Component):
         self.follow(host, port)
         self._log.notice(f"REPLICAOF {host}:{port} enabled (user request from '{who}')")
         return OK
+
+    def _promote_on_request(self, ctx: Session, argv: list[bytes], who: str) -> Reply:
+        sync = self.sync
+        if not sync.is_enabled:
+            if self.is_replica:
+                self.become_master()
+                self._log.notice(f"MASTER MODE enabled (user request from '{who}')")
+            return OK
+        sync.check_promotion()
+        if sync.request_promotion():
+            return OK
+        self._log.notice(f"Promotion requested by '{who}'")
+        return sync.await_promotion(ctx, argv, [])
 
     @GROUP.command(
         "slaveof",

@@ -87,6 +87,12 @@ class Restart(Component):
         self._claims.clear()
         self._update()
 
+    def dismiss(self) -> None:
+        """Withhold nothing from now on, because the in-sync set decides which data count."""
+        if self._is_restarted or self._awaits_resync:
+            self._claims.clear()
+            self._end()
+
     # Claims.
 
     def check_claim(self, replica: str, claim: Claim) -> None:

@@ -145,7 +145,7 @@ class Shutdown(Component):
             return []
         if not all(replica.node_id for replica in replicas):
             return []
-        return [replica for replica in replicas if not replica.has_diverged]
+        return self._master_side.list_successors()
 
     def _request_failover(self, request: ShutdownRequest) -> None:
         """Ask a replica that has all data to take over, unless one has been asked."""

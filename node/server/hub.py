@@ -39,6 +39,7 @@ from sentrio.node.engine.session import CLASS_REPLICA, GATE_IMPORT, GATE_LARGE, 
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.server.barriers import Barriers
+from sentrio.node.server.confirmer import Confirmer
 from sentrio.node.server.connection import Connection
 from sentrio.node.server.limits import ConnectionLimits, NetworkStatistics
 from sentrio.node.server.read_handlers import ReadHandlers
@@ -138,6 +139,7 @@ class Hub:
 
         # What runs once per batch, before its replies are sent.
         self.barriers = Barriers()
+        self.confirmer = Confirmer()  # is asked after them about replies that depend on the data
         # Set while a barrier waits for the disk. The hub then waits briefly for larger batches.
         self.group_commit = False
         self._last_batch_size = 0  # the number of clients in the last such batch
@@ -536,9 +538,9 @@ class Hub:
         """
         session = connection.session
         promises = session.promises
-        if promises is None:
+        if promises is None or session.is_congested:
             return session.is_congested
-        if connection.parser.unauthenticated:
+        if connection.parser.unauthenticated and promises.is_routed:
             return session.blocked is not None or len(connection.backlog) > 0
         if promises.request_size + connection.backlog_size <= MAX_FORWARDED_BYTES:
             return False
@@ -659,7 +661,7 @@ class Hub:
                 self._execute(connection, requests)
             if session.closing or session.killed:
                 return []
-            if session.promises is not None and self._is_saturated(connection):
+            if session.is_routed and self._is_saturated(connection):
                 # Which limits apply to the rest depends on the outcome of the login.
                 connection.unparsed = rest
                 self._throttle(connection)
@@ -737,12 +739,11 @@ class Hub:
             if connection.closed:
                 continue
             session = connection.session
-            if session.promises is not None:
-                session.promises.settle()
             try:
+                self._withhold(session)
                 if session.out:
                     self._send(connection)
-                if session.is_congested and not connection.unsent:
+                if session.is_congested and not connection.unsent and session.no_pending_replies:
                     session.is_congested = False
                 if connection.is_throttled and not connection.closed:
                     if not self._is_saturated(connection):
@@ -771,6 +772,13 @@ class Hub:
                         self.drop(connection)
             except Exception:
                 self._drop_after_bug(connection)
+
+    def _withhold(self, session: Session) -> None:
+        """Leave only the replies in ``session.out`` that may be sent now."""
+        if session.marks.combined:
+            self.confirmer.confirm(session)
+        if session.promises is not None:
+            session.promises.settle()
 
     def _execute_runnable(self) -> None:
         """Execute the backlogs of clients, one client after the other, until the turn ends."""
@@ -947,6 +955,7 @@ class Hub:
         self._wake_sent = True  # prevents writes to the closed pair of sockets
         self.remove_listeners()
         for connection in list(self.connections.values()):
+            self._withhold(connection.session)
             rest = b"".join([*connection.unsent, *connection.session.out])
             if rest:
                 with contextlib.suppress(OSError):

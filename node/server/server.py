@@ -141,6 +141,7 @@ class Server:
         count = "cluster-databases" if config.boolean("cluster-enabled") else "databases"
         keyspace = Keyspace(config.integer(count), TypeRegistry(types), self.limits, seed)
         self.engine = Engine(config, clock, log, keyspace)
+        self.run_id = f"{keyspace.random.getrandbits(160):040x}"  # identifies this run
         self.hub = Hub(self.engine, network)
         self.tls = Tls(config, log, network)
         self._handshakes: TlsHandshakes | None = None  # once the server has listened with TLS

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -14,6 +15,9 @@ SHIFT_VARIABLE: Final = "SENTRIO_CLOCK_SHIFT"
 """The environment variable that names the file of a ShiftedClock."""
 SHIFT_READ_INTERVAL_NS: Final = 20_000_000
 """Nanoseconds between two reads of that file."""
+
+# Only Linux needs a clock of its own for this. On macOS, CLOCK_MONOTONIC goes on during sleep.
+_read_boottime = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 class Clock(Protocol):
@@ -31,6 +35,10 @@ class Clock(Protocol):
         """Return the monotonic time in seconds. A float is twice as fast to get as a large int."""
         return self.monotonic_ns() / 1e9
 
+    def boottime(self) -> float:
+        """Return monotonic seconds that include any time for which the machine was suspended."""
+        return self.monotonic()
+
     def sleep(self, seconds: float, /) -> None:
         """Block the whole process, as DEBUG SLEEP does."""
         time.sleep(seconds)
@@ -45,6 +53,7 @@ class SystemClock:
     wall = staticmethod(time.time)
     monotonic_ns = staticmethod(time.monotonic_ns)
     monotonic = staticmethod(time.monotonic)
+    boottime = staticmethod(_read_boottime)
     sleep = staticmethod(time.sleep)
 
 
@@ -57,6 +66,7 @@ class ShiftedClock:
 
     monotonic_ns = staticmethod(time.monotonic_ns)
     monotonic = staticmethod(time.monotonic)
+    boottime = staticmethod(_read_boottime)
     sleep = staticmethod(time.sleep)
 
     def __init__(self, path: Path) -> None:

@@ -13,6 +13,7 @@ from copy import deepcopy
 from typing import Final
 
 from sentrio.node.protocol.client_addresses import find_client
+from sentrio.node.replication.sync.machine.acceptor import Acceptor
 from sentrio.sentinel.machine.shards import MonitoredShard, ShardRegistry
 from sentrio.sentinel.machine.topology import MergedTopology, ReceivedView, is_of_cluster
 from sentrio.sentinel.machine.translation import Translation
@@ -450,6 +451,7 @@ class SentinelState:
         self.current_epoch = 0  # the greatest epoch seen; it never decreases
         self.masters: dict[str, Master] = {}  # by name, the masters of shards included
         self.clusters: dict[str, MonitoredCluster] = {}  # by name; no master has the same name
+        self.acceptor = Acceptor()  # the in-sync sets of shards with synchronous replication
         # SENTINEL CONFIG. If announce_ip is "" or announce_port 0, hellos contain the local IP of
         # the connection, or the port above.
         self.announce_ip = ""

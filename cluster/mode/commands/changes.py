@@ -517,12 +517,12 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(NO_DATA)  # without FORCE, the failover waits for the data
         if word != b"takeover" and cluster.has_diverged():
             raise ReplyError(DIVERGED)
+        if word:
+            cluster.sync.check_promotion()  # without FORCE, the failover waits for the membership
         if word == b"takeover":
-            machine.now = cluster.now()
-            machine.manual_failover.reset()
             machine.log("notice", "Taking over the master (user request).")
-            machine.ownership.bump_epoch()
-            machine.ownership.take_over()
+            if cluster.may_take_over(is_planned=False):
+                machine.ownership.force_take_over(cluster.now())
         else:
             machine.manual_failover.begin(cluster.now(), force=word == b"force")
         return self._changed()

@@ -11,7 +11,7 @@ Behaviour follows ``pauseActions`` in Redis's networking.c.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import subcommand_error
@@ -52,6 +52,7 @@ class Pause(Component):
         super().__init__(server.engine)
         self.mode = PAUSE_NONE
         self.until = 0
+        self.on_change: list[Callable[[], None]] = []  # called when a pause has begun or ended
         # Mode and end (Unix milliseconds) by purpose.
         self._pauses: dict[int, tuple[int, int]] = {}
 
@@ -90,6 +91,8 @@ class Pause(Component):
     def _combine(self) -> None:
         self.mode = max((mode for mode, _ in self._pauses.values()), default=PAUSE_NONE)
         self.until = min((until for _, until in self._pauses.values()), default=0)
+        for notify in self.on_change:
+            notify()
 
     def _apply_remaining(self) -> None:
         """Apply the remaining pauses after one has ended."""

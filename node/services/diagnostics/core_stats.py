@@ -129,7 +129,7 @@ class CoreStats:
         self, server: Server, mode: str, count_replicated: Callable[[], tuple[int, int]] | None
     ) -> None:
         self.mode = mode
-        self.run_id = f"{server.engine.keyspace.random.getrandbits(160):040x}"
+        self.run_id = server.run_id
         self._count_replicated = count_replicated
         self._engine: Engine = server.engine
         self._hub: Hub = server.hub

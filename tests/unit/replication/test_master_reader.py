@@ -52,7 +52,8 @@ class Stream:
             self._hear,
             self._feed,
             on_halt=lambda: None,
-            on_getack=lambda _: None,
+            on_getack=lambda sock, is_requested: None,
+            on_frame=lambda frame: None,
         )
         self.reader.begin()
 

@@ -1,0 +1,68 @@
+"""Marks on the replies that depend on the data, so that they can be held until it is replicated.
+
+Under synchronous replication (``Engine.marks_replies``), the engine marks each reply that has read
+or written data. Before the hub sends marked replies, it has them confirmed
+(:class:`sentrio.node.server.confirmer.Confirmer`). If that fails, the marks tell which replies to
+replace by errors. Replies to PING, INFO and the like are never marked.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+# How a reply depends on the data, as bits.
+ACCESS_READ: Final = 1 << 0
+ACCESS_WRITE: Final = 1 << 1  # its command may have changed data
+ACCESS_MESSAGE: Final = 1 << 2  # it is no reply, but a message, which may reveal a change
+ACCESS_UNCONFIRMED: Final = 1 << 3  # it can no longer be confirmed
+
+
+class ReplyMarks:
+    """The marks on one client's ``Session.out``, as runs of items with the same access.
+
+    >>> marks = ReplyMarks()
+    >>> for index, access in enumerate([ACCESS_READ, ACCESS_READ, ACCESS_WRITE]):
+    ...     marks.add(access, index, index + 1)
+    >>> marks.take()
+    [(1, 0, 2), (2, 2, 3)]
+    """
+
+    __slots__ = ("next", "combined", "was_used", "_runs", "_access", "_start", "_end")
+
+    def __init__(self) -> None:
+        self.next = 0  # the access of the commands whose reply has not been queued yet
+        self.combined = 0  # that of all marks; 0: there are none
+        self.was_used = False  # the client has read or written data on a master
+        self._runs: list[tuple[int, int, int]] = []
+        # The last run, which is not in `_runs`, so that most batches allocate nothing.
+        self._access = 0
+        self._start = 0
+        self._end = 0
+
+    def add(self, access: int, start: int, end: int) -> None:
+        """Mark the items from ``start`` to before ``end``. A suppressed reply has none."""
+        if access != self._access or start != self._end:
+            if self._access:
+                self._runs.append((self._access, self._start, self._end))
+            self.combined |= access
+            self._access = access
+            self._start = start
+        self._end = end
+
+    def add_reply(self, start: int, end: int) -> None:
+        """Mark the items of the reply that has just been queued."""
+        self.add(self.next, start, end)
+        self.next = 0
+        self.was_used = True
+
+    def take(self) -> list[tuple[int, int, int]]:
+        """Remove and return all marks, as (access, start, end)."""
+        runs = [*self._runs, (self._access, self._start, self._end)]
+        self.clear()
+        return runs
+
+    def clear(self) -> None:
+        """Remove all marks."""
+        self.combined = self._access = 0
+        if self._runs:
+            self._runs = []

@@ -1,0 +1,147 @@
+"""Which requests for data may run, while a node could not confirm them.
+
+A master that is not, or no longer, its shard's master postpones them at first: within moments it is
+usually promoted, or learns where to send the client. After ``MAX_POSTPONEMENT_MS`` it refuses them.
+
+A former master must not look like a master to the clients that it had. Outside a cluster it closes
+their connections, and refuses reads until it has the new master's data.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.command import WRITE, Command
+from sentrio.node.engine.guards import STAGE_SYNC
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.keyspace.database import UNCONFIRMED_MASTER
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
+from sentrio.node.replication.sync.refusals import NO_SECOND_COPY, TOO_FEW_REPLICAS, refuse
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.session import Session
+    from sentrio.node.replication.role import Role
+
+MAX_POSTPONEMENT_MS: Final = 3_000  # less than the timeout after which redis-py sends again
+DEMOTED: Final = "it has become a replica. Ask the sentinels for the master."
+
+
+class SyncState(Enum):
+    """A node's state. The values are those of ``sync_state`` in INFO."""
+
+    OFF = "off"  # sync-replication no, or a cluster's master that has never had slots
+    LOADING = "loading"
+    STARTING = "starting"  # a master that the sentinels have not recorded yet
+    DEPOSED = "deposed"  # a master that is not the record's, or has restarted uncleanly
+    SERVING = "serving"
+    HANDING_OVER = "handing-over"  # paused for a planned failover, in which the lease will end
+    READ_ONLY = "read-only"  # a write would not have enough copies
+    STALLED = "stalled"  # a silent member cannot be removed, or the only member's disk fails
+    REPLICA = "replica"
+
+
+class Availability:
+    """The guard of a node with synchronous replication. It is installed unless all may run."""
+
+    def __init__(self, engine: Engine, role: Role) -> None:
+        self.state = SyncState.OFF
+        self.reason = ""  # why a master refuses requests, with the remedy
+        self.is_postponing = False  # requests wait, instead of being refused
+        self.is_outdated = False  # a former master, whose last writes may be rolled back
+        self._engine = engine
+        self._role = role
+        self._former_clients: set[int] = set()  # session IDs
+
+    def update(self, state: SyncState, reason: str, is_postponing: bool) -> None:
+        """Apply the node's current state, and execute the requests that it no longer postpones."""
+        self.reason = reason
+        if (state, is_postponing) == (self.state, self.is_postponing):
+            return
+        engine = self._engine
+        self.state = state
+        self.is_postponing = is_postponing
+        if state != SyncState.REPLICA:
+            self.is_outdated = False
+            self._former_clients.clear()
+        engine.guards.remove(self.guard)
+        if state not in (SyncState.OFF, SyncState.LOADING, SyncState.SERVING):
+            engine.guards.add(STAGE_SYNC, self.guard)
+        # Its log must stay as it is: it may be compared with those of the other members.
+        is_unconfirmed = state in (SyncState.STARTING, SyncState.DEPOSED)
+        engine.keyspace.inhibit_expiry(UNCONFIRMED_MASTER, is_unconfirmed)
+        engine.blocking.resume_postponed()
+
+    def dismiss_clients(self) -> None:
+        """Disconnect the clients that take this node for a master, which it has ceased to be.
+
+        One that is owed a reply stays until its next request, so that it does not send a write
+        twice.
+        """
+        self.is_outdated = True
+        for session in self._engine.sessions.values():
+            if not session.marks.was_used or session.modes.follows_redirects:
+                continue
+            session.marks.was_used = False
+            is_busy = session.running or session.blocked or session.out or session.query_size
+            promises = session.promises
+            if is_busy or (promises is not None and promises.batches):
+                self._former_clients.add(session.id)
+            elif session.wake is not None:
+                session.closing = True
+                session.wake()
+
+    def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Postpone or refuse a request for data, as the state demands."""
+        state = self.state
+        if state == SyncState.DEPOSED and command.name == b"ping" and not self.is_postponing:
+            # Any sentinel then considers this master down, even one of Redis.
+            return Error(b"BEHIND This server cannot act as the master: %b" % self.reason.encode())
+        commands = [command]
+        if command.name == b"exec" and session.transaction is not None:
+            commands = [queued.command for queued in session.transaction.queue]
+        writes = any(each.flags & WRITE for each in commands)
+        if not writes and not any(each.access for each in commands):
+            return None
+        if state == SyncState.REPLICA:
+            return self._guard_replica(session, writes)
+        # A script is checked again while it runs, and can then neither wait nor be stopped halfway.
+        is_in_script = session.caller is not None or session.running is not None
+        if state == SyncState.READ_ONLY:
+            if self.is_postponing and not is_in_script and not _only_read(commands):
+                return self._postpone(session, command, argv)
+            return self._explain_read_only() if writes else None
+        if is_in_script:
+            return None
+        if self.is_postponing:
+            return self._postpone(session, command, argv)
+        if state == SyncState.HANDING_OVER:
+            return None
+        return refuse(session, self._role.clustered, self.reason)
+
+    def _explain_read_only(self) -> Error:
+        return (
+            TOO_FEW_REPLICAS if self._engine.config.integer("min-sync-replicas") else NO_SECOND_COPY
+        )
+
+    def _postpone(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        if session.transaction is not None and command.name != b"exec":
+            return None  # it is only queued
+        self._engine.blocking.postpone(session, command, argv).is_paused = True
+        return NO_REPLY
+
+    def _guard_replica(self, session: Session, writes: bool) -> Reply:
+        client = session.caller or session
+        if self._role.clustered or client.modes.follows_redirects or client.from_master:
+            return None
+        if writes:
+            # The replica's own guard replies READONLY.
+            client.closing |= self._engine.config.boolean("replica-read-only")
+        elif self.is_outdated or client.id in self._former_clients:
+            return refuse(client, False, DEMOTED)
+        return None
+
+
+def _only_read(commands: list[Command]) -> bool:
+    return not any(command.access & ACCESS_WRITE for command in commands)

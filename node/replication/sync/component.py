@@ -1,0 +1,541 @@
+"""The component that runs synchronous replication on a server. It is the machine's driver."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.node.client.address import Address
+from sentrio.node.config import ConfigError
+from sentrio.node.config.replication import NO_SENTINELS
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.reply_marks import ACCESS_MESSAGE, ACCESS_READ, ACCESS_WRITE
+from sentrio.node.persistence.aof import ON
+from sentrio.node.persistence.aof_writer import ALWAYS
+from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
+from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS, Availability, SyncState
+from sentrio.node.replication.sync.info import describe
+from sentrio.node.replication.sync.machine.machine import SyncMachine, SyncSettings
+from sentrio.node.replication.sync.machine.state import SavedState, generate_id
+from sentrio.node.replication.sync.replies import ReplyQueue
+from sentrio.node.replication.sync.sentinels import SentinelConnections
+from sentrio.node.replication.sync.state_file import StateFile
+from sentrio.node.server.server import LoadFailed, ShutdownRequest
+from sentrio.node.services.clients.pause import BY_FAILOVER
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.blocking import Wait
+    from sentrio.node.engine.session import Session
+    from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.replication.control import ReplicationControl
+    from sentrio.node.replication.feed import Feed
+    from sentrio.node.replication.history import History
+    from sentrio.node.replication.restart import Restart
+    from sentrio.node.replication.role import Role
+    from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
+    from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
+    from sentrio.node.server.server import Server
+    from sentrio.node.services.clients.pause import Pause
+
+REMOVAL_TIMEOUT_MS: Final = 2_000
+"""How long replies wait beyond ``sync-replica-timeout``, for the sentinels to record a removal."""
+STALLED: Final = (
+    "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
+    "removal, or the append-only file cannot be synced."
+)
+CONNECTION_DIRECTIVES: Final = ("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass")
+DIRECTIVES: Final = (
+    *("sync-replication", "sync-master-name", "sync-replica-timeout", "sync-eligible"),
+    *("min-sync-replicas", "replica-priority", "appendonly", "appendfsync"),
+    *("no-appendfsync-on-rewrite", *CONNECTION_DIRECTIVES),
+)
+
+
+class SyncReplication(Component):
+    """Connects the :class:`~.machine.machine.SyncMachine` with the server.
+
+    ``machine`` is None until the data have been loaded, and on a node that has never taken part.
+    Other code calls it within :meth:`event`, which then applies the consequences.
+
+    Cluster mode calls :meth:`join_shard`, and listens to ``on_promotion``.
+    """
+
+    def __init__(
+        self,
+        server: Server,
+        role: Role,
+        history: History,
+        feed: Feed,
+        aof: AppendOnlyFile,
+        pause: Pause,
+        restart: Restart,
+        control: ReplicationControl,
+    ) -> None:
+        super().__init__(server.engine)
+        self.machine: SyncMachine | None = None
+        self.is_enabled = server.config.boolean("sync-replication")
+        self.in_sync: InSyncSet | None = None  # the machine's, once the node has taken over
+        self.replies = ReplyQueue(self.engine, role, feed, aof.writer)
+        self.availability = Availability(self.engine, role)
+        # Called when a replica's promotion has been recorded. One of them makes it a master.
+        self.on_promotion: list[Callable[[], None]] = []
+        self.on_event: list[Callable[[], None]] = []  # called after each event of the machine
+        self._server = server
+        self._config = server.config
+        self._role = role
+        self._history = history
+        self._feed = feed
+        self._aof = aof
+        self._pause = pause
+        self._restart = restart
+        self._control = control
+        self._file = StateFile(server)
+        self._sentinels = SentinelConnections(server, self._receive)
+        self._started = trio.Event()  # set when requests can be sent to the sentinels
+        self._timer = trio.CancelScope()  # its deadline is the machine's
+        self._depth = 0  # of nested events
+        self._is_unsettled = False  # there has been an event since the consequences were applied
+        self._is_loaded = False
+        self._has_stopped = False
+        self._was_writable = False
+        self._stalled_at = 0  # when replies timed out; 0: the commit point has advanced since
+        self._state_since = 0
+        self._taken_over_at = 0
+        # Requests that are executed again once a promotion has succeeded, with their arguments.
+        self._awaiting_promotion: dict[Wait, list[bytes]] = {}
+        # In a cluster: the shard's ID, this node's address, and whether it has or imports slots.
+        self._shard = ""
+        self._name = ""
+        self._has_slots = False
+
+        server.hub.confirmer = self.replies
+        self.replies.is_enabled = self.is_enabled
+        server.loaders.append(self._load)
+        server.loaded_hooks.append(self._begin)
+        server.shutdown_hooks.append(self._shut_down)
+        self._config.on_change(CONNECTION_DIRECTIVES, self._sentinels.close)
+        self._config.on_change(DIRECTIVES, self._configure)
+        pause.on_change.append(self.poke)
+        if self.is_enabled:
+            self.availability.update(SyncState.LOADING, "", False)
+
+    # Start, configuration and end.
+
+    async def _load(self) -> None:
+        await self._started.wait()
+        try:
+            self._start_machine()
+        except ConfigError as error:
+            self._server.log.warning(str(error))
+            raise LoadFailed from None
+
+    def _start_machine(self) -> None:
+        """Make the machine, if the node takes part or has a record to empty. Raises ConfigError."""
+        if self.machine is not None or not self._config.values("sync-sentinels"):
+            return
+        random = self.engine.keyspace.random
+        state = self._file.load()
+        if state is None and not self.is_enabled:
+            return
+        history = self._history
+        loaded = ("", 0)
+        if self._is_loaded:
+            loaded = ("", history.offset)  # it has run without taking part
+        elif history.loaded is not None:
+            loaded = (history.loaded.id.decode(), history.loaded.offset)
+            # Only with a backlog do the files go on recording the position.
+            history.open_backlog(self._config.integer("repl-backlog-size"))
+            self._feed.follow_log()
+        state = state or SavedState(generate_id(random))
+        self.machine = SyncMachine(state, self._read_settings(), loaded, self, random, self.now())
+        self.save()
+
+    def _begin(self) -> None:
+        self._is_loaded = True
+        self.poke()
+
+    def _read_settings(self) -> SyncSettings:
+        config = self._config
+        has_aof = self._aof.state == ON
+        writer = self._aof.writer
+        return SyncSettings(
+            self._shard if self._role.clustered else config.text("sync-master-name"),
+            self._name or self._find_address(),
+            tuple(config.values("sync-sentinels")),
+            self._server.run_id,
+            self.is_enabled,
+            config.integer("sync-replica-timeout"),
+            config.integer("min-sync-replicas"),
+            has_aof,
+            has_aof and writer.policy == ALWAYS and not writer.skip_sync_during_child,
+        )
+
+    def _find_address(self) -> str:
+        config = self._config
+        bound = [host for host in config.values("bind") if host.strip("-*:0.")]
+        host = config.text("replica-announce-ip") or (bound or [socket.gethostname()])[0]
+        port = config.integer("replica-announce-port") or config.integer("port")
+        return str(Address(host.lstrip("-"), port or config.integer("tls-port")))
+
+    def _configure(self) -> None:
+        """Apply CONFIG SET. Raises ConfigError."""
+        is_enabled = self._config.boolean("sync-replication")
+        if is_enabled and not self._config.values("sync-sentinels"):
+            raise ConfigError(NO_SENTINELS)
+        is_switched = is_enabled != self.is_enabled
+        self.is_enabled = self.replies.is_enabled = is_enabled
+        if self._is_loaded:
+            self._start_machine()
+        if self.machine is not None:
+            with self.event():
+                if is_switched:
+                    self._control.drop_master()  # it must introduce itself again
+                self._apply_settings(self.machine)
+
+    def _apply_settings(self, machine: SyncMachine) -> None:
+        settings = self._read_settings()
+        if not self._role.clustered and machine.shard != settings.shard and machine.record:
+            machine.leave(self.now())
+            self._control.drop_master()
+        if settings != machine.settings:
+            machine.configure(settings, self.now())
+
+    def _shut_down(self, request: ShutdownRequest) -> None:
+        machine = self.machine
+        if machine is None or self._server.loading:
+            return
+        self.replies.fail(ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE)
+        self._has_stopped = True
+        self._control.drop_master()
+        machine.shut_down()
+
+    # Cluster mode.
+
+    def join_shard(self, shard: str, name: str, has_slots: bool) -> None:
+        """Set the ID of the node's shard, its address, and whether it has or imports slots."""
+        if (shard, name, has_slots) != (self._shard, self._name, self._has_slots):
+            self._shard, self._name, self._has_slots = shard, name, has_slots
+            self.poke()
+
+    def leave_shard(self) -> None:
+        """Forget the shard, because the node is about to belong to another one."""
+        self._shard = ""
+        self._has_slots = False
+        if self.machine is not None:
+            with self.event():
+                self.machine.configure(replace(self.machine.settings, shard=""), self.now())
+                self.machine.leave(self.now())
+
+    # Promotions.
+
+    @property
+    def active_machine(self) -> SyncMachine | None:
+        """The machine, if the node takes part and has loaded its data."""
+        return self.machine if self.is_enabled and self._is_loaded else None
+
+    @property
+    def may_be_promoted(self) -> bool:
+        """Whether :meth:`request_promotion` may succeed."""
+        machine = self.active_machine
+        return machine.may_be_promoted if machine is not None else not self.is_enabled
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether the node must not connect to its master now."""
+        machine = self.active_machine
+        if machine is None:
+            return self.is_enabled
+        return self._has_stopped or machine.is_fenced or machine.in_sync is not None
+
+    def check_promotion(self) -> None:
+        """Raise ReplyError if the node may not be promoted."""
+        machine = self.active_machine
+        if not self.may_be_promoted:
+            reason = "it is loading." if machine is None else machine.explain_failure(self.now())
+            raise ReplyError(b"ERR Can't promote this node: %b" % reason.encode())
+
+    def request_promotion(self, *, is_planned: bool = False) -> bool:
+        """Return whether the node may become a master now. If not, try to have that recorded.
+
+        ``on_promotion`` is called if that succeeds. ``is_planned``: the master hands its role over.
+        """
+        machine = self.active_machine
+        if machine is None or machine.in_sync is not None:
+            return machine is not None or not self.is_enabled
+        if machine.request is None and machine.may_be_promoted:
+            with self.event():
+                machine.promote(self.now(), is_planned=is_planned)
+        return False
+
+    def accept_loss(self, session: Session, argv: list[bytes]) -> Reply:
+        """Make the node its shard's master whatever it lacks, and reply when that is recorded."""
+        machine = self.active_machine
+        if machine is None or self._server.loading:
+            raise ReplyError(b"ERR ACCEPT-LOSS needs sync-replication yes, and loaded data.")
+        self._server.log.warning(f"An operator accepts the loss of writes to {machine.shard}.")
+        with self.event():
+            machine.promote(self.now(), accepts_loss=True)
+            return self.await_promotion(session, argv, [])
+
+    def await_promotion(self, session: Session, argv: list[bytes], retry: list[bytes]) -> Reply:
+        """Block a client until the requested promotion has ended. Then execute ``retry``, if any.
+
+        The client gets an error if the promotion fails, and OK if there is nothing to execute.
+        """
+        if session.deny_blocking:
+            return OK
+        wait = self.engine.blocking.wait(session, argv, 0, NO_REPLY)
+        wait.unblockable = False
+        wait.on_end = self._forget_wait
+        self._awaiting_promotion[wait] = retry
+        return NO_REPLY
+
+    def _forget_wait(self, wait: Wait) -> None:
+        del self._awaiting_promotion[wait]
+
+    def _end_promotion_waits(self, machine: SyncMachine) -> None:
+        if machine.request is not None or machine.in_sync is not self.in_sync:
+            return
+        blocking = self.engine.blocking
+        for wait, retry in list(self._awaiting_promotion.items()):
+            if self.in_sync is None or machine.has_promotion_failed:
+                reason = machine.explain_failure(self.now())
+                blocking.finish(wait, Error(b"ERR Can't promote this node: %b" % reason.encode()))
+            elif retry and wait.session.retry is not None:
+                blocking.cancel(wait)
+                wait.session.retry(retry)
+            else:
+                blocking.finish(wait, OK)
+
+    def step_down(self) -> None:
+        """Stop acting as the shard's master, because the node is about to follow another one."""
+        machine = self.active_machine
+        if machine is not None:
+            with self.event():
+                machine.follow(self.now())
+            if not self._role.is_replica and not self._role.clustered:
+                self.availability.dismiss_clients()
+
+    # Events.
+
+    def now(self) -> int:
+        """Return the machine's time."""
+        return self.replies.now()
+
+    @contextlib.contextmanager
+    def event(self) -> Iterator[None]:
+        """Enclose calls of the machine. The outermost event applies their consequences."""
+        self._depth += 1
+        try:
+            yield
+            self._is_unsettled = True
+            while self._depth == 1 and self._is_unsettled and self._is_loaded:
+                self._is_unsettled = False
+                if self.machine is not None and not self._has_stopped:
+                    self._settle(self.machine)
+        finally:
+            self._depth -= 1
+
+    def poke(self) -> None:
+        """Let the machine react to a change of the role, the settings, or a replica."""
+        machine = self.machine
+        if machine is None or not self._is_loaded or self._has_stopped:
+            return
+        with self.event():
+            self._apply_settings(machine)
+            machine.tick(self.now())
+
+    def _receive(self, sentinel: str, response: VoteResponse) -> None:
+        if self.machine is not None and not self._has_stopped:
+            self.engine.refresh()
+            with self.event():
+                self.machine.receive(sentinel, response, self.now())
+
+    def _settle(self, machine: SyncMachine) -> None:
+        now = self.now()
+        if self.in_sync is not None and self.in_sync is not machine.in_sync:
+            self._stop_serving()
+        if machine.in_sync is not None and self.in_sync is None:
+            if not self.engine.suspension.defer_if_active(self.poke):
+                self._take_over(machine, machine.in_sync)
+        if self.is_enabled and machine.has_members:
+            self._restart.dismiss()
+        if self.in_sync is not None:
+            self._settle_replies(machine, self.in_sync, now)
+        self._update_availability(machine, now)
+        self._end_promotion_waits(machine)
+        for notify in self.on_event:
+            notify()
+        seconds = (machine.deadline - now) / 1000 if machine.deadline else inf
+        self._timer.deadline = trio.current_time() + seconds
+        if machine.deadline or self.replies.held:
+            self._server.end_idling()
+
+    def _take_over(self, machine: SyncMachine, in_sync: InSyncSet) -> None:
+        was_replica = self._role.is_replica
+        if was_replica:
+            for notify in self.on_promotion:
+                notify()
+        if self._role.is_replica or machine.in_sync is not in_sync:
+            return
+        self._control.begin_history(is_forked=was_replica)
+        self.in_sync = in_sync
+        self.replies.commit = in_sync.commit
+        self.engine.marks_replies = True
+        self._was_writable = machine.is_writable
+        self._stalled_at = 0
+        self._taken_over_at = self.now()
+        machine.take_over(self.now())
+
+    def _stop_serving(self) -> None:
+        if self.is_enabled:
+            self.replies.fail(ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE)
+        else:
+            self.replies.release_all()
+        self.in_sync = self.replies.commit = None
+        self.engine.marks_replies = False
+        self._aof.set_group_commit(False)
+
+    def _settle_replies(self, machine: SyncMachine, in_sync: InSyncSet, now: int) -> None:
+        replies = self.replies
+        commit = in_sync.commit
+        self._aof.set_group_commit(commit.needs_disk)
+        if self._was_writable and not machine.is_writable:
+            replies.fail(ACCESS_WRITE)
+        self._was_writable = machine.is_writable
+        if replies.held or self._stalled_at:
+            replies.probe()
+        replies.release()
+        # After a stall of this process, the acknowledgements may not have been read yet.
+        if now - machine.resumed_at > machine.settings.replica_timeout:
+            timeout = machine.settings.replica_timeout + REMOVAL_TIMEOUT_MS
+            if replies.fail_older(now - timeout) and not self._stalled_at:
+                self._stalled_at = now
+                self._server.log.warning(f"This master refuses requests: {STALLED}")
+        if self._stalled_at and commit.covers(self._feed.written, self._stalled_at):
+            self._stalled_at = 0
+            self._server.log.notice("This master accepts requests again.")
+
+    def _update_availability(self, machine: SyncMachine, now: int) -> None:
+        state = self._find_state(machine)
+        unconfirmed = (SyncState.STARTING, SyncState.DEPOSED)
+        old = self.availability.state
+        if state != old and not (state in unconfirmed and old in unconfirmed):
+            self._state_since = now
+        is_postponing = now - self._state_since < MAX_POSTPONEMENT_MS
+        reason = ""
+        if state in unconfirmed:
+            reason = machine.explain_failure(now)
+        elif state == SyncState.READ_ONLY:
+            # The replicas of a new master need a moment to join.
+            is_postponing = now - self._taken_over_at < machine.settings.replica_timeout
+        elif state != SyncState.HANDING_OVER:
+            is_postponing = False
+            reason = STALLED if state == SyncState.STALLED else ""
+        self.availability.update(state, reason, is_postponing)
+        if machine.is_linked or machine.follows_async:
+            self.availability.is_outdated &= not self._control.is_connected
+
+    def _find_state(self, machine: SyncMachine) -> SyncState:
+        if not self.is_enabled:
+            return SyncState.OFF
+        if self._role.is_replica:
+            return SyncState.REPLICA
+        if self.in_sync is None:
+            if machine.is_deposed:
+                return SyncState.DEPOSED
+            is_needed = machine.has_members or self._has_slots or not self._role.clustered
+            return SyncState.STARTING if is_needed else SyncState.OFF
+        if self._stalled_at:
+            return SyncState.STALLED
+        if not machine.is_writable:
+            return SyncState.READ_ONLY
+        return SyncState.HANDING_OVER if self._pause.holds(BY_FAILOVER) else SyncState.SERVING
+
+    # Time.
+
+    def tick(self, now_ns: int) -> None:
+        self.poke()
+        if self._file.is_stale:
+            self.save()
+
+    def keep_alive(self, now_ns: int) -> None:
+        self.tick(now_ns)
+
+    def idle_time(self) -> float:
+        is_busy = self.replies.held or self._stalled_at or self.availability.is_postponing
+        return 0.0 if is_busy else MAX_IDLE_SECONDS
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self._sentinels.run)
+            self._started.set()
+            while True:
+                with self._timer:
+                    await trio.sleep_forever()
+                self._timer = trio.CancelScope()
+                self.engine.refresh()
+                self.poke()
+
+    # The machine's driver.
+
+    def send(self, sentinel: str, request: VoteRequest) -> None:
+        self._sentinels.send(sentinel, request)
+
+    def save(self) -> None:
+        if self.machine is not None:
+            self._file.save(self.machine.state)
+
+    def is_master(self) -> bool:
+        return not self._role.is_replica
+
+    def may_begin(self) -> bool:
+        # A master that has restarted first waits for replicas that may have more data.
+        return not self._restart.is_withholding and (self._has_slots or not self._role.clustered)
+
+    def position(self) -> tuple[str, int]:
+        return self._history.id.decode(), self._history.offset
+
+    def written(self) -> int:
+        return self._feed.written
+
+    def sync_aof(self) -> bool:
+        self._aof.writer.annotate()
+        return self._aof.writer.make_durable()
+
+    def drop_master(self) -> None:
+        self._control.drop_master()
+
+    def log(self, level: str, text: str) -> None:
+        (self._server.log.warning if level == "warning" else self._server.log.notice)(text)
+
+    # INFO.
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Replication", self._collect),)
+
+    def reset_statistics(self) -> None:
+        self.replies.unconfirmed = 0
+
+    def _collect(self) -> Fields:
+        if not self.is_enabled:
+            return []
+        state = self.availability.state
+        fields: Fields = [("sync_replication", "yes"), ("sync_state", state.value)]
+        machine = self.active_machine
+        if machine is not None:
+            fields += describe(machine, state, self.now())
+        replicas = self._feed.replicas.values()
+        return [
+            *fields,
+            ("sync_async_replicas", sum(replica.progress is None for replica in replicas)),
+            ("sync_waiting_replies", len(self.replies.held)),
+            ("sync_unconfirmed_replies", self.replies.unconfirmed),
+        ]

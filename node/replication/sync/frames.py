@@ -1,0 +1,29 @@
+"""Frames: what a master tells an in-sync replica between the requests of the stream.
+
+A frame is no part of the history, so the offset does not change, even while it must stay the same
+for a failover. Only replicas that take part in synchronous replication are sent any::
+
+    SYNCFRAME LEASE <number>      the master asks for a lease
+    SYNCFRAME RECORD <record>     the in-sync set has changed
+
+Such a replica acknowledges each chunk of the stream, and names the last lease that it has granted,
+or 0. It leaves LEASE out while it is not fit to be a member::
+
+    REPLCONF ACK <offset> LEASE <number>
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.protocol.resp import encode_request
+
+FRAME: Final = b"SYNCFRAME"
+LEASE: Final = b"LEASE"
+RECORD: Final = b"RECORD"
+NO_LEASE: Final = -1  # in place of the number, if there is no LEASE
+
+
+def encode_frame(kind: bytes, value: bytes) -> bytes:
+    """Return a LEASE or RECORD frame."""
+    return encode_request([FRAME, kind, value])

@@ -1,0 +1,43 @@
+"""The fields of INFO about synchronous replication. `docs/sync-replication.md` explains them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sentrio.node.replication.sync.availability import SyncState
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.information import Fields
+    from sentrio.node.replication.sync.machine.machine import SyncMachine
+
+
+def describe(machine: SyncMachine, state: SyncState, now: int) -> Fields:
+    """Return the fields that the machine knows."""
+    record = machine.record
+    members = () if record is None else record.members
+    fields: Fields = [
+        ("sync_guarantee", _name_guarantee(machine, state)),
+        ("sync_shard", machine.shard),
+        ("sync_epoch", 0 if record is None else record.epoch),
+        ("sync_master_epoch", 0 if record is None else record.master_epoch),
+        ("sync_member", int(machine.is_member)),
+        ("sync_members", ",".join(member.name for member in members)),
+        ("sync_replicas", max(0, len(members) - 1)),
+        ("sync_sentinels", len(machine.settings.sentinels if record is None else record.voters)),
+        ("sync_sentinels_ok", machine.count_voters(now)),
+    ]
+    if awaited := machine.list_awaited():
+        fields.append(("sync_waiting_for", ",".join(member.name for member in awaited)))
+    if record is not None and record.loss:
+        fields.append(("sync_last_loss", record.loss))
+    return fields
+
+
+def _name_guarantee(machine: SyncMachine, state: SyncState) -> str:
+    """Return where the shard's acknowledged writes are, as far as this node knows."""
+    record = machine.record
+    if record is None or not record.members or machine.follows_async:
+        return "none"
+    if len(record.members) > 1:
+        return "replicas"
+    return "disk" if state == SyncState.REPLICA or machine.settings.has_aof else "no-writes"

@@ -1,0 +1,134 @@
+"""The master's dealings with the replicas that take part in synchronous replication."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.protocol.resp import Reply, ReplyError, Status
+from sentrio.node.replication.replica import ONLINE, Replica
+from sentrio.node.replication.sync.frames import RECORD, encode_frame
+from sentrio.node.replication.sync.introduction import ASYNC, NOT_MASTER, STILL_MEMBER, Introduction
+from sentrio.node.replication.sync.machine.codec import decode, encode
+
+if TYPE_CHECKING:
+    from sentrio.node.replication.role import Role
+    from sentrio.node.replication.sync.component import SyncReplication
+    from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
+
+MIN_REVIEW_INTERVAL_MS: Final = 20  # between two reviews that acknowledgements cause
+
+
+class SyncMasterSide:
+    """Ties connections of replicas to their progress in the current in-sync set."""
+
+    def __init__(self, sync: SyncReplication, role: Role) -> None:
+        self._sync = sync
+        self._role = role
+        self._in_sync: InSyncSet | None = None  # to which the progress of `_epochs` belongs
+        # The replicas that have a progress, with the epoch of the last record that they were sent.
+        self._epochs: dict[Replica, int] = {}
+        self._reviewed_at = 0
+        sync.on_event.append(self._update)
+
+    def introduce(self, replica: Replica, argv: list[bytes]) -> Reply:
+        """Answer ``REPLCONF in-sync`` (:mod:`.introduction`). Raises ReplyError."""
+        sync = self._sync
+        if not sync.is_enabled:
+            return Status(ASYNC)
+        try:
+            introduction = decode(Introduction, argv[2])
+        except ValueError as error:
+            raise ReplyError(f"ERR REPLCONF in-sync is malformed: {error}".encode()) from None
+        machine = sync.active_machine
+        if machine is None:
+            raise ReplyError(NOT_MASTER)
+        is_same_shard = introduction.shard == machine.shard
+        # In a cluster a replica takes its master's shard. Elsewhere both are configured with it.
+        if not is_same_shard and not self._role.clustered:
+            sync.log(
+                "warning",
+                f"Replica {replica.name} has sync-master-name {introduction.shard}, not "
+                f"{machine.shard}. It cannot join the in-sync set.",
+            )
+            return Status(ASYNC)
+        if introduction.record is not None:
+            with sync.event():
+                machine.learn(introduction.record, sync.now())
+        if introduction.is_handover and self._role.is_replica:
+            sync.check_promotion()
+            sync.request_promotion(is_planned=True)
+            return sync.await_promotion(replica.session, argv, argv)
+        if sync.in_sync is not None:
+            return self._connect(sync.in_sync, replica, introduction)
+        if self._role.is_replica:
+            if introduction.is_member and is_same_shard and not machine.follows_async:
+                raise ReplyError(NOT_MASTER)
+        elif machine.has_members:
+            raise ReplyError(NOT_MASTER)
+        return Status(ASYNC)
+
+    def _connect(self, in_sync: InSyncSet, replica: Replica, introduction: Introduction) -> Reply:
+        member = introduction.member
+        if member.run == in_sync.record.members[0].run:
+            raise ReplyError(NOT_MASTER)
+        for old in list(self._epochs):
+            if old is not replica and old.progress and old.progress.member.run == member.run:
+                old.disconnect()
+        replica.progress = in_sync.connect(member, self._sync.written(), self._sync.now())
+        self._epochs[replica] = in_sync.record.epoch
+        self._sync.poke()
+        return Status(encode(in_sync.record))
+
+    def check_resync(self, replica: Replica, *, is_full: bool) -> None:
+        """Raise ReplyError unless this server's data may be sent to a replica now."""
+        sync = self._sync
+        machine = sync.active_machine
+        if sync.in_sync is None:
+            if not self._role.is_replica and machine is not None and machine.has_members:
+                raise ReplyError(NOT_MASTER)
+        elif is_full and replica.progress is not None:
+            is_admitted = sync.in_sync.admit_full_resync(replica.progress)
+            sync.poke()
+            if not is_admitted:
+                raise ReplyError(STILL_MEMBER)
+
+    def acknowledge(self, replica: Replica, argv: list[bytes]) -> None:
+        """Process REPLCONF ACK of a replica that has a progress."""
+        sync = self._sync
+        if not sync.replies.acknowledge(replica, argv):
+            now = sync.now()
+            if now - self._reviewed_at >= MIN_REVIEW_INTERVAL_MS:
+                self._reviewed_at = now
+                sync.poke()
+
+    def may_take_over(self, replica: Replica) -> bool:
+        """Return whether this master may hand its role over to a replica."""
+        if not self._sync.is_enabled or self._sync.in_sync is None:
+            return not self._sync.is_enabled
+        progress = replica.progress
+        return progress is not None and bool(self._sync.in_sync.record.find((progress.member.run,)))
+
+    @property
+    def is_holding_replies(self) -> bool:
+        """Whether any reply is waiting for its confirmation."""
+        return bool(self._sync.replies.held)
+
+    def remove(self, replica: Replica) -> None:
+        """Note that a replica has disconnected."""
+        progress, replica.progress = replica.progress, None
+        if self._epochs.pop(replica, None) is not None and self._in_sync and progress:
+            self._in_sync.disconnect(progress, self._sync.now())
+            self._sync.poke()
+
+    def _update(self) -> None:
+        in_sync = self._sync.in_sync
+        if in_sync is not self._in_sync:
+            self._in_sync = in_sync
+            former, self._epochs = self._epochs, {}
+            for replica in former:
+                replica.progress = None
+                replica.kill()
+        for replica, epoch in self._epochs.items():
+            if in_sync and epoch != in_sync.record.epoch and replica.state == ONLINE:
+                self._epochs[replica] = in_sync.record.epoch
+                replica.push(encode_frame(RECORD, encode(in_sync.record)))

@@ -1,0 +1,35 @@
+"""The errors of a node that cannot confirm a request.
+
+Client libraries look only at the first word. `docs/sync-replication.md` says what they do with it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import Error
+
+UNCONFIRMED: Final = Error(
+    b"UNCONFIRMED The request was executed, but has not been replicated in time. It may or may not "
+    b"take effect. Read the data before you repeat it."
+)
+TOO_FEW_REPLICAS: Final = Error(
+    b"NOSYNCREPLICAS Fewer replicas are in sync than min-sync-replicas demands. Start a replica, "
+    b"or lower the setting."
+)
+NO_SECOND_COPY: Final = Error(
+    b"NOSYNCREPLICAS No replica is in sync, and there is no append-only file. Start a replica, or "
+    b"set appendonly yes."
+)
+
+
+def refuse(session: Session, is_clustered: bool, reason: str) -> Error:
+    """Return the error for a request without effect, on which clients look for another master.
+
+    Outside a cluster the connection is closed after it, because most clients ignore the error.
+    """
+    if is_clustered:
+        return Error(b"CLUSTERDOWN This master cannot serve its slots: %b" % reason.encode())
+    session.closing = True
+    return Error(b"READONLY This server cannot act as the master: %b" % reason.encode())

@@ -1,0 +1,140 @@
+"""A replica's dealings with its master under synchronous replication."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sentrio.node.persistence.aof import ON
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.replication.stream import StreamError
+from sentrio.node.replication.sync.frames import LEASE, NO_LEASE, RECORD
+from sentrio.node.replication.sync.introduction import Introduction
+from sentrio.node.replication.sync.machine.codec import decode, encode
+from sentrio.node.replication.sync.machine.record import Record
+
+if TYPE_CHECKING:
+    from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.replication.control import ReplicationControl
+    from sentrio.node.replication.history import History
+    from sentrio.node.replication.role import Role
+    from sentrio.node.replication.sync.component import SyncReplication
+
+
+class SyncReplicaSide:
+    """Tells the machine what happens to the link, and the link what it may acknowledge.
+
+    ``lease`` is the number for acknowledgements (:mod:`.frames`), or NO_LEASE.
+    """
+
+    def __init__(
+        self,
+        sync: SyncReplication,
+        role: Role,
+        history: History,
+        aof: AppendOnlyFile,
+        control: ReplicationControl,
+    ) -> None:
+        self.sync = sync
+        self.lease = NO_LEASE
+        self._config = sync.engine.config
+        self._role = role
+        self._history = history
+        self._aof = aof
+        self._control = control
+        self._granted = 0  # the last lease on the current connection
+        sync.on_event.append(self._update)
+        aof.writer.on_progress.append(self._on_aof_progress)
+
+    @property
+    def is_linked(self) -> bool:
+        """Whether the master may be waiting for each chunk of its stream to be acknowledged."""
+        return self.sync.machine is not None and self.sync.machine.is_linked
+
+    def introduce(self, is_handover: bool) -> bytes:
+        """Return the value of ``REPLCONF in-sync``, or b"" if the node takes no part."""
+        machine = self.sync.active_machine
+        if machine is None:
+            return b""
+        return encode(
+            Introduction(
+                machine.shard, machine.member, machine.record, machine.is_member, is_handover
+            )
+        )
+
+    def admit(self, record: Record | None) -> bool:
+        """Return whether to go on with a master that has answered with this record, or without."""
+        sync = self.sync
+        machine = sync.active_machine
+        if machine is None:
+            return record is None
+        with sync.event():
+            if record is not None and record.shard != machine.shard:
+                if self._role.clustered:
+                    machine.adopt_shard(record, sync.now())
+                return False  # the next attempt introduces the node as it is now
+            return machine.admit_master(record, sync.now())
+
+    def discard_data(self) -> None:
+        """Note that a full resync is about to replace the data."""
+        if machine := self.sync.active_machine:
+            with self.sync.event():
+                machine.discard_data(self.sync.now())
+
+    def link_up(self) -> None:
+        """Note that the stream begins."""
+        self._granted = 0
+        if machine := self.sync.active_machine:
+            with self.sync.event():
+                machine.link_up(self.sync.now())
+
+    def link_down(self) -> None:
+        """Note that the connection has closed, whatever its state."""
+        if machine := self.sync.machine:
+            with self.sync.event():
+                machine.link_down(self.sync.now())
+
+    def diverge(self) -> None:
+        """Note that a command of the master has failed."""
+        machine = self.sync.active_machine
+        if machine is not None and machine.is_linked:
+            with self.sync.event():
+                machine.diverge(self.sync.now())
+
+    def receive(self, frame: list[bytes]) -> None:
+        """Process a frame. Raises StreamError."""
+        machine = self.sync.active_machine
+        if machine is None or not machine.is_linked or len(frame) != 3:
+            return
+        if frame[1] == LEASE:
+            machine.grant(self.sync.now())
+            self._granted = parse_integer(frame[2]) or 0
+            if self.lease != NO_LEASE:
+                self.lease = self._granted
+        elif frame[1] == RECORD:
+            try:
+                record = decode(Record, frame[2])
+            except ValueError as error:
+                raise StreamError(f"malformed record: {error}") from None
+            with self.sync.event():
+                machine.learn(record, self.sync.now())
+
+    def _on_aof_progress(self) -> None:
+        machine = self.sync.active_machine
+        if machine is not None and machine.settings.has_aof != (self._aof.state == ON):
+            self.sync.poke()
+
+    def _update(self) -> None:
+        was_eligible = self.lease != NO_LEASE
+        self.lease = self._granted if self._is_eligible() else NO_LEASE
+        if was_eligible != (self.lease != NO_LEASE):
+            self._control.acknowledge()
+
+    def _is_eligible(self) -> bool:
+        machine = self.sync.active_machine
+        config = self._config
+        if machine is None or not machine.is_linked or self._history.failures:
+            return False
+        # After a full resync, the file on disk has other data until it has been rewritten.
+        if config.boolean("appendonly") and self._aof.state != ON and not machine.is_member:
+            return False
+        return config.boolean("sync-eligible") and config.integer("replica-priority") != 0

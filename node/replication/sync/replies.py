@@ -1,0 +1,233 @@
+"""Holds replies until the commit point covers the data that they depend on.
+
+Requests are executed at once, and only their replies wait. A client's replies of one batch wait
+together: for the offset at the end of the batch, and for a lease. So no client reads a value that
+may still be rolled back, whichever keys and commands are involved.
+
+Replies that cannot be confirmed are replaced by errors. If the client may have written, they become
+UNCONFIRMED, which no client library takes as a reason to send a request again. Otherwise they get
+the error that makes clients look for another master (:mod:`.refusals`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.promises import SUPPRESSED, Promises, ReplyBatch
+from sentrio.node.engine.proxies import note_refusal
+from sentrio.node.engine.reply_marks import (
+    ACCESS_MESSAGE,
+    ACCESS_READ,
+    ACCESS_UNCONFIRMED,
+    ACCESS_WRITE,
+)
+from sentrio.node.engine.session import Session
+from sentrio.node.persistence.aof_writer import AofWriter
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.resp import Error, encode_error
+from sentrio.node.replication.feed import Feed
+from sentrio.node.replication.replica import ONLINE, Replica
+from sentrio.node.replication.sync.frames import LEASE, encode_frame
+from sentrio.node.replication.sync.machine.commit import CommitPoint
+from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
+from sentrio.node.server.confirmer import Confirmer
+
+if TYPE_CHECKING:
+    from sentrio.node.replication.role import Role
+
+# Replies to blocked commands that say nothing about the data, but send the client elsewhere.
+REDIRECTIONS: Final = (b"-MOVED ", b"-ASK ", b"-REDIRECT ", b"-CLUSTERDOWN ", b"-UNBLOCKED ")
+NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
+
+
+class HeldReplies:
+    """One client's replies of one batch. They wait for ``offset``, and for a lease at ``time``."""
+
+    __slots__ = ("batch", "runs", "access", "offset", "time")
+
+    def __init__(self, session: Session, offset: int, time: int) -> None:
+        self.access = session.marks.combined
+        self.runs = session.marks.take()
+        self.offset = offset
+        self.time = time
+        promises = session.promises
+        if promises is None:
+            promises = session.promises = Promises(session)
+        self.batch: ReplyBatch = promises.hold()
+
+
+class ReplyQueue(Confirmer):
+    """The replies that wait, oldest first. Times are milliseconds of ``Clock.boottime``."""
+
+    __slots__ = (
+        "commit",
+        "is_enabled",
+        "unconfirmed",
+        "held",
+        "_engine",
+        "_boottime",
+        "_role",
+        "_feed",
+        "_writer",
+    )
+
+    def __init__(self, engine: Engine, role: Role, feed: Feed, writer: AofWriter) -> None:
+        self.commit: CommitPoint | None = None  # None unless this node is its shard's master
+        self.is_enabled = False  # sync-replication. If not, all replies count as confirmed.
+        self.unconfirmed = 0  # replies that have been replaced by UNCONFIRMED
+        self.held: deque[HeldReplies] = deque()
+        self._engine = engine
+        self._boottime = engine.clock.boottime
+        self._role = role
+        self._feed = feed
+        self._writer = writer
+
+    def now(self) -> int:
+        """Return the time, which is greater than 0."""
+        seconds: float = self._boottime()
+        return int(seconds * 1000) + 1
+
+    def confirm(self, session: Session) -> None:
+        """Let the client's marked replies pass if they are committed, and hold them otherwise."""
+        marks = session.marks
+        commit = self.commit
+        if not self.is_enabled:
+            marks.clear()
+            return
+        if commit is None or marks.combined & ACCESS_UNCONFIRMED:
+            self._fail(HeldReplies(session, 0, 0))
+            return
+        now = self.now()
+        offset = self._feed.written
+        # A message needs no lease: it says what has happened, not what is current.
+        needs_lease = marks.combined != ACCESS_MESSAGE
+        if needs_lease and commit.renew(now):
+            self._request_leases(commit)
+        if commit.needs_disk and offset > commit.offset:
+            self._sync_disk(commit)
+        if commit.covers(offset, now if needs_lease else -1):
+            marks.clear()
+        else:
+            self.held.append(HeldReplies(session, offset, now))
+
+    def probe(self) -> None:
+        """Have the replicas and the disk confirm the data, although no reply waits for that."""
+        commit = self.commit
+        if commit is not None:
+            if commit.renew(self.now()):
+                self._request_leases(commit)
+            if commit.needs_disk and self._feed.written > commit.offset:
+                self._sync_disk(commit)
+
+    def _sync_disk(self, commit: CommitPoint) -> None:
+        if self._writer.make_durable():
+            commit.note_synced(self._writer.durable_offset)
+
+    def _request_leases(self, commit: CommitPoint) -> None:
+        for replica in self._feed.online:
+            self._request_lease(commit, replica)
+
+    def _request_lease(self, commit: CommitPoint, replica: Replica) -> None:
+        progress = replica.progress
+        if progress is None or progress.asked == commit.asked or not progress.is_required:
+            return
+        # A replica that catches up gets chunks, which may end within a request.
+        if replica.state == ONLINE:
+            progress.asked = commit.asked
+            replica.push(encode_frame(LEASE, b"%d" % commit.asked))
+
+    def acknowledge(self, replica: Replica, argv: list[bytes]) -> bool:
+        """Process REPLCONF ACK. Return whether the replica is a member, and will stay one."""
+        commit = self.commit
+        progress = replica.progress
+        if commit is None or progress is None:
+            return True
+        offset = parse_integer(argv[2])
+        lease = parse_integer(argv[-1]) if argv[-2] == LEASE else None
+        if offset is None or lease is None:
+            progress.is_eligible = False
+            return not progress.is_required
+        commit.acknowledge(progress, offset, lease)
+        self._request_lease(commit, replica)
+        self.release()
+        return progress.is_required and progress.join_offset < 0
+
+    def release(self) -> None:
+        """Send the replies that are committed."""
+        commit = self.commit
+        if commit is None or not self.held:
+            return
+        for replica in self._feed.online:
+            self._request_lease(commit, replica)  # it may have joined since the lease was requested
+        while self.held:
+            first = self.held[0]
+            if not commit.covers(
+                first.offset, -1 if first.access == ACCESS_MESSAGE else first.time
+            ):
+                return
+            self.held.popleft().batch.fulfill(SUPPRESSED, b"")
+
+    def release_all(self) -> None:
+        """Send all replies, because synchronous replication has been switched off."""
+        while self.held:
+            self.held.popleft().batch.fulfill(SUPPRESSED, b"")
+
+    # Failures.
+
+    def fail_older(self, time: int) -> bool:
+        """Replace the replies that have waited since before ``time``. Return whether any had."""
+        has_failed = False
+        while self.held and self.held[0].time < time:
+            self._fail(self.held.popleft())
+            has_failed = True
+        return has_failed
+
+    def fail(self, access: int) -> None:
+        """Replace all replies with this access that are not committed, even those still to come."""
+        for session in self._engine.sessions.values():
+            marks = session.marks
+            if marks.combined:
+                self.confirm(session)
+            wait = session.blocked
+            if marks.next & access and (wait is None or not wait.unblockable):
+                marks.next |= ACCESS_UNCONFIRMED  # a script or a transaction is running
+        waiting, self.held = self.held, deque()
+        for replies in waiting:
+            if replies.access & access:
+                self._fail(replies)
+            else:
+                self.held.append(replies)
+
+    def _fail(self, held: HeldReplies) -> None:
+        session = held.batch.promises.session
+        replies = held.batch.replies
+        for access, start, end in held.runs:
+            at = start
+            while at < min(end, len(replies)):
+                length = 3 if _is_large_header(replies[at]) else 1
+                if access & ACCESS_MESSAGE:
+                    # A client with a cache must know that it has missed an invalidation.
+                    replies[at] = b""
+                    session.closing = True
+                elif access != ACCESS_READ or not replies[at].startswith(REDIRECTIONS):
+                    error = self._choose_error(session, held.access)
+                    replies[at : at + length] = [encode_error(error.text), b"", b""][:length]
+                    self._engine.statistics.count_error(error.text)
+                at += length
+        held.batch.fulfill(SUPPRESSED, b"")
+
+    def _choose_error(self, session: Session, access: int) -> Error:
+        if access & ACCESS_WRITE:
+            # Also for the reads: after a refusal, some clients send the whole pipeline again.
+            self.unconfirmed += 1
+            return UNCONFIRMED
+        error = refuse(session, self._role.clustered, NOT_CONFIRMED)
+        note_refusal(session, error)
+        return error
+
+
+def _is_large_header(item: bytes) -> bool:
+    """Return whether an item is the first of the three that a large string is queued as."""
+    return item.startswith(b"$") and item != b"$-1\r\n" and item.find(b"\n") == len(item) - 1

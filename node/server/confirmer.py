@@ -1,0 +1,16 @@
+"""The hub's interface to synchronous replication."""
+
+from __future__ import annotations
+
+from sentrio.node.engine.session import Session
+
+
+class Confirmer:
+    """Decides whether marked replies (:mod:`sentrio.node.engine.reply_marks`) may be sent.
+
+    This base class, which a server has unless it replicates, confirms all of them.
+    """
+
+    def confirm(self, session: Session) -> None:
+        """Remove the session's marks, and hold its replies if necessary (``Promises.hold``)."""
+        session.marks.clear()

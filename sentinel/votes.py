@@ -1,0 +1,122 @@
+"""The sentinel's part in synchronous replication: it stores the in-sync sets of shards.
+
+Nodes send it their requests, whether or not it monitors them. Its votes are saved in the config
+file with its other state. `docs/sync-replication.md` specifies the protocol.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.config.syntax import decode as decode_text
+from sentrio.node.engine.command import Group
+from sentrio.node.engine.component import Component
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
+from sentrio.node.replication.sync.machine.codec import decode, encode
+from sentrio.node.replication.sync.machine.messages import VoteRequest
+from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.replication.sync.machine.state import generate_id
+from sentrio.sentinel.commands import ADMIN, save
+
+if TYPE_CHECKING:
+    from sentrio.sentinel.driver import SentinelDriver
+
+GROUP: Final = Group("sentinel")
+
+
+class VoteCommands(Component):
+    """SENTINEL SYNC-VOTE, SYNC-SETS and SYNC-FORGET."""
+
+    def __init__(self, driver: SentinelDriver) -> None:
+        super().__init__(driver.engine)
+        self._driver = driver
+        self._acceptor = driver.state.acceptor
+        self._runs: dict[int, str] = {}  # the node that a client is, by session ID
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    def session_closed(self, session: Session) -> None:
+        self._acceptor.disconnect(self._runs.pop(session.id, ""))
+
+    @GROUP.command(
+        "sentinel|sync-vote",
+        3,
+        ADMIN,
+        since="8.0.0",
+        complexity="O(1)",
+        summary="Votes on the next in-sync set of a shard. Used by nodes.",
+        syntax="request",
+        doc_flags=("syscmd",),
+    )
+    def vote(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the vote, once it is saved, and the reports of the shard's nodes."""
+        try:
+            request = decode(VoteRequest, argv[2])
+        except ValueError as error:
+            raise ReplyError(f"ERR SENTINEL SYNC-VOTE is malformed: {error}".encode()) from None
+        driver = self._driver
+        acceptor = self._acceptor
+        if not acceptor.voter:
+            acceptor.voter = generate_id(self.engine.keyspace.random)
+            acceptor.unsaved = True
+        acceptor.disconnect(self._runs.get(ctx.id, ""))
+        self._runs[ctx.id] = request.report.run
+        master = driver.state.masters.get(request.shard)
+        response = acceptor.handle(request, driver.now(), None if master is None else master.run_id)
+        self._save()
+        return encode(response)
+
+    @GROUP.command(
+        "sentinel|sync-sets",
+        2,
+        ADMIN,
+        since="8.0.0",
+        complexity="O(N) where N is the number of shards",
+        summary="Returns the in-sync sets that the sentinel stores.",
+    )
+    def sets(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return a map of fields for each shard. Other sentinels may know a newer epoch."""
+        votes = self._acceptor.votes.values()
+        return [self._describe(vote.record) for vote in votes if vote.record is not None]
+
+    def _describe(self, record: Record) -> Reply:
+        fields: dict[bytes, Reply] = {
+            b"name": record.shard.encode(),
+            b"epoch": record.epoch,
+            b"master-epoch": record.master_epoch,
+            b"members": [member.name.encode() for member in record.members],
+            b"voters": len(record.voters),
+            b"is-voter": int(self._acceptor.voter in record.voters),
+            b"last-loss": record.loss.encode(),
+        }
+        return Map([item for pair in fields.items() for item in pair])
+
+    @GROUP.command(
+        "sentinel|sync-forget",
+        3,
+        ADMIN,
+        since="8.0.0",
+        complexity="O(1)",
+        summary="Deletes the in-sync set of a shard that no longer exists.",
+        syntax="name",
+    )
+    def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return OK. The command is refused while a node of the shard is running."""
+        name = decode_text(argv[2])
+        if name not in self._acceptor.votes:
+            raise ReplyError(b"ERR No in-sync set with that name. See SENTINEL SYNC-SETS.")
+        if self._acceptor.list_reports(name, self._driver.now()):
+            raise ReplyError(b"ERR A node of that shard is running. Shut all of them down first.")
+        del self._acceptor.votes[name]
+        self._acceptor.unsaved = True
+        self._save()
+        return OK
+
+    def _save(self) -> None:
+        if self._acceptor.unsaved:
+            self._acceptor.unsaved = False
+            self._driver.machine.save()
+        save(self._driver)
