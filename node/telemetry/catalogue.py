@@ -433,7 +433,7 @@ REPLICATION: Final = [
     _gauge(
         "slave_priority",
         "",
-        "Priority for promotion by sentinels: `replica-priority`, or 0 if commands have failed.",
+        "Priority for promotion by sentinels: `replica-priority`, or 0 if the replica is unfit.",
     ),
     _gauge(
         "slave_failed_commands",
@@ -466,6 +466,26 @@ REPLICATION: Final = [
         GAUGE,
         "master_host master_port",
         "Replication offset that the replica has processed.",
+    ),
+]
+
+SYNC_REPLICATION: Final = [
+    _labelled("sync_state", GAUGE, "state", "Always 1. The label is `sync_state` of INFO."),
+    _labelled(
+        "sync_guarantee", GAUGE, "guarantee", "Always 1. The label is `sync_guarantee` of INFO."
+    ),
+    _gauge("sync_epoch", "", "Epoch of the shard's in-sync set."),
+    _gauge("sync_master_epoch", "", "Epoch in which the shard's master was promoted."),
+    _gauge("sync_member", "", "1 if the node is in the in-sync set."),
+    _gauge("sync_replicas", "", "Replicas in the in-sync set."),
+    _gauge("sync_async_replicas", "", "Connected replicas that cannot join the in-sync set."),
+    _gauge("sync_sentinels", "", "Sentinels that store the in-sync set."),
+    _gauge("sync_sentinels_ok", "", "Those of them that answer this node."),
+    _gauge("sync_waiting_replies", "", "Batches of replies that wait for their confirmation."),
+    _counter(
+        "sync_unconfirmed_replies",
+        "sync_unconfirmed_replies_total",
+        "Replies that were replaced by the error UNCONFIRMED.",
     ),
 ]
 
@@ -559,6 +579,7 @@ SECTIONS: Final = [
     ("Commands and traffic", TRAFFIC),
     ("Keys", KEYSPACE),
     ("Replication", REPLICATION),
+    ("Synchronous replication", SYNC_REPLICATION),
     ("Cluster", CLUSTER),
     ("Sentinel", SENTINEL),
 ]

@@ -70,6 +70,9 @@ def read_identity(info: Mapping[str, object], now: float) -> Iterator[Sample]:
     yield Sample("start_time_seconds", float(int(now - uptime)))
     fork = _number(info.get("latest_fork_usec", 0)) or 0.0
     yield Sample("latest_fork_seconds", fork / 1e6)
+    for label in ("state", "guarantee"):
+        if f"sync_{label}" in info:
+            yield Sample(f"sync_{label}", 1.0, {label: str(info[f"sync_{label}"])})
     if info.get("role") != "slave":
         return
     master = {name: str(info.get(name, "")) for name in ("master_host", "master_port")}

@@ -16,7 +16,7 @@ from sentrio.node.config import ConfigError
 from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.reply_marks import ACCESS_MESSAGE, ACCESS_READ, ACCESS_WRITE
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
@@ -211,7 +211,7 @@ class SyncReplication(Component):
         machine = self.machine
         if machine is None or self._server.loading:
             return
-        self.replies.fail(ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE)
+        self.replies.fail_uncommitted()
         self._has_stopped = True
         self._control.drop_master()
         machine.shut_down()
@@ -396,7 +396,7 @@ class SyncReplication(Component):
 
     def _stop_serving(self) -> None:
         if self.is_enabled:
-            self.replies.fail(ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE)
+            self.replies.fail_uncommitted()
         else:
             self.replies.release_all()
         self.in_sync = self.replies.commit = None

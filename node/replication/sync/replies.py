@@ -184,12 +184,20 @@ class ReplyQueue(Confirmer):
             has_failed = True
         return has_failed
 
+    def fail_uncommitted(self) -> None:
+        """Send the replies that are committed, and replace all others."""
+        for session in self._engine.sessions.values():
+            if session.marks.combined:
+                self.confirm(session)
+        self.release()
+        self.fail(ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE)
+
     def fail(self, access: int) -> None:
-        """Replace all replies with this access that are not committed, even those still to come."""
+        """Replace all unsent replies with this access, and those of commands that are running."""
         for session in self._engine.sessions.values():
             marks = session.marks
-            if marks.combined:
-                self.confirm(session)
+            if marks.combined & access:
+                marks.combined |= ACCESS_UNCONFIRMED
             wait = session.blocked
             if marks.next & access and (wait is None or not wait.unblockable):
                 marks.next |= ACCESS_UNCONFIRMED  # a script or a transaction is running
