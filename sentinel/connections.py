@@ -215,6 +215,8 @@ class OutboundConnections:
                     with self._log_errors():
                         reason = self._dispatch(connection, _convert(reply))
                     if reason or not self._is_current(connection):
+                        with self._log_errors():
+                            self._after_event()
                         return reason
             except InvalidReply as error:
                 return f"Protocol error: {error}"

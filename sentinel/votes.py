@@ -62,10 +62,12 @@ class VoteCommands(Component):
         if not acceptor.voter:
             acceptor.voter = generate_id(self.engine.keyspace.random)
             acceptor.unsaved = True
+        is_new_client = ctx.id not in self._runs
         acceptor.disconnect(self._runs.get(ctx.id, ""))
         self._runs[ctx.id] = request.report.run
         master = driver.state.masters.get(request.shard)
         response = acceptor.handle(request, driver.now(), None if master is None else master.run_id)
+        driver.machine.process_vote(request.shard, driver.now(), is_new_client=is_new_client)
         self._save()
         return encode(response)
 

@@ -13,12 +13,16 @@ What differs from Redis is when a sentinel becomes a candidate:
 - A candidate that can no longer win gives up at once, and tries again after a short random time.
 - After a failed attempt the next one begins as soon as it may succeed: when a majority can be
   reached, when a replica can be promoted, or when the sentinel that this one voted for is down.
+- With an in-sync set, two promotions at once lose no data. So another attempt may begin within
+  moments, and a first attempt is always the same sentinel's: if several shards fail together, its
+  elections do not get in each other's way.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.sentinel.machine.in_sync import has_in_sync_set, is_demoted_member
 from sentrio.sentinel.machine.selection import select_replica
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
@@ -37,6 +41,7 @@ MAX_DESYNC_MS: Final = 1_000  # the random part of the delay after a vote for an
 JITTER_MS: Final = 20  # the random part of the time of a turn
 RETRY_BACKOFF_MS: Final = 200  # bounds the pause after a lost election; doubles with each
 MAX_BACKOFF_DOUBLINGS: Final = 8
+MEMBER_RETRY_MS: Final = 1_000  # before the same member is tried again, or another leader's
 
 # Why the last attempt ended. Each allows another one before twice the failover-timeout, under the
 # condition in `LeaderElection._may_start`.
@@ -94,7 +99,11 @@ class LeaderElection:
             return
         machine = self._machine
         now = machine.now
-        if not self._may_start(master):
+        if has_in_sync_set(master):
+            if not self._may_promote_member(master):
+                master.turn_at = 0
+                return
+        elif not self._may_start(master):
             master.turn_at = 0
             self._log_delay(master)
             return
@@ -114,6 +123,7 @@ class LeaderElection:
         master.failover_state_since = machine.now
         master.failover_start = machine.now
         master.failover_epoch = epoch
+        master.failover_epoch_since = machine.now
         master.flags |= FAILOVER_IN_PROGRESS
         master.turn_at = 0
         master.abort_reason = ""
@@ -122,6 +132,27 @@ class LeaderElection:
         machine.emit_event("warning", "+try-failover", master)
         self.vote(master, epoch, self._state.my_id)
         machine.failures.ask(master, force=True)
+        if has_in_sync_set(master):
+            machine.monitoring.request_replica_info(master)  # while the votes are being saved
+
+    def _may_promote_member(self, master: Master) -> bool:
+        """Return whether a failover of a master with an in-sync set may begin."""
+        now = self._machine.now
+        if self._machine.records.is_replaced(master):
+            return False
+        if not master.failover_start:
+            return True
+        if master.abort_reason == VOTED:
+            leader = master.peers.get(master.leader)
+            is_leading = leader is not None and leader.link.commands_open
+            if is_leading and now - master.failover_start < MEMBER_RETRY_MS:
+                return False
+        if not self._is_majority_reachable(master):
+            return False
+        member = select_replica(master, self._timings, now)
+        if member is not None:
+            return now - member.promotion_failed_at >= MEMBER_RETRY_MS
+        return is_demoted_member(master) and now - master.failover_state_since >= MEMBER_RETRY_MS
 
     def _may_start(self, master: Master) -> bool:
         """Return whether another failover may begin.
@@ -175,7 +206,9 @@ class LeaderElection:
             if peer.link.commands_open and not peer.has(S_DOWN)
         ]
         ids.sort()
-        rank = (ids.index(self._state.my_id) + self._state.current_epoch) % len(ids)
+        is_fixed = not master.failover_start and has_in_sync_set(master)
+        rotation = 0 if is_fixed else self._state.current_epoch
+        rank = (ids.index(self._state.my_id) + rotation) % len(ids)
         delay = rank * self._timings.election_turn + (random.randrange(JITTER_MS) if rank else 0)
         if master.abort_reason == NOT_ELECTED:
             max_backoff = RETRY_BACKOFF_MS << min(master.lost_elections, MAX_BACKOFF_DOUBLINGS)

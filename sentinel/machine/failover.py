@@ -13,6 +13,9 @@ Its states, with Redis's names:
 6. update_config: monitor the master at its new address.
 
 Each state ends as soon as its condition is met, not at the next tick.
+
+With an in-sync set, the promotion is complete when the replica reports that it has been recorded.
+:mod:`.records` then takes the place of step 5.
 """
 
 from __future__ import annotations
@@ -21,8 +24,14 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.sentinel.machine import election
 from sentrio.sentinel.machine.handover import Handovers
+from sentrio.sentinel.machine.in_sync import (
+    has_in_sync_set,
+    is_current_master,
+    is_demoted_member,
+    list_members,
+)
 from sentrio.sentinel.machine.promotion import Promotion
-from sentrio.sentinel.machine.selection import is_reachable, select_replica
+from sentrio.sentinel.machine.selection import is_reachable, is_up, select_replica
 from sentrio.sentinel.machine.state import (
     COORDINATED_FAILOVER,
     FAILOVER_IN_PROGRESS,
@@ -50,6 +59,7 @@ if TYPE_CHECKING:
 
 FRESH_INFO_TIMEOUT_MS: Final = 500  # to wait for the replicas' offsets after the master's failure
 RETRY_INTERVAL_MS: Final = 1_000  # before a promotion without effect is begun again
+RECORD_TIMEOUT_MS: Final = 6_000  # before another member is tried; a node gives up after 5 s
 
 
 class FailoverLeader:
@@ -105,6 +115,8 @@ class FailoverLeader:
         master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER | COORDINATED_FAILOVER)
         if master.promoted is not None:
             master.promoted.flags &= ~PROMOTED
+            if reason == election.REPLICA_FAILED:
+                master.promoted.promotion_failed_at = self._machine.now
             master.promoted = None
         self._enter(master, NONE)
         if master.leader == self._machine.state.my_id:
@@ -132,8 +144,12 @@ class FailoverLeader:
         machine = self._machine
         if self._awaits_fresh_info(master):
             return
+        if has_in_sync_set(master) and self._abort_if_needless(master):
+            return
         replica = select_replica(master, self._timings, machine.now)
         if replica is None:
+            if is_demoted_member(master):
+                self._plain.propose(master)
             self.abort(master, "-failover-abort-no-good-slave", election.NO_GOOD_REPLICA)
             return
         machine.emit_event("warning", "+selected-slave", replica)
@@ -142,15 +158,27 @@ class FailoverLeader:
         self._enter(master, SEND_SLAVEOF_NOONE)
         machine.emit_event("notice", "+failover-state-send-slaveof-noone", replica)
 
+    def _abort_if_needless(self, master: Master) -> bool:
+        """Abort the failover if the shard has a master again. Return whether it has."""
+        if self._machine.records.is_replaced(master):
+            self.abort(master, "-failover-abort-master-changed", election.MASTER_CHANGED)
+        elif not master.has(S_DOWN | FORCE_FAILOVER) and is_current_master(master, master):
+            self.abort(master, "-failover-abort-master-up", election.MASTER_CHANGED)
+        return not master.has(FAILOVER_IN_PROGRESS)
+
     def _awaits_fresh_info(self, master: Master) -> bool:
         """Return whether to wait for the current offset of a replica that could be selected."""
         machine = self._machine
         if self._age(master) >= FRESH_INFO_TIMEOUT_MS:
             return False
         since = master.s_down_since if master.has(S_DOWN) else master.failover_start
+        is_candidate = is_reachable
+        if has_in_sync_set(master):
+            # Priority 0 may only mean that the replica had not joined the set yet.
+            since, is_candidate = master.failover_epoch_since, is_up
         waiting = False
         for replica in master.replicas.values():
-            if is_reachable(replica, self._timings, machine.now):
+            if is_candidate(replica, self._timings, machine.now):
                 if replica.info_refreshed < since:
                     machine.monitoring.request_info(replica)
                     waiting = True
@@ -181,7 +209,8 @@ class FailoverLeader:
         machine = self._machine
         replica = master.promoted
         assert replica is not None
-        if replica.has(S_DOWN) or self._age(master) > master.options.failover_timeout:
+        is_late = self._age(master) > master.options.failover_timeout
+        if replica.has(S_DOWN) or is_late or self._has_failed(replica):
             self.abort(master, "-failover-abort-slave-timeout", election.REPLICA_FAILED)
         elif master.has(HANDOVER):
             self._handovers.advance(replica)
@@ -189,11 +218,21 @@ class FailoverLeader:
             replica.link.commands_open
             and machine.now - replica.promotion_sent_at >= RETRY_INTERVAL_MS
             and replica.info_refreshed > replica.promotion_sent_at
-            and replica.role_reported == "slave"
+            and (replica.role_reported == "slave" or replica.sync is not None)
         ):
             # The request was lost with its connection.
             replica.promotion_sent_at = machine.now
             self.promotion_of(master).begin(replica)
+
+    def _has_failed(self, replica: ReplicaInstance) -> bool:
+        """Return whether a member that is being promoted has left the set, or is too slow."""
+        master = replica.master
+        if replica.sync is None or not has_in_sync_set(master):
+            return False
+        if not replica.sync.is_member:
+            return True
+        is_late = master.has(S_DOWN) and self._age(master) > RECORD_TIMEOUT_MS
+        return is_late and any(other is not replica for other in list_members(master))
 
     def promoted(self, master: Master, replica: ReplicaInstance) -> None:
         """Continue after a successful promotion: save and announce the new configuration."""
@@ -206,12 +245,15 @@ class FailoverLeader:
             machine.driver.crash()
         machine.emit_event("warning", "+failover-state-reconf-slaves", master)
         self._handovers.complete(replica)
-        if master.link.commands_open and master.is_identified:
+        is_recorded = replica.sync is not None and master.cluster is None
+        if master.link.commands_open and master.is_identified and not is_recorded:
             # Its clients would otherwise go on writing to it until it is found to be a replica.
             self.promotion_of(master).point(master, replica.address)
             master.awaits_replies = True
         machine.master_switch.run_script(master, "leader", "start", master.address, replica.address)
         machine.hello.publish_soon(master)
+        if is_recorded:
+            self.end(master)
 
     def _reconfigure_next(self, master: Master) -> None:
         """Point replicas to the new master, at most ``parallel-syncs`` at a time."""

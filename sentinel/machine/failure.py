@@ -4,6 +4,14 @@ An instance is subjectively down (SDOWN) when a valid reply to PING has been mis
 ``down-after-milliseconds``. So is a master that has restarted without the data of a replica. A
 master is objectively down (ODOWN) when as many sentinels as the quorum report that it is down.
 
+A master with an in-sync set need not be silent for that long if it is known to be dead:
+
+- Its port refuses connections, and the members have lost their links to it. Without that second
+  sign, a firewall may be refusing only the sentinels.
+- It reports that it is ``deposed``, or that it is ``loading`` after a restart.
+
+It is also down if it answers, but has not been able to serve for ``down-after-milliseconds``.
+
 Redis checks ten times a second. Here a master is checked exactly when its timeout expires. This
 sentinel then asks its peers at once, and again after short, growing pauses until the quorum is
 reached. Redis asks them once a second.
@@ -15,10 +23,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.protocol.resp import Reply
+from sentrio.sentinel.machine.in_sync import has_in_sync_set, list_members
 from sentrio.sentinel.machine.state import (
     MASTER_DOWN,
     MASTER_REBOOT,
     O_DOWN,
+    PROMOTED,
     S_DOWN,
     SCRIPT_KILL_SENT,
     WAIT_START,
@@ -27,12 +37,14 @@ from sentrio.sentinel.machine.state import (
     Peer,
     count_sentinels,
 )
+from sentrio.sentinel.machine.sync_status import DEPOSED, LOADING, STALLED
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 REPORT_VALIDITY_PERIODS: Final = 5  # ask periods after which a peer's last report no longer counts
 MIN_ASK_INTERVAL_MS: Final = 25
+MIN_REFUSED_ASK_INTERVAL_MS: Final = 5  # all sentinels notice a refusal at about the same time
 REPLY_FIELDS: Final = 3
 
 
@@ -65,13 +77,12 @@ class DownDetector:
         now = machine.now
         if instance.link.reaches_other_node and not instance.node_id:
             return True
-        since = instance.link.ping_sent
-        if since:
-            if now - since > instance.options.down_after:
-                return True
-            machine.wake_at(since + instance.options.down_after + 1)
+        if self._is_silent(instance):
+            return True
         if not isinstance(instance, Master):
-            return False
+            return bool(instance.has(PROMOTED) and instance.sync and instance.link.refused_at)
+        if self._is_dead(instance) or self._is_unable_to_serve(instance):
+            return True
         if any(
             replica.master_lacks_history
             and replica.link.commands_open
@@ -87,6 +98,51 @@ class DownDetector:
             instance.has(MASTER_REBOOT)
             and now - instance.reboot_since > instance.options.reboot_down_after
         )
+
+    def _is_silent(self, instance: Instance) -> bool:
+        machine = self._machine
+        since = instance.link.ping_sent
+        if not since:
+            return False
+        timeout = instance.options.down_after
+        if isinstance(instance, Master) and machine.now - since > timeout:
+            machine.backoff.note_silence(instance)
+            timeout = machine.backoff.find_timeout(instance)
+        if machine.now - since > timeout:
+            return True
+        machine.wake_at(since + timeout + 1)
+        return False
+
+    def note_refusal(self, instance: Instance) -> None:
+        """Ask the members about their links, if a master's port has begun to refuse connections."""
+        if isinstance(instance, Master) and instance.has_served:
+            self._machine.monitoring.request_replica_info(instance)
+        elif instance.has(PROMOTED) and instance.sync is not None:
+            self._machine.wake()
+
+    def _is_dead(self, master: Master) -> bool:
+        # When a whole deployment starts, a master gets the usual time to begin listening.
+        since = master.link.refused_at
+        if not since or not master.has_served or not has_in_sync_set(master):
+            return False
+        if master.has(S_DOWN):
+            return True
+        links = [
+            member.master_link_up and member.role_reported == "slave"
+            for member in list_members(master)
+            if member.info_refreshed >= since
+        ]
+        return bool(links) and not any(links)
+
+    def _is_unable_to_serve(self, master: Master) -> bool:
+        status = master.sync
+        if status is None or (status.is_recorded_master and status.state != STALLED):
+            return False
+        if not has_in_sync_set(master):
+            return False
+        if status.state == DEPOSED or (status.state == LOADING and master.has_served):
+            return True
+        return master.info_refreshed - master.sync_state_since > master.options.down_after
 
     # ODOWN.
 
@@ -144,7 +200,9 @@ class DownDetector:
             since = master.s_down_since
         else:
             return period
-        return min(period, max(MIN_ASK_INTERVAL_MS, (self._machine.now - since) // 2))
+        is_refused = master.has_served and master.link.refused_at and not master.has(O_DOWN)
+        floor = MIN_REFUSED_ASK_INTERVAL_MS if is_refused else MIN_ASK_INTERVAL_MS
+        return min(period, max(floor, (self._machine.now - since) // 2))
 
     def _ask_one(self, master: Master, peer: Peer) -> None:
         machine = self._machine

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.machine import election
+from sentrio.sentinel.machine.in_sync import has_in_sync_set
 from sentrio.sentinel.machine.promotion import Promotion
 from sentrio.sentinel.machine.state import (
     COORDINATED_FAILOVER,
@@ -125,7 +126,7 @@ class Handovers:
     def complete(self, replica: ReplicaInstance) -> None:
         """After a handover, send the usual promotion too, which persists the replica's new role."""
         master = replica.master
-        if master.has(HANDOVER):
+        if master.has(HANDOVER) and replica.sync is None:
             master.awaits_replies = True
             self._promotion.begin(replica)
         master.flags &= ~HANDOVER
@@ -136,10 +137,8 @@ class Handovers:
         if master.has(COORDINATED_FAILOVER):
             self._abort(master, reason)
             return
-        self._machine.log(
-            "warning",
-            f"The handover of {master.name} has failed, so its last writes may be lost: {reason}",
-        )
+        risk = "" if has_in_sync_set(master) else ", so its last writes may be lost"
+        self._machine.log("warning", f"The handover of {master.name} has failed{risk}: {reason}")
         replica.promotion_sent_at = self._machine.now
         self._promotion.begin(replica)
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys, list_replicas, parse_info, parse_integer
 from sentrio.sentinel.machine.state import RUN_ID_LENGTH
+from sentrio.sentinel.machine.sync_status import SyncStatus, parse_sync_status
 
 
 class InstanceInfo:
@@ -31,6 +32,7 @@ class InstanceInfo:
         "replicas",
         "role",
         "run_id",
+        "sync",
     )
 
     def __init__(self) -> None:
@@ -48,6 +50,7 @@ class InstanceInfo:
         self.priority: int | None = None
         self.offset: int | None = None
         self.replica_announced: bool | None = None
+        self.sync: SyncStatus | None = None
 
 
 def parse_instance_info(reply: bytes | str) -> InstanceInfo:
@@ -69,6 +72,7 @@ def parse_instance_info(reply: bytes | str) -> InstanceInfo:
     info.failover_state = fields.get("master_failover_state", "")
     info.replicas = list_replicas(fields)
     info.has_keys = bool(count_keys(fields))
+    info.sync = parse_sync_status(fields)
     _read_replica_fields(info, fields)
     return info
 

@@ -7,13 +7,19 @@ records share it.
 A missing connection is tried once per ping period. While an instance is failing but not yet down,
 it is tried about four times within ``down-after-milliseconds``, so that an instance that recovers
 in time is not marked as down. (``sentinelReconnectInstance``.)
+
+A master with an in-sync set is tried again within milliseconds, and then after growing pauses,
+because a refused connection shows that it is dead (:mod:`.failure`).
 """
 
 from __future__ import annotations
 
+import errno
+import os
 from typing import TYPE_CHECKING, Final
 
 from sentrio.sentinel.machine.state import (
+    PROMOTED,
     S_DOWN,
     Instance,
     InstanceLink,
@@ -28,6 +34,8 @@ if TYPE_CHECKING:
 ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
 MIN_RECONNECT_INTERVAL_MS: Final = 100  # between these attempts
 MIN_CONNECT_TIMEOUT_MS: Final = 2_000
+MIN_PROBE_INTERVAL_MS: Final = 5  # between two attempts to find out whether a master is dead
+REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 HELLO_CHANNEL: Final = b"__sentinel__:hello"
 
 
@@ -76,7 +84,12 @@ class Links:
         if not link.ping_sent or any(user.has(S_DOWN) for user in link.users):
             return period
         min_down_after = min(user.options.down_after for user in link.users)
-        return min(period, max(MIN_RECONNECT_INTERVAL_MS, min_down_after // ATTEMPTS_BEFORE_SDOWN))
+        usual = min(period, max(MIN_RECONNECT_INTERVAL_MS, min_down_after // ATTEMPTS_BEFORE_SDOWN))
+        user = link.users[0]
+        if user.has_served if isinstance(user, Master) else user.has(PROMOTED) and user.sync:
+            # A dying process may close its connections first, and still accept the next one.
+            return min(usual, max(MIN_PROBE_INTERVAL_MS, link.last_attempt - link.ping_sent))
+        return usual
 
     def _resolve(self, link: InstanceLink) -> None:
         """Update the IP of a host name, which may have changed."""
@@ -146,6 +159,9 @@ class Links:
         if connection_type == "commands":
             was_open = link.commands_open
             self._forget_commands(link)
+            if reason == REFUSED and not link.refused_at:
+                link.refused_at = self._machine.now
+                self._machine.failures.note_refusal(link.users[0])
         else:
             was_open = link.messages_open
             link.messages_open = link.messages_opening = False

@@ -31,6 +31,8 @@ The parts:
 - :mod:`.failover`: the steps of a failover
 - :mod:`.handover`: a failover with the master's help
 - :mod:`.clusters`: monitored clusters
+- :mod:`.records`: masters and roles under synchronous replication
+- :mod:`.backoff`: more time for slow masters
 
 Behaviour follows ``sentinel.c`` of Redis 7.2 and the documentation of Redis Sentinel.
 """
@@ -44,6 +46,7 @@ from typing import Final, Literal
 
 from sentrio.node.protocol.pattern import matches
 from sentrio.node.protocol.resp import Reply
+from sentrio.sentinel.machine.backoff import FailoverBackoff
 from sentrio.sentinel.machine.clusters import ClusterMonitor
 from sentrio.sentinel.machine.discovery import InstanceDiscovery
 from sentrio.sentinel.machine.election import LeaderElection
@@ -55,8 +58,9 @@ from sentrio.sentinel.machine.identity import Identities
 from sentrio.sentinel.machine.links import HELLO_CHANNEL, Links
 from sentrio.sentinel.machine.master_switch import MasterSwitch
 from sentrio.sentinel.machine.monitoring import Monitoring
+from sentrio.sentinel.machine.records import RecordFollower
 from sentrio.sentinel.machine.roles import Roles
-from sentrio.sentinel.machine.selection import select_replica
+from sentrio.sentinel.machine.selection import may_have_candidate
 from sentrio.sentinel.machine.state import (
     COORDINATED_FAILOVER,
     FAILOVER_IN_PROGRESS,
@@ -260,6 +264,8 @@ class SentinelMachine:
         self.election = LeaderElection(self)
         self.failover = FailoverLeader(self)
         self.cluster_monitor = ClusterMonitor(self)
+        self.records = RecordFollower(self)
+        self.backoff = FailoverBackoff(self)
 
     # Events.
 
@@ -334,6 +340,7 @@ class SentinelMachine:
 
     def _advance(self, master: Master) -> None:
         """Take every step that is possible now for a master: SDOWN, ODOWN, election, failover."""
+        self.records.advance(master)
         if self.tilt:
             return
         self.failures.check_subjectively_down(master)
@@ -364,7 +371,8 @@ class SentinelMachine:
     ) -> None:
         """Record that a connection was lost or could not be opened.
 
-        Its outstanding requests get no reply.
+        Its outstanding requests get no reply. If the port has refused it, ``reason`` is the
+        system's text for ECONNREFUSED.
         """
         self._enter(now)
         if connection_type == "commands":
@@ -399,6 +407,14 @@ class SentinelMachine:
         """Process a hello that another sentinel has sent to this one by PUBLISH."""
         self._enter(now)
         self.hello.process(payload)
+
+    def process_vote(self, shard: str, now: int, *, is_new_client: bool = False) -> None:
+        """Note that ``state.acceptor`` has handled a request of one of a shard's nodes.
+
+        ``is_new_client``: it is the first request on its connection.
+        """
+        self._enter(now)
+        self.records.process_vote(shard, is_new_client=is_new_client)
 
     # Commands of operators and of other sentinels.
 
@@ -505,7 +521,7 @@ class SentinelMachine:
         master = self.state.masters[name]
         if master.has(FAILOVER_IN_PROGRESS):
             raise CommandRefused("INPROG Failover already in progress")
-        if select_replica(master, self.timings, now) is None:
+        if not may_have_candidate(master, self.timings, now):
             raise CommandRefused("NOGOODSLAVE No suitable replica to promote")
         if coordinated and master.cluster is None and not can_hand_over(master):
             raise CommandRefused("NOGOODPRIMARY Primary does not support FAILOVER command")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
+from sentrio.sentinel.machine.in_sync import has_in_sync_set
 from sentrio.sentinel.machine.state import NONE, InstanceAddress, Master
 
 if TYPE_CHECKING:
@@ -37,6 +38,8 @@ class MasterSwitch:
         replicas = [each for each in replicas if not each.is_same(address)]
         if not old.is_same(address):
             replicas.append(old)
+        if has_in_sync_set(master):
+            machine.records.persist_roles_soon(master)
         self.forget(master)
         master.address = master.link.address = address
         master.o_down_since = 0
@@ -77,6 +80,9 @@ class MasterSwitch:
         master.role_reported = "master"
         master.role_reported_since = now
         master.last_hello_sent = 0
+        master.sync = None
+        master.promotion_recorded_at = 0
+        link.refused_at = 0
         link.reaches_other_node = False
         link.ping_sent = now
         link.last_ping = 0

@@ -9,6 +9,8 @@ The periods are Redis's (``sentinelSendPeriodicCommands``):
 
 INFO is sent at once, or more often, where a decision depends on it: to learn the replicas' offsets
 when their master goes down, the role of the promoted replica, and which master the others follow.
+A master with an in-sync set gets it once per ``down-after-milliseconds``, since only INFO shows
+that it has stalled.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.protocol.resp import Error, Reply, Status
+from sentrio.sentinel.machine.in_sync import is_outdated
 from sentrio.sentinel.machine.info import parse_instance_info
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
@@ -44,6 +47,9 @@ BUSY_PING_PERIOD_MS: Final = 100  # while a script keeps an instance busy
 FAST_INFO_PERIOD_MS: Final = 1_000  # while an instance's role or master may change
 PROMOTION_INFO_PERIOD_MS: Final = 100  # for the replica that is being promoted
 RECONF_INFO_PERIOD_MS: Final = 200  # for replicas that are being pointed to the new master
+# With synchronous replication: while a promotion is being recorded or a master refuses connections,
+# at first. The period then grows.
+MIN_INFO_PERIOD_MS: Final = 10
 
 
 class Monitoring:
@@ -83,10 +89,31 @@ class Monitoring:
         if isinstance(instance, Peer):
             return True
         period = self._info_period(instance)
-        return bool(instance.info_refreshed) and period == self._timings.info_period
+        return bool(instance.info_refreshed) and period == self._default_info_period(instance)
+
+    def _default_info_period(self, instance: Instance) -> int:
+        period = self._timings.info_period
+        if isinstance(instance, Master) and instance.sync is not None:
+            return min(period, max(FAST_INFO_PERIOD_MS, instance.options.down_after))
+        return period
 
     def _info_period(self, instance: Instance) -> int:
-        period = self._timings.info_period
+        period = self._info_period_by_role(instance)
+        status = instance.sync
+        if status is None:
+            return period
+        if not isinstance(instance, ReplicaInstance):
+            return period if status.is_recorded_master else min(period, RECONF_INFO_PERIOD_MS)
+        master = instance.master
+        since = master.link.refused_at if instance.master_link_up else 0
+        if instance.has(PROMOTED) and master.failover_state == WAIT_PROMOTION:
+            since = master.failover_state_since
+        if since:
+            return min(period, max(MIN_INFO_PERIOD_MS, (instance.info_refreshed - since) // 2))
+        return min(period, FAST_INFO_PERIOD_MS) if is_outdated(master, status) else period
+
+    def _info_period_by_role(self, instance: Instance) -> int:
+        period = self._default_info_period(instance)
         if instance.has(HANDOVER):
             return PROMOTION_INFO_PERIOD_MS
         if not isinstance(instance, ReplicaInstance):
@@ -107,12 +134,16 @@ class Monitoring:
             return min(period, FAST_INFO_PERIOD_MS)
         return period
 
-    def request_info(self, instance: Instance, *, behind: bool = False) -> None:
+    def request_info(
+        self, instance: Instance, *, behind: bool = False, even_if_pending: bool = False
+    ) -> None:
         """Send INFO, unless a reply is outstanding.
 
         With ``behind``, send it in any case, and after all requests that were sent before.
         """
-        if instance.link.commands_open and (behind or not instance.info_pending):
+        link = instance.link
+        is_repeated = even_if_pending and link.pending < MAX_PENDING_COMMANDS
+        if link.commands_open and (behind or is_repeated or not instance.info_pending):
             instance.info_pending = True
             argv = [self._machine.command(instance, "INFO")]
             hear = partial(self._process_info_reply, instance)
@@ -172,10 +203,13 @@ class Monitoring:
     def _process_info_reply(self, instance: Instance, reply: Reply) -> None:
         """Process the reply to INFO."""
         instance.info_pending = False
+        instance.link.refused_at = 0
         if isinstance(reply, bytes | bytearray) and isinstance(instance, Master | ReplicaInstance):
             instance.info = bytes(reply).decode("utf-8", "replace")
             info = parse_instance_info(instance.info)
             if self._machine.identities.check(instance, info):
                 self._machine.roles.refresh(instance, info)
+                if instance.sync is not None and instance in instance.link.users:
+                    self._machine.wake_at(self._machine.now + self._info_period(instance))
             else:
                 instance.info_refreshed = self._machine.now

@@ -23,11 +23,19 @@ class Promotion:
 
     def begin(self, replica: ReplicaInstance) -> None:
         """Promote a replica. This is repeated every second until it reports its new role."""
-        self._configure(replica, [b"NO", b"ONE"])
+        if replica.sync is None:
+            self._configure(replica, [b"NO", b"ONE"])
+        else:
+            self.propose(replica)
+
+    def propose(self, server: Master | ReplicaInstance) -> None:
+        """Ask a node with synchronous replication to propose itself as the master."""
+        # Outside a transaction, the reply would wait for the outcome, and so would PING and INFO.
+        self._transact(server, [[self._machine.command(server, "SLAVEOF"), b"NO", b"ONE"]])
 
     def is_done(self, replica: ReplicaInstance) -> bool:
         """Return whether the promotion is complete, given that INFO just reported role:master."""
-        return True
+        return replica.sync is None or replica.sync.is_recorded_master
 
     def epoch(self, replica: ReplicaInstance) -> int:
         """Return the config epoch of a replica that has been promoted."""
@@ -48,23 +56,38 @@ class Promotion:
 
     def point(self, replica: Master | ReplicaInstance, master: InstanceAddress) -> None:
         """Make a replica, or a master that has been replaced, follow the master at that address."""
-        host = self._machine.state.announced_host(master)
-        self._configure(replica, [host.encode(), b"%d" % master.port])
+        machine = self._machine
+        target = [machine.state.announced_host(master).encode(), b"%d" % master.port]
+        if replica.sync is None:
+            self._configure(replica, target)
+            return
+        # The node disconnects its other clients itself, once they have the replies it owes them.
+        requests = [[machine.command(replica, "SLAVEOF"), *target]]
+        if replica.role_reported == "master":
+            requests.append([machine.command(replica, "CLIENT"), b"KILL", b"TYPE", b"pubsub"])
+        self._transact(replica, requests)
+        machine.records.persist_roles_soon(
+            replica.master if isinstance(replica, ReplicaInstance) else replica
+        )
 
     def _configure(self, replica: Master | ReplicaInstance, target: list[bytes]) -> None:
         """Send SLAVEOF and CONFIG REWRITE, and disconnect the clients, as Redis does.
 
-        The clients then ask the sentinels for the master again. INFO follows, to learn the result.
-        (``sentinelSendSlaveOf``.)
+        The clients then ask the sentinels for the master again. (``sentinelSendSlaveOf``.)
         """
         machine = self._machine
         kill = [machine.command(replica, "CLIENT"), b"KILL", b"TYPE"]
-        requests = (
+        requests = [
             [machine.command(replica, "SLAVEOF"), *target],
             [machine.command(replica, "CONFIG"), b"REWRITE"],
             [*kill, b"normal"],
             [*kill, b"pubsub"],
-        )
+        ]
+        self._transact(replica, requests)
+
+    def _transact(self, replica: Master | ReplicaInstance, requests: list[list[bytes]]) -> None:
+        """Send requests as a transaction. INFO follows, to learn the result."""
+        machine = self._machine
 
         def on_reply(reply: Reply) -> None:
             # Redis 7.0 queues no command while its memory is full, and would stay a master.

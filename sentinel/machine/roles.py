@@ -7,6 +7,8 @@
 - A replica that follows another master is pointed to its own after ``failover-timeout``.
 - A master that reports the role of a replica is considered down after a while (:mod:`.failure`).
 
+With an in-sync set there is no need to wait, and :mod:`.records` corrects the roles.
+
 (``sentinelRefreshInstanceInfo``.)
 """
 
@@ -49,6 +51,8 @@ class Roles:
         """Record what an instance reports about itself, and correct a wrong role or master."""
         machine = self._machine
         self._note_run_id(instance, info.run_id)
+        machine.backoff.note_run_id(instance)
+        machine.records.note_status(instance, info.sync)
         if isinstance(instance, Master):
             instance.handover_state = info.failover_state
             if instance.cluster is None:
@@ -83,12 +87,14 @@ class Roles:
             machine.emit_event("verbose", event, instance, f" new reported role is {role}")
         if machine.tilt or isinstance(instance, Master):
             return
+        if instance.master.cluster is None and machine.records.decides_roles(instance.master):
+            return
         if role == "master":
             self._handle_promotion(instance)
         else:
             if machine.failover.promotion_of(instance.master).repairs:
                 self._repair(instance)
-            elif instance.is_deposed:
+            elif instance.is_deposed and not (info.sync and info.sync.is_holding_replies):
                 instance.is_deposed = False
                 machine.failover.takeovers.disconnect_clients(instance)
             self._follow_reconfiguration(instance)
@@ -137,11 +143,13 @@ class Roles:
             if promotion.is_done(replica):
                 machine.failover.promoted(master, replica)
         elif promotion.repairs and not replica.has(PROMOTED) and self._may_convert(replica):
-            self._point(replica, "+convert-to-slave")
+            self.point(replica, "+convert-to-slave")
         elif not promotion.repairs:
             machine.cluster_monitor.suspect(master)
+            if master.cluster is not None and replica.sync and replica.sync.is_recorded_master:
+                machine.cluster_monitor.poller.ask(master.cluster, replica)
 
-    def _point(self, replica: ReplicaInstance, event: str) -> None:
+    def point(self, replica: ReplicaInstance, event: str) -> None:
         """Point a replica to its master, at most once per pause."""
         machine = self._machine
         if replica.repaired_at and machine.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
@@ -208,7 +216,7 @@ class Roles:
             and self.was_up_for(replica, timeout)
             and machine.now - replica.conf_changed > timeout
         ):
-            self._point(replica, "+fix-slave-config")
+            self.point(replica, "+fix-slave-config")
 
     def follows(self, replica: ReplicaInstance, instance: Instance) -> bool:
         """Return whether a replica reports that instance as its master."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.sentinel.machine.in_sync import has_in_sync_set, list_members
 from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Master, ReplicaInstance
 
 if TYPE_CHECKING:
@@ -21,9 +22,40 @@ def select_replica(master: Master, timings: Timings, now: int) -> ReplicaInstanc
 
     The best one has the lowest priority value, then the greatest replication offset, then the
     smallest run ID. A replica with priority 0 is never promoted.
+
+    If the master has an in-sync set, all members qualify, and no other replica does.
     """
+    if has_in_sync_set(master):
+        members = [each for each in list_members(master) if _is_willing(each)]
+        return min(members, key=_rank_member, default=None)
     good = [replica for replica in master.replicas.values() if is_good(replica, timings, now)]
     return min(good, key=_rank, default=None)
+
+
+def may_have_candidate(master: Master, timings: Timings, now: int) -> bool:
+    """Return whether a replica can be promoted, or may turn out so with its next INFO."""
+    if select_replica(master, timings, now) is not None:
+        return True
+    record = master.record
+    return (
+        record is not None
+        and len(record.members) > 1
+        and has_in_sync_set(master)
+        and any(
+            is_up(replica, timings, now) and replica.sync and replica.sync.epoch < record.epoch
+            for replica in master.replicas.values()
+        )
+    )
+
+
+def _is_willing(member: ReplicaInstance) -> bool:
+    return member.priority != 0 or member.role_reported == "master"  # which reports no priority
+
+
+def _rank_member(member: ReplicaInstance) -> tuple[int, int, tuple[int, int, str]]:
+    """Prefer a member whose promotion has not failed, then one that knows the newest record."""
+    assert member.sync is not None
+    return member.promotion_failed_at, -member.sync.epoch, _rank(member)
 
 
 def _rank(replica: ReplicaInstance) -> tuple[int, int, str]:
@@ -32,13 +64,17 @@ def _rank(replica: ReplicaInstance) -> tuple[int, int, str]:
 
 def is_reachable(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
     """Return whether a replica is up and may be promoted, regardless of its data."""
+    return is_up(replica, timings, now) and replica.priority != 0
+
+
+def is_up(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
+    """Return whether a replica is connected, and answers."""
     link = replica.link
     return (
         not replica.has(S_DOWN | O_DOWN)
         and link.commands_open
         and not link.reaches_other_node
         and now - link.last_available <= timings.ping_period * PING_VALIDITY_PERIODS
-        and replica.priority != 0
     )
 
 

@@ -14,7 +14,9 @@ from typing import Final
 
 from sentrio.node.protocol.client_addresses import find_client
 from sentrio.node.replication.sync.machine.acceptor import Acceptor
+from sentrio.node.replication.sync.machine.record import Record
 from sentrio.sentinel.machine.shards import MonitoredShard, ShardRegistry
+from sentrio.sentinel.machine.sync_status import SyncStatus
 from sentrio.sentinel.machine.topology import MergedTopology, ReceivedView, is_of_cluster
 from sentrio.sentinel.machine.translation import Translation
 
@@ -134,6 +136,7 @@ class InstanceLink:
         self.last_pong = now  # when the last reply to PING arrived, valid or not
         self.is_busy = False  # that reply was BUSY
         self.last_attempt = 0  # when a connection was last begun; 0 allows the next one at once
+        self.refused_at = 0  # since when connections are refused; 0 once INFO has a reply again
         # Another node of a cluster, or a foreign server, answers at the address. Its replies to
         # PING are not valid.
         self.reaches_other_node = False
@@ -205,6 +208,10 @@ class Instance:
         # is the role that the instance should have.
         self.role_reported = "master" if self.kind == "master" else "slave"
         self.role_reported_since = now
+        # What INFO reports about synchronous replication, and since when it has reported that
+        # state. None if the instance takes no part, or has not answered yet.
+        self.sync: SyncStatus | None = None
+        self.sync_state_since = 0
 
     def has(self, flags: int) -> bool:
         """Return whether any of the flags is set."""
@@ -232,6 +239,10 @@ class ReplicaInstance(Instance):
         self.reconf_sent_at = 0  # when RECONF_SENT was set
         self.promotion_sent_at = 0  # when its promotion was last begun, or begun again
         self.repaired_at = 0  # when its wrong role or master was last corrected
+        # With an in-sync set: since when it is known to need that correction, and when its
+        # promotion has last failed.
+        self.misdirected_since = 0
+        self.promotion_failed_at = 0
         # From its INFO: the master that it follows, the state of its link to that master, and its
         # replication offset.
         self.master_host = ""
@@ -307,6 +318,7 @@ class Master(Instance):
         self.leader_epoch = 0
         # The failover that this sentinel has last tried to lead.
         self.failover_epoch = 0
+        self.failover_epoch_since = 0  # when its election began
         self.failover_state = NONE  # other than NONE only while FAILOVER_IN_PROGRESS is set
         self.failover_state_since = 0
         # When that failover began, or, if it is later, when this sentinel voted for another one. It
@@ -324,6 +336,18 @@ class Master(Instance):
         self.turn_at = 0
         self.lost_elections = 0
         self.abort_reason = ""
+        # Synchronous replication (:mod:`.records`). These stay when the master's address changes.
+        self.sync_shard = ""  # the name of the shard's record; "" if it is unknown
+        self.record: Record | None = None  # as this sentinel stores it
+        self.has_served = False  # this process has seen a recorded master of the shard
+        self.promotion_recorded_at = 0  # when ``record`` got a master that has not been seen yet
+        self.rewrite_at = 0  # when the servers are to be sent CONFIG REWRITE
+        # The last master that was silent for too long, and since when. Until ``backoff_until``, a
+        # master may be silent for ``backoff`` milliseconds (:mod:`.backoff`).
+        self.silent_run_id = ""
+        self.silent_since = 0
+        self.backoff = 0
+        self.backoff_until = 0
 
     @property
     def current_address(self) -> InstanceAddress:
@@ -558,6 +582,7 @@ _LINK_TIMES: Final = (
     "last_ping",
     "last_pong",
     "last_attempt",
+    "refused_at",
 )
 _INSTANCE_TIMES: Final = (
     "s_down_since",
@@ -566,6 +591,7 @@ _INSTANCE_TIMES: Final = (
     "last_hello_received",
     "info_refreshed",
     "role_reported_since",
+    "sync_state_since",
 )
 _TIMES: Final[dict[type[Instance], tuple[str, ...]]] = {
     ReplicaInstance: (
@@ -573,17 +599,24 @@ _TIMES: Final[dict[type[Instance], tuple[str, ...]]] = {
         "reconf_sent_at",
         "promotion_sent_at",
         "repaired_at",
+        "misdirected_since",
+        "promotion_failed_at",
         "conf_changed",
     ),
     Peer: (*_INSTANCE_TIMES, "last_master_down_reply", "asked_at"),
     Master: (
         *_INSTANCE_TIMES,
         "reboot_since",
+        "failover_epoch_since",
         "failover_state_since",
         "failover_start",
         "failover_delay_logged",
         "handover_ended_at",
         "turn_at",
+        "promotion_recorded_at",
+        "rewrite_at",
+        "silent_since",
+        "backoff_until",
     ),
 }
 

@@ -1,0 +1,79 @@
+"""What a sentinel knows about the in-sync set of a monitored master.
+
+It has two sources: the servers' INFO, and the record that it stores itself. Either may be out of
+date, so the greatest epoch counts. A wrong conclusion costs time but no data, since a node is
+promoted only by a compare-and-set on the record.
+"""
+
+from __future__ import annotations
+
+from sentrio.sentinel.machine.state import S_DOWN, Master, ReplicaInstance
+from sentrio.sentinel.machine.sync_status import SyncStatus
+
+
+def find_status(master: Master, server: Master | ReplicaInstance) -> SyncStatus | None:
+    """Return what a server that is up has reported about the master's shard, or None."""
+    status = server.sync
+    if status is None or status.shard != master.sync_shard:
+        return None
+    is_up = server.link.commands_open and (server is master or not server.has(S_DOWN))
+    return status if is_up and server.is_identified else None
+
+
+def _list_statuses(master: Master) -> list[SyncStatus]:
+    """Return the reports of the replicas that are up, and the master's last one."""
+    found = [master.sync, *(find_status(master, each) for each in master.replicas.values())]
+    return [status for status in found if status is not None]
+
+
+def is_async(master: Master) -> bool:
+    """Return whether a master is known to take no part in synchronous replication."""
+    return bool(master.info_refreshed) and master.sync is None
+
+
+def has_in_sync_set(master: Master) -> bool:
+    """Return whether only the members of an in-sync set may replace a master."""
+    known = [(status.epoch, status.has_set) for status in _list_statuses(master)]
+    # A master that was restarted without synchronous replication may leave its record behind.
+    if master.record is not None and not is_async(master):
+        known.append((master.record.epoch, bool(master.record.members)))
+    return max(known, default=(0, False))[1]
+
+
+def is_outdated(master: Master, status: SyncStatus) -> bool:
+    """Return whether a node has yet to learn of a record that this sentinel stores."""
+    return master.record is not None and status.epoch < master.record.epoch
+
+
+def is_current_master(master: Master, server: Master | ReplicaInstance) -> bool:
+    """Return whether a server acts as the shard's master, and no later promotion is known."""
+    status = find_status(master, server)
+    if status is None or not status.is_recorded_master:
+        return False
+    if master.record is not None and master.record.master_epoch > status.master_epoch:
+        return False
+    return all(other.master_epoch <= status.master_epoch for other in _list_statuses(master))
+
+
+def find_successor(master: Master) -> ReplicaInstance | None:
+    """Return the server that has replaced a master, but is still monitored as its replica."""
+    return next((r for r in master.replicas.values() if is_current_master(master, r)), None)
+
+
+def list_members(master: Master) -> list[ReplicaInstance]:
+    """Return the replicas that are up, and consider themselves members of the in-sync set."""
+    return [
+        replica
+        for replica in master.replicas.values()
+        if (status := find_status(master, replica)) is not None and status.is_member
+    ]
+
+
+def is_demoted_member(master: Master) -> bool:
+    """Return whether the monitored master itself is a member that waits to be promoted.
+
+    That is so if it has handed its role over to a replica that failed before any sentinel saw it.
+    """
+    status = find_status(master, master)
+    is_replica = master.cluster is None and master.role_reported == "slave"
+    return is_replica and status is not None and status.is_member

@@ -1,0 +1,198 @@
+"""The monitored master follows the record of a shard with synchronous replication.
+
+Theory of operation.  Nodes become masters without a sentinel's failover, too: after a power cut, a
+clean restart or FAILOVER, or when the leader of a failover has died. So the record decides, and not
+the sentinels' election: the server that acts as the master with the greatest ``sync_master_epoch``
+is the master.
+
+- Each sentinel switches to that server as soon as it sees it, with a new config epoch so that
+  Redis's sentinels follow. In a cluster it asks that node for its view instead.
+- Since there is no doubt about the master, all other servers are pointed to it at once, whatever
+  ``parallel-syncs``. Its first write waits for the members.
+- Nodes tell the sentinels of each new record, which then ask all servers of the shard for INFO.
+- Roles are persisted a moment later, since a node executes nothing while it writes its config file.
+
+The one exception is a monitored master that is up and takes no part, as after Redis's sentinels
+have promoted a Redis replica. It may have any number of writes that the record knows nothing of.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.sentinel.machine import election
+from sentrio.sentinel.machine.in_sync import (
+    find_status,
+    find_successor,
+    has_in_sync_set,
+    is_async,
+    is_current_master,
+)
+from sentrio.sentinel.machine.state import (
+    FAILOVER_IN_PROGRESS,
+    S_DOWN,
+    SEPARATOR,
+    Master,
+    ReplicaInstance,
+)
+from sentrio.sentinel.machine.sync_status import LOADING, SyncStatus
+
+if TYPE_CHECKING:
+    from sentrio.sentinel.machine.machine import SentinelMachine
+
+REWRITE_DELAY_MS: Final = 300  # from a change of roles to CONFIG REWRITE
+SUCCESSOR_TIMEOUT_MS: Final = 1_000  # for a node whose promotion is recorded to report that
+
+
+class RecordFollower:
+    """Keeps the monitored masters and the servers' roles equal to the records of their shards."""
+
+    def __init__(self, machine: SentinelMachine) -> None:
+        self._machine = machine
+        self._state = machine.state
+
+    # Sources.
+
+    def process_vote(self, shard: str, *, is_new_client: bool) -> None:
+        """React to a node's request, which the acceptor has handled."""
+        machine = self._machine
+        for master in list(self._state.masters.values()):
+            if self._find_shard(master) != shard:
+                continue
+            if self.load_record(master) or is_new_client:
+                # A node has just started or changed, so the next periodic request is too late.
+                for server in (master, *master.replicas.values()):
+                    server.link.last_attempt = 0
+                    machine.links.maintain(server)
+                    machine.monitoring.request_info(server, even_if_pending=True)
+                machine.wake_soon()
+
+    def load_record(self, master: Master) -> bool:
+        """Give a master the record that this sentinel stores. Return whether it has changed."""
+        master.sync_shard = self._find_shard(master)
+        vote = self._state.acceptor.votes.get(master.sync_shard)
+        old, new = master.record, None if vote is None else vote.record
+        if new is old:
+            return False
+        master.record = new
+        if old is not None and new is not None and new.master_epoch > old.master_epoch:
+            master.promotion_recorded_at = self._machine.now
+        return True
+
+    def _find_shard(self, master: Master) -> str:
+        if master.sync_shard or master.cluster is None:
+            return master.sync_shard or master.name
+        digits = master.name.partition(SEPARATOR)[2]  # the first ones of the shard's ID
+        return next((name for name in self._state.acceptor.votes if name.startswith(digits)), "")
+
+    def note_status(self, server: Master | ReplicaInstance, status: SyncStatus | None) -> None:
+        """Record what a server's INFO says about synchronous replication."""
+        master = server.master if isinstance(server, ReplicaInstance) else server
+        old, server.sync = server.sync, status
+        if status is None:
+            master.has_served &= server is not master
+            return
+        if old is None or old.state != status.state:
+            server.sync_state_since = self._machine.now
+            self._machine.wake_soon()
+        if status.shard and (server is master or not master.sync_shard):
+            master.sync_shard = status.shard
+        self.load_record(master)
+        master.has_served |= status.is_recorded_master
+
+    # Decisions.
+
+    def decides_roles(self, master: Master) -> bool:
+        """Return whether the record says which of a master's servers is the master."""
+        if is_async(master) and master.role_reported == "master" and not master.has(S_DOWN):
+            return False
+        return has_in_sync_set(master)
+
+    def is_replaced(self, master: Master) -> bool:
+        """Return whether a master needs no failover, because another node has been promoted."""
+        if find_successor(master) is not None:
+            return True
+        until = master.promotion_recorded_at + SUCCESSOR_TIMEOUT_MS
+        if master.promotion_recorded_at and self._machine.now < until:
+            self._machine.wake_at(until)
+            return True
+        return False
+
+    def advance(self, master: Master) -> None:
+        """Switch to the recorded master, or point the other servers to it."""
+        self.load_record(master)
+        if master.rewrite_at:
+            self._persist_roles(master)
+        if not self.decides_roles(master):
+            return
+        if is_current_master(master, master):
+            master.promotion_recorded_at = 0
+            if master.cluster is None and not master.has(FAILOVER_IN_PROGRESS | S_DOWN):
+                self._repair(master)
+        elif master.cluster is None and (successor := find_successor(master)) is not None:
+            self._switch(master, successor)
+
+    def _switch(self, master: Master, successor: ReplicaInstance) -> None:
+        machine = self._machine
+        if master.has(FAILOVER_IN_PROGRESS):
+            if successor is master.promoted and not machine.tilt:
+                machine.failover.promoted(master, successor)
+                return
+            machine.failover.abort(
+                master, "-failover-abort-master-changed", election.MASTER_CHANGED
+            )
+        if master.leader_epoch > master.config_epoch:
+            master.config_epoch = master.leader_epoch  # as the leader of that failover announces
+        else:
+            machine.learn_epoch(master, max(self._state.current_epoch, master.config_epoch) + 1)
+            master.config_epoch = self._state.current_epoch
+        machine.emit_event("warning", "+recorded-master", successor)
+        old = master.address
+        machine.master_switch.switch(master, successor.address)
+        machine.master_switch.run_script(master, "observer", "start", old, successor.address)
+        machine.hello.publish_soon(master)
+
+    def _repair(self, master: Master) -> None:
+        machine = self._machine
+        for replica in master.replicas.values():
+            if machine.tilt or not self._is_misdirected(replica):
+                replica.misdirected_since = 0
+                continue
+            replica.misdirected_since = replica.misdirected_since or machine.now
+            if master.info_refreshed < replica.misdirected_since:
+                machine.monitoring.request_info(master)  # the replica may know better
+                continue
+            is_master = replica.role_reported == "master"
+            machine.roles.point(replica, "+convert-to-slave" if is_master else "+fix-slave-config")
+
+    def _is_misdirected(self, replica: ReplicaInstance) -> bool:
+        """Return whether an INFO since the last correction shows a wrong role or master."""
+        master = replica.master
+        if not replica.link.commands_open or not replica.is_identified or replica.info_pending:
+            return False
+        if replica.sync is not None and replica.sync.state == LOADING:
+            return False
+        if replica.role_reported == "master":
+            return True
+        status = find_status(master, replica)
+        if status is not None and status.is_member and replica.master_link_up:
+            return False  # it knows the master by another address
+        return not self._machine.roles.follows(replica, master)
+
+    # Config files.
+
+    def persist_roles_soon(self, master: Master) -> None:
+        """Have the servers of a plain master write their roles to their config files."""
+        if master.cluster is None and not master.rewrite_at:
+            master.rewrite_at = self._machine.now + REWRITE_DELAY_MS
+            self._machine.wake_at(master.rewrite_at)
+
+    def _persist_roles(self, master: Master) -> None:
+        machine = self._machine
+        if machine.now < master.rewrite_at:
+            machine.wake_at(master.rewrite_at)
+            return
+        master.rewrite_at = 0
+        for server in (master, *master.replicas.values()):
+            if server.sync is not None and server.link.commands_open and server.is_identified:
+                machine.request(server, [machine.command(server, "CONFIG"), b"REWRITE"])

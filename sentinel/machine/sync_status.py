@@ -1,0 +1,51 @@
+"""What a node with synchronous replication reports in INFO (`docs/sync-replication.md`)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from sentrio.node.client.info import parse_integer
+
+# Values of ``sync_state``.
+DEPOSED: Final = "deposed"
+LOADING: Final = "loading"
+STALLED: Final = "stalled"
+RECORDED_STATES: Final = ("serving", "handing-over", "read-only", STALLED)
+
+
+@dataclass(frozen=True, slots=True)
+class SyncStatus:
+    """A node's state, and its view of the shard's record. Only ``state`` is known while it loads.
+
+    ``has_set`` says whether the record has members, and the node's master takes part.
+    """
+
+    state: str
+    shard: str
+    epoch: int
+    master_epoch: int
+    has_set: bool
+    is_member: bool
+    is_holding_replies: bool
+
+    @property
+    def is_recorded_master(self) -> bool:
+        """Whether the node acts as the master that was promoted in ``master_epoch``."""
+        return self.state in RECORDED_STATES
+
+
+def parse_sync_status(fields: Mapping[str, str]) -> SyncStatus | None:
+    """Read the fields of INFO. Return None if the node takes no part."""
+    if fields.get("sync_replication") != "yes":
+        return None
+    return SyncStatus(
+        fields.get("sync_state", ""),
+        fields.get("sync_shard", ""),
+        parse_integer(fields.get("sync_epoch", "")) or 0,
+        parse_integer(fields.get("sync_master_epoch", "")) or 0,
+        has_set=fields.get("sync_guarantee", "none") != "none",
+        is_member=fields.get("sync_member") == "1",
+        is_holding_replies=fields.get("sync_waiting_replies", "0") != "0",
+    )
