@@ -35,7 +35,7 @@ ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-millis
 MIN_RECONNECT_INTERVAL_MS: Final = 100  # between these attempts
 MIN_CONNECT_TIMEOUT_MS: Final = 2_000
 MIN_PROBE_INTERVAL_MS: Final = 5  # between two attempts to find out whether a master is dead
-REFUSED: Final = os.strerror(errno.ECONNREFUSED)
+REFUSALS: Final = (os.strerror(errno.ECONNREFUSED), os.strerror(errno.ECONNRESET))
 HELLO_CHANNEL: Final = b"__sentinel__:hello"
 
 
@@ -113,6 +113,7 @@ class Links:
         if connection_type == "commands":
             link.commands_opening = False
             link.commands_open = True
+            link.has_reply = False
             link.commands_since = now
             link.pending = 0
             link.auth_request = self._auth_request(instance)
@@ -159,7 +160,9 @@ class Links:
         if connection_type == "commands":
             was_open = link.commands_open
             self._forget_commands(link)
-            if reason == REFUSED and not link.refused_at:
+            # A proxy, such as Docker's for a published port, accepts first and then disconnects.
+            is_refused = not link.has_reply if was_open else any(t in reason for t in REFUSALS)
+            if is_refused and not link.refused_at:
                 link.refused_at = self._machine.now
                 self._machine.failures.note_refusal(link.users[0])
         else:

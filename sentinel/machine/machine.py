@@ -371,8 +371,8 @@ class SentinelMachine:
     ) -> None:
         """Record that a connection was lost or could not be opened.
 
-        Its outstanding requests get no reply. If the port has refused it, ``reason`` is the
-        system's text for ECONNREFUSED.
+        Its outstanding requests get no reply. If it could not be opened, ``reason`` contains the
+        system's text for the error.
         """
         self._enter(now)
         if connection_type == "commands":
@@ -393,6 +393,7 @@ class SentinelMachine:
         """
         self._enter(now)
         link.pending = max(0, link.pending - 1)
+        link.has_reply = True
         if request.on_reply is not None:
             request.on_reply(reply)
 

@@ -136,6 +136,7 @@ class InstanceLink:
         self.last_pong = now  # when the last reply to PING arrived, valid or not
         self.is_busy = False  # that reply was BUSY
         self.last_attempt = 0  # when a connection was last begun; 0 allows the next one at once
+        self.has_reply = False  # any has arrived on the connection for commands
         self.refused_at = 0  # since when connections are refused; 0 once INFO has a reply again
         # Another node of a cluster, or a foreign server, answers at the address. Its replies to
         # PING are not valid.
