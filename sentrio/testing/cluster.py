@@ -15,6 +15,7 @@ from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 from sentrio.testing.cluster_node import ClusterNode
 from sentrio.testing.errors import NotWhole
 from sentrio.testing.group import ServerGroup, list_available
+from sentrio.testing.in_sync import STATUS_REQUESTS, SyncStatus, check_in_sync
 from sentrio.testing.programs import SENTINEL, Command, Directives, format_directives
 from sentrio.testing.sentinel_process import SentinelProcess, parse_shards
 from sentrio.testing.target import FaultTarget
@@ -83,8 +84,15 @@ class Cluster(ServerGroup[ClusterNode]):
         password: str = "",
         tls: bool = False,
         engine: str | Command = "",
+        sync_replication: bool | None = None,
     ) -> None:
-        super().__init__(directives=directives, password=password, tls=tls, engine=engine)
+        super().__init__(
+            directives=directives,
+            password=password,
+            tls=tls,
+            engine=engine,
+            sync_replication=sync_replication,
+        )
         self._shard_count = shards
         self._replica_count = replicas
         self._sentinel_count = sentinels
@@ -217,21 +225,28 @@ class Cluster(ServerGroup[ClusterNode]):
     def _check_whole(
         self, nodes: Sequence[ClusterNode], sentinels: Sequence[SentinelProcess]
     ) -> None:
-        requests = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO", "replication"))
+        requests = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), *STATUS_REQUESTS)
         replies = self._ask(nodes, *requests)
         views = {node: parse_view(raise_if_error(found[0])) for node, found in replies.items()}
         self._last_view = next(iter(views.values()), None)
         masters = _check_views(views)
-        for node, (_, state, replication) in replies.items():
+        statuses = {node: SyncStatus(node, *found[2:]) for node, found in replies.items()}
+        for node, (_, state, *_) in replies.items():
             if parse_info(raise_if_error(state))["cluster_state"] != "ok":
                 raise NotWhole(f"{node.name} reports that the cluster is down")
-            if parse_info(raise_if_error(replication)).get("master_link_status", "up") != "up":
+            if statuses[node].fields.get("master_link_status", "up") != "up":
                 raise NotWhole(f"{node.name} is not connected to its master")
+        in_sync: set[str] = set()
+        for node, view in views.items():
+            if view.own.id in masters:
+                shard = [statuses[each] for each in nodes if views[each].own.master == view.own.id]
+                members = check_in_sync(statuses[node], shard, self.sentinels)
+                in_sync.update(views[each].own.id for each in nodes if each in members)
         replicas = {view.own.id for view in views.values() if view.own.master in masters}
         for sentinel, (reply,) in self._ask(
             sentinels, ("SENTINEL", "CLUSTER", self.service)
         ).items():
-            self._check_sentinel(sentinel, parse_shards(reply).values(), masters, replicas)
+            self._check_sentinel(sentinel, parse_shards(reply).values(), masters, replicas, in_sync)
 
     def _check_sentinel(
         self,
@@ -239,6 +254,7 @@ class Cluster(ServerGroup[ClusterNode]):
         shards: Collection[dict[str, Any]],
         masters: set[str],
         replicas: set[str],
+        in_sync: set[str],
     ) -> None:
         """Raise NotWhole unless a sentinel could replace each master."""
         known = set()
@@ -253,6 +269,9 @@ class Cluster(ServerGroup[ClusterNode]):
             raise NotWhole(f"{sentinel.name} does not know all masters")
         if replicas - {replica["id"] for shard in shards for replica in shard["replicas"]}:
             raise NotWhole(f"{sentinel.name} does not know all replicas")
+        for replica in (replica for shard in shards for replica in shard["replicas"]):
+            if replica["id"] in in_sync and replica["slave-priority"] == "0":
+                raise NotWhole(f"{sentinel.name} does not know that {replica['port']} is in sync")
 
     def _has_first_shape(self) -> bool:
         assert self._last_view is not None

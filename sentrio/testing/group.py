@@ -13,12 +13,13 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, Generic, Self, TypeVar
 
-from sentrio.node.client.codec import Reply, Request, parse_pairs
+from sentrio.node.client.codec import Reply, Request, parse_pairs, raise_if_error
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.words import quote
 from sentrio.testing.access import Access
 from sentrio.testing.errors import NotWhole
 from sentrio.testing.faults import prepare_clock
+from sentrio.testing.in_sync import make_directives
 from sentrio.testing.launcher import get_launcher
 from sentrio.testing.outages import kill_all, start_all
 from sentrio.testing.ports import HOST
@@ -86,6 +87,10 @@ class ServerGroup(FaultTarget, Generic[N]):
     tls          whether all connections are encrypted, with certificates that the fixture generates
     engine       `sentrio`, `embedded` (in a thread of this process), the name or path of a
                  redis-server or valkey-server, or a whole command: ``[sys.executable, "mine.py"]``
+
+    `Sentinels` and `Cluster` also accept ``sync_replication``: whether a master replies to a write
+    only when its in-sync replicas have it. By default it does, unless the fixture has no sentinels,
+    no append-only files, or another engine than `sentrio` and `embedded`.
     """
 
     service = SERVICE
@@ -100,12 +105,14 @@ class ServerGroup(FaultTarget, Generic[N]):
         password: str = "",
         tls: bool = False,
         engine: str | Command = "",
+        sync_replication: bool | None = None,
     ) -> None:
         self.directives = dict(directives or {})
         self.access = Access(password)
         """How clients reach the servers."""
         self.tls = tls
         self.engine = engine
+        self.sync_replication = sync_replication
         self.host = HOST
         self.nodes: list[N] = []
         self.sentinels: list[SentinelProcess] = []
@@ -118,6 +125,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         self._replica_count = 0  # replicas per master in a fixture
         self._settings: dict[N, dict[str, str]] = {}  # as they were at the start
         self._users: dict[N, str] = {}
+        self._first_members: Sequence[ServerProcess] = ()
 
     @classmethod
     def of(
@@ -127,12 +135,14 @@ class ServerGroup(FaultTarget, Generic[N]):
         name: str = "node",
         password: str = "",
         graceful: bool = False,
+        sync_replication: bool = False,
     ) -> Self:
         """Return a group with a server for each command, none of which has started.
 
         ``directives`` are command-line arguments for all servers, including any added later. They
         must configure the ``password``, with which the group logs in. If ``graceful``, :meth:`stop`
-        terminates the servers instead of killing them.
+        terminates the servers instead of killing them. With ``sync_replication``, Sentrio's nodes
+        have append-only files, and :meth:`monitor` switches synchronous replication on.
 
         Example::
 
@@ -141,6 +151,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         """
         group = cls(password=password)
         group._is_fixture, group._is_graceful = False, graceful
+        group.sync_replication = sync_replication
         group._name, group._common_words = name, directives
         for command in commands:
             group._create_node(command)
@@ -216,6 +227,10 @@ class ServerGroup(FaultTarget, Generic[N]):
             self.access = Access(self.access.password, authority)
             self._encryption = dict(certificates.DIRECTIVES)
         self._prepare_fixture(command)
+        if self.sync_replication and not self.sentinels:
+            raise ValueError("sync_replication=True needs sentinels, which store the in-sync sets.")
+        for node in self.nodes:
+            self._configure_sync(node)
         # This takes long, and the fork server is importing our node meanwhile.
         import sentrio.testing.clients  # noqa: F401
 
@@ -223,6 +238,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         self.wait_until_whole()
         for node, (settings, users) in self._ask(self.nodes, SETTINGS, USERS).items():
             self._settings[node], self._users[node] = parse_pairs(settings), str(users)
+        self._first_members = self.members
         for server in self.members:
             server.mark_log()
 
@@ -247,7 +263,9 @@ class ServerGroup(FaultTarget, Generic[N]):
 
     def add(self, command: Command, *directives: str) -> N:
         """Start another data server, which does not know the others. Raises StartFailed."""
-        return self._create_node(command, *directives).start()
+        node = self._create_node(command, *directives)
+        self._configure_sync(node)
+        return node.start()
 
     def _create_node(self, command: Command, *directives: str) -> N:
         name = f"{self._name}-{len(self.nodes) + 1}"
@@ -262,7 +280,27 @@ class ServerGroup(FaultTarget, Generic[N]):
             node.directives += format_directives(
                 {**FIXTURE_DIRECTIVES, **login, **encryption, **self.directives}
             )
+        elif self._takes_part(node):
+            node.configure("appendonly yes")
         return node
+
+    def _takes_part(self, node: N) -> bool:
+        """Return whether a node is to replicate synchronously, once the group has sentinels."""
+        if self.sync_replication is None:
+            return node.is_ours and self.directives.get("appendonly") not in (False, "no")
+        # A fixture's own command may well start a node of ours.
+        is_engine = self._is_fixture and node.command == self.nodes[0].command
+        return self.sync_replication and (node.is_ours or is_engine)
+
+    def _configure_sync(self, node: N) -> None:
+        """Name the current sentinels to a node that takes part, for now and for its next start."""
+        voters = [sentinel for sentinel in self.sentinels if sentinel.is_ours]
+        if not voters or not self._takes_part(node):
+            return
+        directives = make_directives(voters, self.service, self.access.password).items()
+        node.configure(*(f"{name} {quote(text.encode()).decode()}" for name, text in directives))
+        if node.is_running:
+            node.call("CONFIG", "SET", *(word for pair in directives for word in pair))
 
     def _adopt(self, server: ServerProcess) -> None:
         """Make a new server a member. In a fixture, also prepare it for all faults."""
@@ -288,18 +326,27 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Start a sentinel for each command, and wait until the formed group is whole with them.
 
         The quorum is their majority. They find the servers and each other by themselves. If the
-        servers are behind a proxy, so are they. The other arguments are those of
-        :class:`SentinelProcess`. Raises StartFailed, NotWhole.
+        servers are behind a proxy, so are they. With synchronous replication, Sentrio's sentinels
+        store the in-sync sets, together with any that the group has already. The other arguments
+        are those of :class:`SentinelProcess`. Raises StartFailed, NotWhole.
         """
-        for sentinel in self._create_sentinels(commands, down_after_ms, failover_timeout_ms):
+        added = self._create_sentinels(commands, down_after_ms, failover_timeout_ms)
+        for sentinel in added:
             sentinel.directives += directives
             sentinel.add_statements(*statements)
             if proxy := self.nodes[0].proxy:
                 sentinel.use_proxy(proxy)
             sentinel.periods = periods or sentinel.periods
-        start_all(self.sentinels)
+        start_all(added)
+        nodes = [node for node in self.nodes if self._takes_part(node)]
+        masters = self._list_masters(list_available(nodes))
+        for node in sorted(nodes, key=masters.__contains__):  # the replicas must be ready first
+            self._configure_sync(node)
         self.wait_until_whole()
         return self
+
+    def _list_masters(self, nodes: Iterable[N]) -> list[N]:
+        return [node for node in nodes if node.info("replication")["role"] == "master"]
 
     def _create_sentinels(
         self,
@@ -307,13 +354,16 @@ class ServerGroup(FaultTarget, Generic[N]):
         down_after_ms: int = DOWN_AFTER_MS,
         failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
     ) -> list[SentinelProcess]:
-        first, quorum = self.nodes[0], len(commands) // 2 + 1
+        """Return new sentinels, which have not started."""
+        existing = len(self.sentinels)
+        first = self._list_masters(list_available(self.nodes))[0] if existing else self.nodes[0]
+        quorum = (existing + len(commands)) // 2 + 1
         statements = (
             f"{self._monitor_statement} {self.service} {first.ip} {first.port} {quorum}",
             f"down-after-milliseconds {self.service} {down_after_ms}",
             f"failover-timeout {self.service} {failover_timeout_ms}",
         )
-        for number, command in enumerate(commands, start=1):
+        for number, command in enumerate(commands, start=existing + 1):
             name = f"sentinel-{number}"
             sentinel = SentinelProcess(command, statements, name=name, parent_folder=self._folder)
             self.sentinels.append(sentinel)
@@ -324,7 +374,7 @@ class ServerGroup(FaultTarget, Generic[N]):
                     password = quote(self.access.password.encode()).decode()
                     sentinel.configure(f"requirepass {password}")
                     sentinel.add_statements(f"auth-pass {self.service} {password}")
-        return self.sentinels
+        return self.sentinels[existing:]
 
     # Waiting.
 
@@ -411,9 +461,13 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Reset a fixture to its initial state, usually within milliseconds.
 
         Data, functions and scripts are flushed, the configuration is restored, and all faults end.
-        Roles are not restored. If a test has changed slots or users, all servers restart. Raises
-        NotWhole, StartFailed, ErrorReply and OSError if the test has left them beyond repair.
+        Roles are not restored. If a test has changed slots or users, or added servers, all servers
+        restart. Raises NotWhole, StartFailed, ErrorReply and OSError if the test has left them
+        beyond repair.
         """
+        if self.members != self._first_members:
+            self.stop()
+            self.start()
         for server in self.members:
             for outage in [*server.outages]:
                 outage.repair()
@@ -430,32 +484,38 @@ class ServerGroup(FaultTarget, Generic[N]):
 
     def _reset(self) -> None:
         # Some settings would make the commands below fail.
-        for node, (_, settings) in self._ask(self.nodes, ("CLIENT", "UNPAUSE"), SETTINGS).items():
-            self._restore_settings(node, parse_pairs(settings))
-        requests = (
-            ("FLUSHALL",),
-            ("FUNCTION", "FLUSH"),
-            ("SCRIPT", "FLUSH"),
-            USERS,
-            ("WAIT", self._replica_count, REPLICA_TIMEOUT_MS),
-        )
+        found = self._ask(self.nodes, ("CLIENT", "UNPAUSE"), SETTINGS, USERS, ("ROLE",))
         is_as_new = self._has_first_shape()
-        for node, (flushed, _, _, users, _) in self._ask(self.nodes, *requests).items():
-            # Replicas reply READONLY, and receive the flush from their masters.
-            if isinstance(flushed, ErrorReply) and flushed.code != "READONLY":
-                raise flushed
+        masters, restored = [], []
+        for node, (_, settings, users, role) in found.items():
+            restored += self._restore_settings(node, parse_pairs(settings))
             is_as_new = is_as_new and str(users) == self._users[node]
+            if raise_if_error(role)[0] == "master":
+                masters.append(node)
+        if any("sync" in name or name.endswith("-priority") for name in restored):
+            self.wait_until_whole()  # the in-sync sets change
+        # Replicas receive the flush from their masters. They may disconnect a client that writes.
+        wait = ("WAIT", self._replica_count, REPLICA_TIMEOUT_MS)
+        for flushed, _, _ in self._ask(
+            masters, ("FLUSHALL",), ("FUNCTION", "FLUSH"), wait
+        ).values():
+            raise_if_error(flushed)
+        self._ask(self.nodes, ("SCRIPT", "FLUSH"))
         if not is_as_new:
             self.stop()
             self.start()
         for server in self.members:
             server.mark_log()
 
-    def _restore_settings(self, node: N, found: dict[str, str]) -> None:
+    def _restore_settings(self, node: N, found: dict[str, str]) -> list[str]:
+        """Give a node its first settings again, and return the names of those that had changed."""
+        restored = []
         for name, value in self._settings[node].items():
             if found.get(name) != value and name not in VARYING:
                 # One at a time: some have two names, and may be set only once in a request.
                 node.connection.call("CONFIG", "SET", name, value)
+                restored.append(name)
+        return restored
 
 
 def list_available(servers: Iterable[P]) -> list[P]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from sentrio.node.client.codec import parse_pairs, raise_if_error
-from sentrio.node.client.info import parse_info
 from sentrio.testing.errors import NotWhole
 from sentrio.testing.group import ServerGroup, list_available
+from sentrio.testing.in_sync import STATUS_REQUESTS, SyncStatus, check_in_sync
 from sentrio.testing.process import ServerProcess
 from sentrio.testing.programs import SENTINEL, Command, Directives
 from sentrio.testing.sentinel_process import SentinelProcess
@@ -48,8 +48,15 @@ class Sentinels(ServerGroup[ServerProcess]):
         password: str = "",
         tls: bool = False,
         engine: str | Command = "",
+        sync_replication: bool | None = None,
     ) -> None:
-        super().__init__(directives=directives, password=password, tls=tls, engine=engine)
+        super().__init__(
+            directives=directives,
+            password=password,
+            tls=tls,
+            engine=engine,
+            sync_replication=sync_replication,
+        )
         self._replica_count = replicas
         self._sentinel_count = sentinels
 
@@ -89,7 +96,10 @@ class Sentinels(ServerGroup[ServerProcess]):
     def _check_whole(
         self, nodes: Sequence[ServerProcess], sentinels: Sequence[SentinelProcess]
     ) -> None:
-        master = self._check_roles(nodes)
+        replies = self._ask(nodes, *STATUS_REQUESTS)
+        statuses = {node: SyncStatus(node, *found) for node, found in replies.items()}
+        master = self._check_roles({node: status.fields for node, status in statuses.items()})
+        in_sync = check_in_sync(statuses.pop(master), [*statuses.values()], self.sentinels)
         requests = (("SENTINEL", "MASTER", self.service), ("SENTINEL", "REPLICAS", self.service))
         epochs = set()
         for sentinel, (first, second) in self._ask(sentinels, *requests).items():
@@ -100,20 +110,20 @@ class Sentinels(ServerGroup[ServerProcess]):
             if int(known["num-other-sentinels"]) < len(self.sentinels) - 1:
                 raise NotWhole(f"{sentinel.name} does not know all other sentinels")
             healthy = {
-                int(replica["port"])
+                int(replica["port"]): replica["slave-priority"]
                 for replica in map(parse_pairs, raise_if_error(second))
                 if replica["flags"] == "slave" and replica["master-link-status"] == "ok"
             }
             for node in nodes:
                 if node is not master and node.port not in healthy:
                     raise NotWhole(f"{sentinel.name} does not see {node.name} as a replica")
+                if node in in_sync and healthy[node.port] == "0":
+                    raise NotWhole(f"{sentinel.name} does not know that {node.name} is in sync")
         if len(epochs) > 1:
             raise NotWhole("The sentinels do not agree on the master's epoch")
 
-    def _check_roles(self, nodes: Sequence[ServerProcess]) -> ServerProcess:
+    def _check_roles(self, roles: Mapping[ServerProcess, Mapping[str, str]]) -> ServerProcess:
         """Return the master, to which all others must be connected. Raises NotWhole."""
-        replies = self._ask(nodes, ("INFO", "replication"))
-        roles = {node: parse_info(raise_if_error(info)) for node, (info,) in replies.items()}
         masters = [node for node, fields in roles.items() if fields["role"] == "master"]
         if len(masters) != 1:
             raise NotWhole(f"{len(masters)} servers are masters")

@@ -21,7 +21,18 @@ from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.retry import Retry
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.testing import Cluster, Sentinels, Server, StartFailed, Unsupported, wait_until
+from sentrio.node.client.errors import ErrorReply
+from sentrio.testing import (
+    NODE,
+    SENTINEL,
+    Cluster,
+    Sentinels,
+    Server,
+    StartFailed,
+    Unsupported,
+    wait_until,
+)
+from sentrio.testing.group import PERIODS
 from sentrio.testing.ports import free_port
 
 
@@ -254,8 +265,43 @@ def test_a_reshard_moves_slots_and_keys(sentrio_cluster: Cluster) -> None:
     assert sentrio_cluster.masters[place] is sentrio_cluster.master_of("order:1")
 
 
+def test_a_whole_cluster_has_all_replicas_in_sync(sentrio_cluster: Cluster) -> None:
+    master, replica = sentrio_cluster.shard_of("order:1").members
+    replica.call("CONFIG", "SET", "sync-eligible", "no")
+    wait_until(lambda: master.info()["sync_guarantee"] == "disk", "the replica's removal")
+    sentrio_cluster.wait_until_whole()
+    sentrio_cluster.empty()
+    for node in sentrio_cluster.nodes:
+        assert (node.info()["sync_guarantee"], node.info()["sync_member"]) == ("replicas", "1")
+
+
+def test_a_master_that_is_cut_off_acknowledges_no_write(sentrio_sentinels: Sentinels) -> None:
+    master = sentrio_sentinels.master
+    # If it reached the sentinels, it would remove its replicas from the set, and go on alone.
+    with master.cut_off(), pytest.raises(ErrorReply, match="UNCONFIRMED"):
+        master.call("SET", "order:1", "paid")
+
+
+def test_added_servers_take_part_in_synchronous_replication() -> None:
+    with Sentinels.of([NODE] * 2, sync_replication=True) as shop:
+        master = shop.form().monitor([SENTINEL], periods=PERIODS).master
+        shop.add(NODE).call("REPLICAOF", *master.address)
+        shop.monitor([SENTINEL] * 2, periods=PERIODS)
+        fields = master.info("replication", "persistence")
+        assert (fields["sync_replicas"], fields["sync_sentinels"]) == ("2", "3")
+        assert fields["aof_enabled"] == "1"
+
+
+def test_asynchronous_replication_on_request() -> None:
+    with Sentinels(replicas=0, sentinels=1, sync_replication=False) as shop:
+        assert "sync_state" not in shop.master.info()
+    with pytest.raises(ValueError, match="needs sentinels"):
+        Cluster(sentinels=0, sync_replication=True).start()
+
+
 def test_a_cluster_without_sentinels() -> None:
     with Cluster(replicas=1, sentinels=0, password="secret") as cluster:
+        assert "sync_state" not in cluster[0].info()
         client = cluster.client(decode_responses=True)
         with cluster.master_of("order:1").killed():
             client.set("order:1", "paid")

@@ -1,0 +1,72 @@
+"""Synchronous replication in a group: its directives, and when an in-sync set is complete."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from sentrio.node.client.codec import Reply, parse_pairs, raise_if_error
+from sentrio.node.client.info import parse_info
+from sentrio.testing.errors import NotWhole
+from sentrio.testing.process import ServerProcess
+
+STATUS_REQUESTS: Final = (
+    ("INFO", "replication"),
+    ("CONFIG", "GET", "sync-eligible", "replica-priority"),
+)
+"""What :class:`SyncStatus` is made from."""
+
+
+class SyncStatus:
+    """What a node says about its part, in its replies to ``STATUS_REQUESTS``."""
+
+    def __init__(self, node: ServerProcess, info: Reply, settings: Reply) -> None:
+        self.node = node
+        self.fields = parse_info(raise_if_error(info))
+        self.takes_part = "sync_epoch" in self.fields
+        self._settings = settings
+
+    @property
+    def is_eligible(self) -> bool:
+        """Whether the node belongs in the set. One that is slow or cannot write may leave it."""
+        if not self.takes_part or self.node.outages:
+            return False
+        settings = parse_pairs(self._settings)
+        return settings["sync-eligible"] == "yes" and settings["replica-priority"] != "0"
+
+
+def make_directives(
+    sentinels: Sequence[ServerProcess], service: str, password: str
+) -> Mapping[str, str]:
+    """Return the directives with which a node keeps its in-sync set at these sentinels."""
+    return {
+        "sync-sentinels": " ".join(f"{sentinel.ip}:{sentinel.port}" for sentinel in sentinels),
+        "sync-master-name": service,
+        "sync-sentinel-pass": password,
+        "sync-replication": "yes",
+    }
+
+
+def check_in_sync(
+    master: SyncStatus, replicas: Sequence[SyncStatus], sentinels: Sequence[ServerProcess]
+) -> list[ServerProcess]:
+    """Raise NotWhole unless a master serves, and its set has all eligible replicas and all voters.
+
+    Return those replicas. ``sentinels`` are all of the group's. Without a majority of them the set
+    cannot change, so nothing is expected of it.
+    """
+    voters = [sentinel for sentinel in sentinels if sentinel.is_ours]
+    available = sum(sentinel.is_available and not sentinel.outages for sentinel in voters)
+    if not master.takes_part or master.node.outages or 2 * available <= len(voters):
+        return []
+    name, fields = master.node.name, master.fields
+    if fields["sync_state"] not in ("serving", "read-only"):
+        raise NotWhole(f"{name} has the sync_state {fields['sync_state']}")
+    if available == len(voters) and int(fields["sync_sentinels_ok"]) < available:
+        raise NotWhole(f"Only {fields['sync_sentinels_ok']} sentinels store the set of {name}")
+    eligible = [replica for replica in replicas if replica.is_eligible]
+    for replica in eligible:
+        is_current = replica.fields["sync_epoch"] == fields["sync_epoch"]
+        if not is_current or replica.fields["sync_member"] != "1":
+            raise NotWhole(f"{replica.node.name} is not in the in-sync set of {name}")
+    return [replica.node for replica in eligible]
