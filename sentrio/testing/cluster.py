@@ -270,7 +270,7 @@ class Cluster(ServerGroup[ClusterNode]):
         if replicas - {replica["id"] for shard in shards for replica in shard["replicas"]}:
             raise NotWhole(f"{sentinel.name} does not know all replicas")
         for replica in (replica for shard in shards for replica in shard["replicas"]):
-            if replica["id"] in in_sync and replica["slave-priority"] == "0":
+            if replica["id"] in in_sync and not replica["slave-priority"]:
                 raise NotWhole(f"{sentinel.name} does not know that {replica['port']} is in sync")
 
     def _has_first_shape(self) -> bool:

@@ -27,6 +27,8 @@ class SyncMasterSide:
         self._in_sync: InSyncSet | None = None  # to which the progress of `_epochs` belongs
         # The replicas that have a progress, with the epoch of the last record that they were sent.
         self._epochs: dict[Replica, int] = {}
+        # Replicas that would take part, but were told ASYNC, since this node was no master yet.
+        self._early: set[Replica] = set()
         self._reviewed_at = 0
         sync.on_event.append(self._update)
 
@@ -34,6 +36,7 @@ class SyncMasterSide:
         """Answer ``REPLCONF in-sync`` (:mod:`.introduction`). Raises ReplyError."""
         sync = self._sync
         if not sync.is_enabled:
+            self._early.add(replica)
             return Status(ASYNC)
         try:
             introduction = decode(Introduction, argv[2])
@@ -65,6 +68,7 @@ class SyncMasterSide:
                 raise ReplyError(NOT_MASTER)
         elif machine.has_members:
             raise ReplyError(NOT_MASTER)
+        self._early.add(replica)
         return Status(ASYNC)
 
     def _connect(self, in_sync: InSyncSet, replica: Replica, introduction: Introduction) -> Reply:
@@ -74,6 +78,7 @@ class SyncMasterSide:
         for old in list(self._epochs):
             if old is not replica and old.progress and old.progress.member.run == member.run:
                 old.disconnect()
+        self._early.discard(replica)
         replica.progress = in_sync.connect(member, self._sync.written(), self._sync.now())
         self._epochs[replica] = in_sync.record.epoch
         self._sync.poke()
@@ -86,6 +91,8 @@ class SyncMasterSide:
         if sync.in_sync is None:
             if not self._role.is_replica and machine is not None and machine.has_members:
                 raise ReplyError(NOT_MASTER)
+        elif replica in self._early:
+            raise ReplyError(NOT_MASTER)  # it must introduce itself again, or would never join
         elif is_full and replica.progress is not None:
             is_admitted = sync.in_sync.admit_full_resync(replica.progress)
             sync.poke()
@@ -115,6 +122,7 @@ class SyncMasterSide:
 
     def remove(self, replica: Replica) -> None:
         """Note that a replica has disconnected."""
+        self._early.discard(replica)
         progress, replica.progress = replica.progress, None
         if self._epochs.pop(replica, None) is not None and self._in_sync and progress:
             self._in_sync.disconnect(progress, self._sync.now())
