@@ -6,9 +6,11 @@ resolves the role to a node when the fault begins. A :mod:`.target` then injects
 :mod:`.processes` into the processes of `sentrio up`, and :mod:`.containers` into the containers of
 the compose file. Before the run, the target reports which kinds of faults it does not support.
 
-During the run, :mod:`.workload` writes and reads through :mod:`.shard_client`, and records every
-reply in a :mod:`.history`. Pure functions analyze the history for lost and duplicated writes, stale
-reads, and periods in which a shard was not writable.
+During the run, :mod:`.workload` appends to lists and reads them through a :mod:`.master_client`,
+such as :mod:`.shard_client`, and records every reply. :mod:`.linearizability` checks these for lost
+and duplicated writes, stale reads and all other anomalies, and :mod:`.history` finds the periods in
+which a shard was not writable. :mod:`.external` is for faults that another program injects.
 
-:mod:`.run` sequences a run, :mod:`.report` formats its result, and :mod:`.timeline` draws it.
+:mod:`.run` sequences a run on a :mod:`.deployment`, :mod:`.report` formats its result, and
+:mod:`.timeline` draws it.
 """

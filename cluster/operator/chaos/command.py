@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from sentrio.cluster.operator.chaos.history import CLIENT_ROLES
 from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, generate_schedule
 from sentrio.cluster.operator.cli.options import (
     auth_options,
@@ -28,6 +27,7 @@ from sentrio.cluster.operator.deployment.errors import (
     run_reporting_errors,
 )
 from sentrio.help import CliCommand
+from sentrio.node.client.address import LOOPBACK, Address, parse_address
 
 if TYPE_CHECKING:
     from sentrio.cluster.operator.chaos.report import ChaosReport
@@ -46,6 +46,14 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
     return kinds
 
 
+def parse_entries(_context: click.Context, _option: click.Parameter, text: str) -> list[Address]:
+    """Parse a list of addresses such as `10.0.0.1:7000,10.0.0.2:7000`."""
+    try:
+        return [parse_address(word).on(LOOPBACK) for word in text.replace(",", " ").split()]
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
 @click.command(
     cls=CliCommand,
     examples={
@@ -53,11 +61,11 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
         "sentrio chaos --seed 7 --kinds kill,stop --seconds 300": (
             "Kill and stop nodes of `sentrio up` for five minutes."
         ),
-        "sentrio chaos --compose --allow-lost 50": "Do so with the cluster of the compose file.",
+        "sentrio chaos --compose": "Do so with the cluster of the compose file.",
     },
     exit_codes={
-        0: "The losses are within the limits, and the cluster is healthy.",
-        1: "Too much was lost, or the cluster did not recover.",
+        0: "No anomalies beyond those allowed, and the cluster is healthy.",
+        1: "Something was lost, duplicated or stale, or the cluster did not recover.",
         2: "The command line is wrong.",
         3: "No node can be reached.",
         4: "There is no cluster, or it was not healthy before the first fault.",
@@ -79,6 +87,14 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
 )
 @click.option(
     "--project", default="", metavar="NAME", help="The compose project, if there are several."
+)
+@click.option(
+    "--observe",
+    "entries",
+    callback=parse_entries,
+    default="",
+    metavar="HOST:PORT,...",
+    help="Inject no faults. Check the cluster of these nodes until standard input ends.",
 )
 @click.option(
     "--seed",
@@ -134,10 +150,10 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
 )
 @click.option(
     "--clients",
-    type=click.IntRange(min=CLIENT_ROLES),
-    default=2 * CLIENT_ROLES,
+    type=click.IntRange(min=1),
+    default=12,
     show_default=True,
-    help="The number of clients that write and read.",
+    help="The number of clients that write and read. Each shard gets at least one.",
 )
 @click.option(
     "--wait-replicas",
@@ -153,7 +169,7 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
     default=0,
     show_default=True,
     metavar="N",
-    help="The number of acknowledged writes that may be lost or duplicated.",
+    help="The number of acknowledged writes that may be lost, with asynchronous replication.",
 )
 @click.option(
     "--allow-stale",
@@ -161,7 +177,7 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
     default=0,
     show_default=True,
     metavar="N",
-    help="The number of reads that may be stale.",
+    help="The number of reads that may be stale, or see a write that is rolled back.",
 )
 @click.option(
     "--recovery-timeout",
@@ -189,6 +205,7 @@ def chaos(
     folder: Path,
     compose: bool,
     project: str,
+    entries: list[Address],
     seed: int,
     seconds: float,
     count: int | None,
@@ -209,18 +226,21 @@ def chaos(
     svg: Path | None,
     **encryption: Any,
 ) -> None:
-    """Inject faults into a running cluster, and count the writes that its clients lose.
+    """Inject faults into a running cluster, and check that its clients lose nothing.
 
-    Nodes and sentinels are killed, stopped and cut off according to a random schedule.
+    Nodes and sentinels are killed, stopped and cut off according to a random schedule. Every
+    reply is recorded, and the history is checked for lost, duplicated and stale operations.
     """
     import trio
 
-    from sentrio.cluster.operator.chaos import containers, processes, report, run
+    from sentrio.cluster.operator.chaos import containers, external, processes, report, run
     from sentrio.cluster.operator.deployment.local import certificates, control
     from sentrio.node.client.login import Credentials
 
     if length[0] > length[1]:
         raise click.UsageError("--length: MIN must not be greater than MAX.")
+    if entries and (compose or dry_run):
+        raise click.UsageError("--observe injects no faults. Leave out --compose and --dry-run.")
     settings = run.ChaosSettings(
         seed=seed,
         seconds=seconds,
@@ -234,9 +254,16 @@ def chaos(
     )
 
     given = take_network(dict(encryption))
+    credentials = Credentials(user, password)
 
     def log(text: str) -> None:
         click.echo(text, err=is_json)
+
+    async def observe() -> int:
+        target = external.ExternalTarget(entries)
+        await target.find(given, credentials, recovery_timeout)
+        chaos = run.Chaos(target, settings, [], {}, given, credentials, log)
+        return show(await chaos.run(external.wait_for_end_of_input), is_json, svg)
 
     async def work() -> int:
         target: ChaosTarget
@@ -267,15 +294,15 @@ def chaos(
                 "The schedule has no faults: none of the kinds is possible here, or --seconds is "
                 "too short"
             )
-        credentials = Credentials(user, password)
         network = given
         if not compose and not encryption["tls"] and (await control.ask(folder, "options"))["tls"]:
             network = certificates.open_local_network(folder, True)
         chaos = run.Chaos(target, settings, faults, unsupported, network, credentials, log)
         return show(await chaos.run(), is_json, svg)
 
+    main = observe if entries else work
     context.exit(
-        run_reporting_errors(lambda: trio.run(work), lambda text: click.echo(text, err=True))
+        run_reporting_errors(lambda: trio.run(main), lambda text: click.echo(text, err=True))
     )
 
 

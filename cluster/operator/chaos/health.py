@@ -18,7 +18,9 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
 POLL_INTERVAL_SECONDS: Final = 0.25
+SURVEY_TIMEOUT_SECONDS: Final = 3.0
 UP: Final = "up"
+NO_SENTINEL: Final = "the cluster has no such sentinel"
 
 
 class HealthChecker:
@@ -35,6 +37,8 @@ class HealthChecker:
         self._size = size
         self._entries = entries
         self._sentinels = sentinels
+        self.is_synchronous = False
+        """Whether all masters used synchronous replication at the last check."""
 
     async def survey(self) -> Topology:
         """Return the topology from the first reachable node. Raises Unreachable, Refused."""
@@ -67,11 +71,20 @@ class HealthChecker:
 
     async def _find_problem(self, topology: Topology) -> str:
         """Return the first problem, or an empty text if there is none."""
-        problem = find_node_problem(
-            topology, self._size, await self._pool.fetch_link_states(topology)
-        )
-        if problem:
+        answers = await self._pool.broadcast(topology.members.values(), [["INFO", "replication"]])
+        infos = {
+            node_id: parse_info(replies[0])
+            for node_id, replies in answers.items()
+            if not isinstance(replies, Unreachable)
+        }
+        links = {node_id: info.get("master_link_status", "") for node_id, info in infos.items()}
+        if problem := find_node_problem(topology, self._size, links):
             return problem
+        owners = [master for master in topology.masters() if master.me.slots]
+        for master in owners:
+            if problem := find_sync_problem(infos.get(master.id, {}), self._size.replicas):
+                return f"{master.address} {problem}"
+        self.is_synchronous = all("sync_state" in infos.get(master.id, {}) for master in owners)
         for sentinel in self._sentinels:
             # A Redis sentinel refuses: it monitors masters, but not clusters.
             with contextlib.suppress(Refused):
@@ -117,6 +130,21 @@ def find_node_problem(topology: Topology, size: ClusterSize, links: Mapping[str,
     return ""
 
 
+def find_sync_problem(info: Mapping[str, str], replicas: int) -> str:
+    """Return why a master could not be replaced now, or an empty text.
+
+    ``info`` is its INFO replication. With synchronous replication, ``replicas`` must be in sync,
+    except for those that take no part in it.
+    """
+    if "sync_state" not in info:
+        return ""
+    if info["sync_state"] != "serving":
+        return f"reports sync_state:{info['sync_state']}"
+    if int(info["sync_replicas"]) + int(info["sync_async_replicas"]) < replicas:
+        return f"has only {info['sync_replicas']} in-sync replicas"
+    return ""
+
+
 def find_disagreement(monitored: Sequence[ReportedCluster], topology: Topology) -> str:
     """Return how a sentinel's view differs from that of the nodes, or an empty text."""
     ports = {master.me.address.port for master in topology.masters() if master.me.slots}
@@ -139,6 +167,8 @@ def locate(
     Raises Failed if no node has the role.
     """
     if place.role == SENTINEL:
+        if place.number >= len(sentinels):
+            raise Failed(NO_SENTINEL)
         return sentinels[place.number]
     master = topology.members.get(topology.owner(slots[place.shard]))
     if master is None:

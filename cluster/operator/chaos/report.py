@@ -7,15 +7,29 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from sentrio.cluster.operator.chaos.history import (
-    Analysis,
     MasterChange,
     SecondStats,
     WriteOutage,
     percentile,
 )
+from sentrio.cluster.operator.chaos.linearizability import (
+    ANOMALIES,
+    DIRTY,
+    DUPLICATED,
+    LOST,
+    STALE,
+    Analysis,
+    Anomaly,
+)
 from sentrio.cluster.operator.chaos.schedule import DESCRIPTIONS, ClusterSize, Fault
 
-MAX_EXAMPLES: Final = 20
+MAX_EXAMPLES_PER_KIND: Final = 3
+MAX_LEAD_SECONDS: Final = 0.2
+"""How long before a fault a write may have been acknowledged to be counted as lost by it."""
+ASYNCHRONOUS_HINT: Final = (
+    "Replication is asynchronous, so a failover can lose writes. Set sync-replication yes, or "
+    "state what you accept with --allow-lost and --allow-stale."
+)
 
 
 @dataclass(slots=True)
@@ -44,7 +58,11 @@ class FaultRecord:
 
 @dataclass(frozen=True, slots=True)
 class Tolerance:
-    """The lost or duplicated writes and the stale reads that the verdict tolerates."""
+    """The anomalies of asynchronous replication that the verdict tolerates.
+
+    ``lost`` counts writes. ``stale`` counts reads that are stale, and those of writes that were
+    rolled back. Nothing excuses the other kinds.
+    """
 
     lost: int = 0
     stale: int = 0
@@ -56,6 +74,7 @@ class ChaosReport:
 
     seed: int
     size: ClusterSize
+    is_synchronous: bool
     wait_replicas: int
     unsupported: Mapping[str, str]
     seconds: float
@@ -77,15 +96,13 @@ class ChaosReport:
     def problems(self) -> list[str]:
         """Return the reasons why the run has failed. An empty list means that it has passed."""
         found = []
-        affected = self.findings.all_lost + self.findings.all_duplicated
-        if affected > self.tolerance.lost:
-            found.append(
-                f"{affected} acknowledged writes lost or duplicated, {self.tolerance.lost} allowed"
-            )
-        if self.findings.stale > self.tolerance.stale:
-            found.append(f"{self.findings.stale} stale reads, {self.tolerance.stale} allowed")
-        if self.findings.resurrected:
-            found.append(f"{self.findings.resurrected} refused writes were executed")
+        allowed = {(LOST,): self.tolerance.lost, (STALE, DIRTY): self.tolerance.stale}
+        allowed |= {(kind,): 0 for kind in ANOMALIES if kind not in (LOST, STALE, DIRTY)}
+        for kinds, limit in allowed.items():
+            counts = {kind: self.findings.count(kind) for kind in kinds}
+            if sum(counts.values()) > limit:
+                text = " and ".join(f"{n} {ANOMALIES[kind]}" for kind, n in counts.items() if n)
+                found.append(f"{text}, {limit} allowed" if limit else text)
         if self.final_problem:
             found.append(self.final_problem)
         if self.planned and not self.done:
@@ -93,6 +110,27 @@ class ChaosReport:
         if not self.findings.writes:
             found.append("no write was acknowledged")
         return found
+
+    def find_cause(self, anomaly: Anomaly) -> FaultRecord | None:
+        """Return the last fault that had begun at the time of an anomaly, or None."""
+        for event in reversed(self.events):
+            if event.begun is not None and event.begun <= anomaly.time + MAX_LEAD_SECONDS:
+                return event
+        return None
+
+    def list_examples(self) -> list[str]:
+        """Return lines that explain the first anomalies of each kind."""
+        lines = []
+        for kind in ANOMALIES:
+            found = [anomaly for anomaly in self.findings.anomalies if anomaly.kind == kind]
+            for anomaly in found[:MAX_EXAMPLES_PER_KIND]:
+                cause = self.find_cause(anomaly)
+                when = f" at fault {cause.fault.number} ({cause.fault})" if cause else ""
+                lines.append(f"{kind.capitalize()}{when}: in {anomaly.key}, {anomaly.summary}")
+                lines += [f"    {line}" for line in anomaly.evidence]
+            if len(found) > MAX_EXAMPLES_PER_KIND:
+                lines.append(f"And {len(found) - MAX_EXAMPLES_PER_KIND} more {ANOMALIES[kind]}")
+        return lines
 
     def latencies(self) -> list[float]:
         """Return the latencies of all acknowledged operations, in seconds."""
@@ -111,10 +149,15 @@ def format_report(report: ChaosReport) -> list[str]:
     """Return the report as human-readable lines."""
     lines = list_unsupported(report.unsupported)
     size = report.size
-    lines.append(
-        f"{size.shards} shards, {size.replicas} replicas each, {size.sentinels} sentinels; "
-        f"seed {report.seed}; {report.seconds:.1f} s; {report.done} of {report.planned} faults:"
-    )
+    mode = "synchronous" if report.is_synchronous else "asynchronous"
+    shape = f"{size.shards} shards, {size.replicas} {mode} replicas each"
+    if report.planned:
+        lines.append(
+            f"{shape}, {size.sentinels} sentinels; seed {report.seed}; {report.seconds:.1f} s; "
+            f"{report.done} of {report.planned} faults:"
+        )
+    else:
+        lines.append(f"{shape}; {report.seconds:.1f} s")
     lines += [str(event) for event in report.events]
     lines.append("")
     for shard, outages in report.outages.items():
@@ -130,15 +173,18 @@ def format_report(report: ChaosReport) -> list[str]:
     lines.append(
         f"Writes acknowledged: {found.writes}"
         + (f" (also by {report.wait_replicas} replicas)" if report.wait_replicas else "")
-        + f"; lost: {_count(found.lost)}; duplicated: {_count(found.duplicated)}"
+        + f"; refused: {found.refused}; outcome unknown: {found.unknown}; lost: "
+        f"{found.count(LOST)}; duplicated: {found.count(DUPLICATED)}"
     )
-    lines.append(f"Reads of registers: {found.reads}; stale: {found.stale}")
-    if found.indeterminate:
-        lines.append(f"Missing, but possibly popped without a reply: {found.indeterminate}")
-    lines += [f"  {example}" for example in found.examples[:MAX_EXAMPLES]]
-    if len(found.examples) > MAX_EXAMPLES:
-        lines.append(f"  and {len(found.examples) - MAX_EXAMPLES} more")
+    lines.append(
+        f"Reads: {found.reads}; stale: {found.count(STALE)}; of writes that were rolled back: "
+        f"{found.count(DIRTY)}"
+    )
+    lines.append(f"The history is {'not ' if found.anomalies else ''}linearizable")
+    lines += [f"  {line}" for line in report.list_examples()]
     problems = report.problems()
+    if problems and not report.is_synchronous and found.count(LOST, STALE, DIRTY):
+        lines.append(ASYNCHRONOUS_HINT)
     lines.append("Verdict: " + ("; ".join(problems) if problems else "good"))
     return lines
 
@@ -152,12 +198,6 @@ def _describe_shard(report: ChaosReport, shard: int, outages: Sequence[WriteOuta
         f"Shard {shard + 1}: writable {share:.2f} %; outages: {len(outages)}, {down:.1f} s in "
         f"total, longest {max_length:.1f} s; failovers: {failovers}"
     )
-
-
-def _count(counts: Mapping[str, int]) -> str:
-    total = sum(counts.values())
-    parts = ", ".join(f"{kind} {count}" for kind, count in counts.items() if count)
-    return f"{total} ({parts})" if total else "0"
 
 
 def as_json(report: ChaosReport) -> dict[str, Any]:
@@ -199,12 +239,12 @@ def as_json(report: ChaosReport) -> dict[str, Any]:
         },
         "writes": found.writes,
         "reads": found.reads,
-        "lost": dict(found.lost),
-        "duplicated": dict(found.duplicated),
-        "stale": found.stale,
-        "resurrected": found.resurrected,
-        "untold": found.indeterminate,  # retired: ok
-        "examples": found.examples,
+        "refused": found.refused,
+        "unknown": found.unknown,
+        "linearizable": not found.anomalies,
+        **{kind: found.count(kind) for kind in ANOMALIES},
+        "examples": report.list_examples(),
+        "synchronous": report.is_synchronous,
         "wait_replicas": report.wait_replicas,
         "whole": not report.final_problem,
     }

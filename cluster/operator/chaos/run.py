@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import secrets
 import signal
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.chaos.health import HealthChecker, locate
-from sentrio.cluster.operator.chaos.history import analyse, find_outages
+from sentrio.cluster.operator.chaos.deployment import ChaosDeployment, ClusterDeployment
+from sentrio.cluster.operator.chaos.health import SURVEY_TIMEOUT_SECONDS
+from sentrio.cluster.operator.chaos.history import find_outages
+from sentrio.cluster.operator.chaos.linearizability import analyse
+from sentrio.cluster.operator.chaos.master_client import NotExecuted, OutcomeUnknown
 from sentrio.cluster.operator.chaos.report import (
     ChaosReport,
     FaultRecord,
@@ -19,32 +23,25 @@ from sentrio.cluster.operator.chaos.report import (
     list_unsupported,
 )
 from sentrio.cluster.operator.chaos.schedule import Fault, list_schedule
-from sentrio.cluster.operator.chaos.shard_client import NotExecuted, OutcomeUnknown, ShardClient
 from sentrio.cluster.operator.chaos.target import ChaosTarget
 from sentrio.cluster.operator.chaos.workload import Workload
-from sentrio.cluster.operator.deployment.errors import (
-    Failed,
-    Refused,
-    ToolError,
-)
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import Connector
 
 OPERATION_TIMEOUT_SECONDS: Final = 1.0
-PROBE_TIMEOUT_SECONDS: Final = 0.5
-VIEW_TIMEOUT_SECONDS: Final = 1.0
-SURVEY_TIMEOUT_SECONDS: Final = 3.0
+STARTED: Final = "Clients are running"
+"""What programs that inject faults themselves wait for."""
 BASELINE_SECONDS: Final = 2.0
 """Seconds of load before the first fault and after the last one."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChaosSettings:
-    """The options of a run. ``recovery_timeout`` is in seconds."""
+    """The options of a run. Timeouts and intervals are in seconds."""
 
     seed: int
     seconds: float
@@ -55,10 +52,17 @@ class ChaosSettings:
     recovery_timeout: float
     tolerance: Tolerance
     keep: bool
+    probe_interval: float = 0.05
+    refresh_interval: float = 0.5  # of the clients that do not wait for a failure to refresh
 
 
 class Chaos:
-    """One run of faults against a target. ``log`` prints a line of progress."""
+    """One run of faults against a target. ``log`` prints a line of progress.
+
+    Half of the clients ask for the masters at short intervals. The others stay with a master until
+    it fails them, as most libraries do, and so find out what a deposed master still answers. They
+    connect through ``second_network``, if there is one: the other side of partitions.
+    """
 
     def __init__(
         self,
@@ -69,61 +73,54 @@ class Chaos:
         network: Connector,
         credentials: Credentials,
         log: Callable[[str], None],
+        *,
+        second_network: Connector | None = None,
+        make_deployment: Callable[[NodePool, ChaosTarget], ChaosDeployment] = ClusterDeployment,
     ) -> None:
         self._target = target
         self._settings = settings
         self._faults = faults
         self._unsupported = unsupported
         self._log = log
-        limits = (
-            SURVEY_TIMEOUT_SECONDS,
-            OPERATION_TIMEOUT_SECONDS,
-            PROBE_TIMEOUT_SECONDS,
-            VIEW_TIMEOUT_SECONDS,
-        )
-        self._pools = [NodePool(network, target.entries[0], credentials, limit) for limit in limits]
-        self._health = HealthChecker(self._pools[0], target.size, target.entries, target.sentinels)
+        entry = target.entries[0]
+        self._survey_pool = NodePool(network, entry, credentials, SURVEY_TIMEOUT_SECONDS)
+        self._client_pools = [
+            NodePool(each, entry, credentials, OPERATION_TIMEOUT_SECONDS)
+            for each in (network, second_network or network)
+        ]
+        self._deployment = make_deployment(self._survey_pool, target)
         self._events: list[FaultRecord] = []
-        self._slots: Sequence[int] = ()
         self._start = 0.0
 
-    async def run(self) -> ChaosReport:
-        """Carry out the faults and return the report.
+    async def run(self, until: Callable[[], Awaitable[None]] | None = None) -> ChaosReport:
+        """Carry out the faults, or only wait for ``until``, and return the report.
 
         Raises Refused if the cluster was not healthy before the first fault, and other ToolErrors.
         """
         try:
-            return await self._run()
+            return await self._run(until or self._inject)
         finally:
-            for pool in self._pools:
+            for pool in (self._survey_pool, *self._client_pools):
                 pool.close()
             with trio.CancelScope(shield=True):
                 await self._target.close()
 
-    async def _run(self) -> ChaosReport:
+    async def _run(self, disturb: Callable[[], Awaitable[None]]) -> ChaosReport:
         settings, target = self._settings, self._target
         try:
-            topology = await self._health.await_healthy(settings.recovery_timeout)
+            await self._deployment.await_healthy(settings.recovery_timeout)
         except Failed as error:
             raise Refused(f"No fault was injected: {error}") from None
-        _, operating, probing, looking = self._pools
-        client = ShardClient(operating, topology, VIEW_TIMEOUT_SECONDS)
-        prober = ShardClient(probing, topology, VIEW_TIMEOUT_SECONDS)
-        watcher = ShardClient(looking, topology, VIEW_TIMEOUT_SECONDS)
-        if len(client.tags) < target.size.shards:
-            raise Refused(
-                f"The cluster has only {len(client.tags)} masters with slots instead of "
-                f"{target.size.shards}. Run `sentrio cluster check`."
-            )
-        self._slots = client.slots
+        is_synchronous = self._deployment.is_synchronous
+        watcher, lazy = map(self._deployment.make_client, self._client_pools)
         self._start = trio.current_time()
         workload = Workload(
-            client,
-            prober,
+            [watcher, lazy],
             secrets.token_hex(4),
             seed=settings.seed,
             clients=settings.clients,
             rate=settings.rate,
+            probe_interval=settings.probe_interval,
             replicas=settings.wait_replicas,
             start=self._start,
         )
@@ -132,16 +129,17 @@ class Chaos:
             async with trio.open_nursery() as outer:
                 outer.start_soon(self._handle_signals, signals, work, outer.cancel_scope)
                 async with trio.open_nursery() as nursery:
-                    for one in (client, prober, watcher):
-                        nursery.start_soon(one.follow, self._start)
+                    nursery.start_soon(watcher.follow, self._start, settings.refresh_interval)
+                    nursery.start_soon(lazy.follow, self._start, math.inf)
                     nursery.start_soon(workload.work)
                     with work:
-                        await self._inject(topology)
+                        await trio.sleep(BASELINE_SECONDS)
+                        self._log(STARTED)
+                        await disturb()
                     final_problem = await self._await_recovery()
                     await trio.sleep(BASELINE_SECONDS)
                     seconds = workload.now()
                     nursery.cancel_scope.cancel()
-                await client.refresh(self._start)
                 await watcher.refresh(self._start)
                 try:
                     await workload.collect()
@@ -150,10 +148,10 @@ class Chaos:
                 except (NotExecuted, OutcomeUnknown) as error:
                     raise Failed(f"The final data cannot be read: {error}") from None
                 outer.cancel_scope.cancel()
-        workload.history.failovers = watcher.failovers
         return ChaosReport(
             seed=settings.seed,
             size=target.size,
+            is_synchronous=is_synchronous,
             wait_replicas=settings.wait_replicas,
             unsupported=self._unsupported,
             seconds=seconds,
@@ -187,20 +185,19 @@ class Chaos:
     async def _await_recovery(self) -> str:
         """Wait until the cluster is healthy. Return the remaining problem, or an empty text."""
         try:
-            await self._health.await_healthy(self._settings.recovery_timeout)
+            await self._deployment.await_healthy(self._settings.recovery_timeout)
         except Failed as error:
             return f"at the end, {error}"
         return ""
 
-    async def _inject(self, topology: Topology) -> None:
+    async def _inject(self) -> None:
         """Carry out the faults one after the other, each on a healthy cluster."""
         late = 0.0
-        await trio.sleep(BASELINE_SECONDS)
         for fault in self._faults:
             await trio.sleep_until(self._start + fault.start + late)
             event = FaultRecord(fault)
             try:
-                topology = await self._health.await_healthy(self._settings.recovery_timeout)
+                await self._deployment.await_healthy(self._settings.recovery_timeout)
             except Failed as error:
                 event.problem = str(error)
             late = max(late, self._now() - fault.start)
@@ -213,12 +210,12 @@ class Chaos:
                 )
                 return
             self._events.append(event)
-            await self._run_fault(event, topology)
+            await self._run_fault(event)
             self._log(str(event))
         if self._settings.is_time_limited:
             await trio.sleep_until(self._start + self._settings.seconds)
 
-    async def _run_fault(self, event: FaultRecord, topology: Topology) -> None:
+    async def _run_fault(self, event: FaultRecord) -> None:
         """Begin one fault and always end it, even if the run is interrupted."""
         fault = event.fault
         affected: list[Address] = []
@@ -226,10 +223,10 @@ class Chaos:
             event.begun = self._now()
             for place in fault.places:
                 try:
-                    who = locate(place, topology, self._slots, self._target.sentinels)
+                    who = self._deployment.locate(place)
                     await self._target.begin(fault.kind, who.port)
                 except (ToolError, Unreachable, ProcessLookupError) as error:
-                    event.problem = f"{place}: {error}"
+                    event.problem = "; ".join(filter(None, [event.problem, f"{place}: {error}"]))
                 else:
                     affected.append(who)
                     event.who.append(str(who))

@@ -90,11 +90,13 @@ def generate_schedule(
 
     The same arguments always give the same schedule. All faults end within ``seconds``, unless
     ``count`` is given: then there are exactly that many. ``length`` is the minimum and maximum
-    duration of a fault, in seconds.
+    duration of a fault, in seconds. A target may have ``kinds`` of its own, and a kind that is
+    listed twice is drawn twice as often.
     """
     source = random.Random(seed)
     faults: list[Fault] = []
-    kinds = sorted(kinds, key=KINDS.index)
+    order = {kind: index for index, kind in enumerate(KINDS)}
+    kinds = sorted(kinds, key=lambda kind: (order.get(kind, len(order)), kind))
     now = 0.0
     while kinds:
         now += pause * (1 + source.random())

@@ -9,6 +9,7 @@ from typing import Final
 from xml.sax.saxutils import escape, quoteattr
 
 from sentrio.cluster.operator.chaos.history import percentile
+from sentrio.cluster.operator.chaos.linearizability import DUPLICATED, LOST, STALE
 from sentrio.cluster.operator.chaos.report import ChaosReport
 
 WIDTH: Final = 1200
@@ -89,8 +90,8 @@ def draw(report: ChaosReport) -> str:
         LEFT,
         20,
         f"sentrio chaos, seed {report.seed}: {report.done} faults in {report.seconds:.0f} s; "
-        f"lost {report.findings.all_lost}, duplicated {report.findings.all_duplicated}, "
-        f"stale {report.findings.stale}",
+        f"lost {report.findings.count(LOST)}, duplicated {report.findings.count(DUPLICATED)}, "
+        f"stale {report.findings.count(STALE)}",
     )
     canvas.plot([second.good for second in seconds], top, "load", "op/s", "#2e4053")
     top += PLOT + GAP

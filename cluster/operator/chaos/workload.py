@@ -1,75 +1,88 @@
-"""Clients that write and read, and record the replies."""
+"""Clients that append to lists and read them, and record every reply."""
 
 from __future__ import annotations
 
 import random
+import sys
+from collections.abc import Sequence
 from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.chaos.history import (
+from sentrio.cluster.operator.chaos.history import LoadRecorder
+from sentrio.cluster.operator.chaos.linearizability import (
     ACKNOWLEDGED,
-    CLIENT_ROLES,
     REFUSED,
     UNKNOWN,
-    CounterRecord,
-    LoadRecorder,
-    OperationHistory,
-    QueueRecord,
-    Read,
-    RegisterRecord,
-    SetRecord,
+    ListAppend,
+    ListHistory,
+    ListRead,
 )
-from sentrio.cluster.operator.chaos.shard_client import NotExecuted, OutcomeUnknown, ShardClient
+from sentrio.cluster.operator.chaos.master_client import MasterClient, NotExecuted, OutcomeUnknown
+from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 
-PROBE_INTERVAL_SECONDS: Final = 0.05
+APPEND_PROBABILITY: Final = 0.6
+MAX_APPENDS_PER_LIST: Final = 50
+"""After so many, a shard's clients go on to a new list, so that reads stay cheap."""
+EXTRA_TIMEOUT_SECONDS: Final = 4.0
+"""How much longer half of the clients wait, to get the replies of a master that holds them back or
+has been paused. The others go on to its successor meanwhile.
+"""
+PROBE_TIMEOUT_SECONDS: Final = 0.5
 WAIT_TIMEOUT_MS: Final = 500
-"""The timeout of WAIT in milliseconds."""
 FINAL_READ_TIMEOUT_SECONDS: Final = 30.0
 """Seconds that reading a key at the end may take."""
 RETRY_INTERVAL_SECONDS: Final = 0.2
-NO_REPLY: Final = object()
+DELETE_BATCH_KEYS: Final = 100
 
 
 class Workload:
-    """Keys of several types on every shard. Each client is a task with one kind of operation.
+    """Concurrent clients on every shard. Each stays with one shard, and never repeats an operation.
 
-    ``rate`` is the number of operations per second of all clients together. ``replicas`` is how
-    many replicas must confirm a write (WAIT) before it counts as acknowledged.
+    The clients take turns at using the ``routes`` to the masters. The first route also probes the
+    shards, every ``probe_interval`` seconds, and reads the final data. ``rate`` is the maximum
+    number of operations per second of all clients together. ``replicas`` is how many replicas must
+    confirm a write (WAIT) before it counts as acknowledged.
     """
 
     def __init__(
         self,
-        client: ShardClient,
-        prober: ShardClient,
+        routes: Sequence[MasterClient],
         run: str,
         *,
         seed: int,
         clients: int,
         rate: float,
+        probe_interval: float,
         replicas: int,
         start: float,
     ) -> None:
-        self.history = OperationHistory()
+        self._tags = routes[0].tags
         self.load = LoadRecorder(0.0)
-        self.probes: list[list[tuple[float, bool]]] = [[] for _ in client.tags]
-        self._client = client
-        self._prober = prober
+        self.probes: list[list[tuple[float, bool]]] = [[] for _ in self._tags]
+        self._lists: list[dict[str, ListHistory]] = [{} for _ in self._tags]
+        self._appends = [0] * len(self._tags)  # how many have begun on each shard
+        self._routes = routes
         self._run = run
         self._seed = seed
-        self._clients = clients
-        self._period = clients / rate
+        self._clients = max(clients, len(self._tags))
+        self._period = self._clients / rate
+        self._probe_interval = probe_interval
         self._replicas = replicas
         self._start = start
+
+    @property
+    def history(self) -> dict[str, ListHistory]:
+        """The operations on each key."""
+        return {key: history for lists in self._lists for key, history in lists.items()}
 
     def now(self) -> float:
         """Return the seconds since the start."""
         return trio.current_time() - self._start
 
-    def key(self, kind: str, shard: int, number: int = 0) -> str:
-        """Return the name of a key of that kind on a shard."""
-        return f"chaos:{self._run}:{kind}:{number}:{{{self._client.tags[shard]}}}"
+    def _key(self, name: str, shard: int) -> str:
+        return f"chaos:{self._run}:{name}:{{{self._tags[shard]}}}"
 
     async def work(self) -> None:
         """Write, read and probe until cancelled.
@@ -79,154 +92,110 @@ class Workload:
         async with trio.open_nursery() as nursery:
             for number in range(self._clients):
                 nursery.start_soon(self._run_client, number)
-            for shard in range(len(self.probes)):
+            for shard in range(len(self._tags)):
                 nursery.start_soon(self._probe, shard)
 
     async def _run_client(self, number: int) -> None:
-        role = (
-            self._add,
-            self._increment,
-            self._push,
-            self._write,
-            self._read,
-            self._pop,
-        )[number % CLIENT_ROLES]
+        variant, shard = divmod(number, len(self._tags))
+        route = self._routes[variant % len(self._routes)]
+        extra_timeout = EXTRA_TIMEOUT_SECONDS * (variant // len(self._routes) % 2)
         source = random.Random(f"{self._seed}:{number}")
-        shards = len(self._client.tags)
         due = trio.current_time() + source.random() * self._period
-        turn = 0
         while True:
             await trio.sleep_until(due)
-            # Skip missed turns, so that a slow cluster does not cause a burst afterwards.
-            due = max(due + self._period, trio.current_time())
-            turn += 1
+            # Skip missed turns, so that a slow cluster does not cause a burst afterwards. The
+            # intervals vary, so that the operations of any two clients sometimes overlap.
+            due = max(due + self._period * source.uniform(0.5, 1.5), trio.current_time())
+            operate = self._append if source.random() < APPEND_PROBABILITY else self._read
+            begin = self.now()
             with trio.CancelScope(shield=True):
-                await role(number, turn, (number + turn) % shards, source)
+                is_acknowledged = await operate(number + 1, route, shard, extra_timeout)
+            self.load.add(begin, self.now(), is_acknowledged)
 
-    async def _call(self, shard: int, words: Request, write: bool = True) -> tuple[str, Reply]:
-        """Do one operation. Return its outcome, and the reply or NO_REPLY."""
-        requests: list[Request] = [words]
-        if write and self._replicas:
+    def _find_list(self, shard: int) -> tuple[str, ListHistory]:
+        """Return the key and the history of the list that a shard's clients use now."""
+        key = self._key(str(self._appends[shard] // MAX_APPENDS_PER_LIST), shard)
+        return key, self._lists[shard].setdefault(key, ListHistory())
+
+    async def _append(self, client: int, route: MasterClient, shard: int, extra: float) -> bool:
+        key, history = self._find_list(shard)
+        value = sys.intern(f"v{self._appends[shard] % MAX_APPENDS_PER_LIST + 1}")
+        self._appends[shard] += 1
+        requests: list[Request] = [["RPUSH", key, value]]
+        if self._replicas:
             requests.append(["WAIT", self._replicas, WAIT_TIMEOUT_MS])
-        begin = self.now()
-        reply: Reply = NO_REPLY
+        begin, server, outcome, position = self.now(), "", UNKNOWN, 0
         try:
-            replies = await self._client.call(shard, requests)
-            reply = replies[0]
-            enough = len(replies) == 1 or (
-                isinstance(replies[1], int) and replies[1] >= self._replicas
-            )
-            outcome = ACKNOWLEDGED if enough else UNKNOWN
+            address, (length, *waited) = await route.call(shard, requests, extra)
         except NotExecuted:
             outcome = REFUSED
         except OutcomeUnknown:
-            outcome = UNKNOWN
-        self.load.add(begin, self.now(), outcome == ACKNOWLEDGED)
-        return outcome, reply
+            pass
+        else:
+            if all(isinstance(count, int) and count >= self._replicas for count in waited):
+                server, outcome, position = sys.intern(str(address)), ACKNOWLEDGED, length
+        history.appends.append(
+            ListAppend(client, begin, self.now(), server, value, outcome, position)
+        )
+        return outcome == ACKNOWLEDGED
 
-    async def _add(self, number: int, turn: int, shard: int, source: random.Random) -> None:
-        key = self.key("set", shard)
-        record = self.history.sets.setdefault(key, SetRecord())
-        name = f"{number}-{turn}"
-        outcome, _ = await self._call(shard, ["SADD", key, name])
-        if outcome == ACKNOWLEDGED:
-            record.acknowledged.add(name)
-        elif outcome == REFUSED:
-            record.refused.add(name)
-
-    async def _increment(self, number: int, turn: int, shard: int, source: random.Random) -> None:
-        key = self.key("counter", shard)
-        record = self.history.counters.setdefault(key, CounterRecord())
-        outcome, _ = await self._call(shard, ["INCR", key])
-        record.acknowledged += outcome == ACKNOWLEDGED
-        record.unknown += outcome == UNKNOWN
-
-    async def _push(self, number: int, turn: int, shard: int, source: random.Random) -> None:
-        key = self.key("queue", shard)
-        record = self.history.queues.setdefault(key, QueueRecord())
-        name = f"{number}-{turn}"
-        outcome, _ = await self._call(shard, ["RPUSH", key, name])
-        if outcome == ACKNOWLEDGED:
-            record.pushed.add(name)
-        elif outcome == REFUSED:
-            record.refused.add(name)
-
-    async def _pop(self, number: int, turn: int, shard: int, source: random.Random) -> None:
-        key = self.key("queue", shard)
-        record = self.history.queues.setdefault(key, QueueRecord())
-        outcome, reply = await self._call(shard, ["LPOP", key])
-        if isinstance(reply, bytes):
-            record.popped.append(reply.decode())
-            if outcome == UNKNOWN:
-                record.unconfirmed.add(reply.decode())
-        record.unknown_pops += outcome == UNKNOWN and reply is NO_REPLY
-
-    async def _write(self, number: int, turn: int, shard: int, source: random.Random) -> None:
-        key = self.key("register", shard, number)
-        record = self.history.registers.setdefault(key, RegisterRecord(shard))
-        outcome, _ = await self._call(shard, ["SET", key, turn])
-        if outcome == ACKNOWLEDGED:
-            record.acknowledged.append((turn, self.now()))
-        elif outcome == UNKNOWN:
-            record.unknown.add(turn)
-
-    async def _read(self, number: int, turn: int, shard: int, source: random.Random) -> None:
-        writers = [other for other in range(self._clients) if other % CLIENT_ROLES == 3]
-        key = self.key("register", shard, source.choice(writers))
+    async def _read(self, client: int, route: MasterClient, shard: int, extra: float) -> bool:
+        key, history = self._find_list(shard)
         begin = self.now()
-        outcome, reply = await self._call(shard, ["GET", key], write=False)
-        if outcome == ACKNOWLEDGED:
-            record = self.history.registers.setdefault(key, RegisterRecord(shard))
-            record.reads.append(Read(begin, self.now(), int(reply or 0)))
+        try:
+            address, (values,) = await route.call(shard, [["LRANGE", key, 0, -1]], extra)
+        except (NotExecuted, OutcomeUnknown):
+            return False
+        history.reads.append(self._record_read(client, begin, address, values))
+        return True
+
+    def _record_read(
+        self, client: int, begin: float, server: Address, values: list[bytes]
+    ) -> ListRead:
+        # An hour's reads have millions of elements, but only a few different ones.
+        texts = tuple(sys.intern(value.decode(errors="replace")) for value in values)
+        return ListRead(client, begin, self.now(), sys.intern(str(server)), texts)
 
     async def _probe(self, shard: int) -> None:
         """Write to the shard at short intervals, to find out when it is not writable."""
-        key = self.key("probe", shard)
+        key = self._key("probe", shard)
         while True:
             began = trio.current_time()
             try:
-                await self._prober.call(shard, [["SET", key, "1"]])
+                with trio.fail_after(PROBE_TIMEOUT_SECONDS):
+                    await self._routes[0].call(shard, [["SET", key, "1"]])
                 good = True
-            except (NotExecuted, OutcomeUnknown):
+            except (NotExecuted, OutcomeUnknown, trio.TooSlowError):
                 good = False
             self.probes[shard].append((self.now(), good))
-            await trio.sleep_until(began + PROBE_INTERVAL_SECONDS)
+            await trio.sleep_until(began + self._probe_interval)
 
     async def collect(self) -> None:
-        """Read the final value of every key.
+        """Read the final value of every list, after :meth:`work` has ended.
 
         Raises NotExecuted or OutcomeUnknown if a key cannot be read.
         """
-        history = self.history
-        for shard in range(len(self.probes)):
-            if record := history.sets.get(self.key("set", shard)):
-                members = await self._fetch(shard, ["SMEMBERS", self.key("set", shard)])
-                record.found = {member.decode() for member in members}
-            if counter := history.counters.get(self.key("counter", shard)):
-                counter.found = int(
-                    await self._fetch(shard, ["GET", self.key("counter", shard)]) or 0
-                )
-            if queue := history.queues.get(self.key("queue", shard)):
-                rest = await self._fetch(shard, ["LRANGE", self.key("queue", shard), 0, -1])
-                queue.rest = [name.decode() for name in rest]
-        for key, register in history.registers.items():
-            begin = self.now()
-            reply = await self._fetch(register.shard, ["GET", key])
-            register.reads.append(Read(begin, self.now(), int(reply or 0), final=True))
+        for shard, lists in enumerate(self._lists):
+            for key, history in lists.items():
+                begin = self.now()
+                address, values = await self._fetch(shard, ["LRANGE", key, 0, -1])
+                history.final = self._record_read(0, begin, address, values)
 
-    async def _fetch(self, shard: int, words: Request) -> Reply:
+    async def _fetch(self, shard: int, words: Request) -> tuple[Address, Reply]:
         deadline = trio.current_time() + FINAL_READ_TIMEOUT_SECONDS
         while True:
             try:
-                return (await self._client.call(shard, [words]))[0]
+                address, (reply,) = await self._routes[0].call(shard, [words])
             except (NotExecuted, OutcomeUnknown):
                 if trio.current_time() > deadline:
                     raise
+            else:
+                return address, reply
             await trio.sleep(RETRY_INTERVAL_SECONDS)
 
     async def remove(self) -> None:
         """Delete all keys of the run."""
-        for shard in range(len(self.probes)):
-            keys = [self.key(kind, shard) for kind in ("set", "counter", "queue", "probe")]
-            keys += [key for key, r in self.history.registers.items() if r.shard == shard]
-            await self._fetch(shard, ["DEL", *keys])
+        for shard, lists in enumerate(self._lists):
+            keys = [self._key("probe", shard), *lists]
+            for first in range(0, len(keys), DELETE_BATCH_KEYS):
+                await self._fetch(shard, ["DEL", *keys[first : first + DELETE_BATCH_KEYS]])

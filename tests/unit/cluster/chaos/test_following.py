@@ -12,12 +12,12 @@ from sentrio.cluster.operator.chaos.health import (
     HealthChecker,
     find_disagreement,
     find_node_problem,
+    find_sync_problem,
     locate,
 )
+from sentrio.cluster.operator.chaos.master_client import NotExecuted, OutcomeUnknown
 from sentrio.cluster.operator.chaos.schedule import MASTER, REPLICA, SENTINEL, ClusterSize, Victim
 from sentrio.cluster.operator.chaos.shard_client import (
-    NotExecuted,
-    OutcomeUnknown,
     ShardClient,
     choose_owner,
     find_tag,
@@ -109,11 +109,11 @@ async def test_redirections() -> None:
         b"again",
     )
     client = ShardClient(pool, MASTERS, 1.0)
-    assert await client.call(0, [["GET", "a"], ["WAIT", 1, 1]]) == [b"value", b"OK"]
+    assert await client.call(0, [["GET", "a"], ["WAIT", 1, 1]]) == (address(3), [b"value", b"OK"])
     assert [where for where, _ in pool.asked] == [address(1), address(2), address(3)]
     assert pool.asked[2][1][0] == ["ASKING"]
     # The client remembers a MOVED redirection, but not an ASK redirection.
-    assert await client.call(0, [["GET", "a"]]) == [b"again"]
+    assert await client.call(0, [["GET", "a"]]) == (address(2), [b"again"])
     assert pool.asked[3] == (address(2), [["GET", "a"]])
 
 
@@ -124,6 +124,10 @@ async def test_what_was_not_done_and_what_may_have_been() -> None:
         await client.call(0, [["GET", "a"]])
     with pytest.raises(OutcomeUnknown):
         await client.call(0, [["GET", "a"]])
+    for text in ("UNCONFIRMED The request was executed", "ERR of an unknown kind"):
+        pool.script = [ErrorReply(text)]
+        with pytest.raises(OutcomeUnknown, match=text):
+            await client.call(0, [["GET", "a"]])
     pool.closed.add(address(1))
     with pytest.raises(NotExecuted):
         await client.call(0, [["GET", "a"]])
@@ -146,6 +150,14 @@ def test_a_cluster_that_is_whole_and_others_that_are_not() -> None:
     gone = topology(*nodes)
     gone.absent[node_id(4)] = gone.members.pop(node_id(4)).me
     assert "does not answer" in find_node_problem(gone, SIZE, links)
+
+
+def test_a_synchronous_master_is_healthy_when_it_can_be_replaced() -> None:
+    info = {"sync_state": "serving", "sync_replicas": "1", "sync_async_replicas": "0"}
+    assert find_sync_problem(info, 1) == find_sync_problem({"role": "master"}, 1) == ""
+    assert find_sync_problem(info, 2) == "has only 1 in-sync replicas"
+    assert find_sync_problem({**info, "sync_async_replicas": "1"}, 2) == ""
+    assert find_sync_problem({"sync_state": "starting"}, 1) == "reports sync_state:starting"
 
 
 def monitored(number: int, *flags: str) -> ReportedCluster:

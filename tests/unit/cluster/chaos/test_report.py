@@ -9,8 +9,10 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from sentrio.cluster.operator.chaos.history import Analysis, MasterChange, SecondStats, WriteOutage
+from sentrio.cluster.operator.chaos.history import MasterChange, SecondStats, WriteOutage
+from sentrio.cluster.operator.chaos.linearizability import ANOMALIES, Analysis, Anomaly
 from sentrio.cluster.operator.chaos.report import (
+    ASYNCHRONOUS_HINT,
     ChaosReport,
     FaultRecord,
     Tolerance,
@@ -34,6 +36,7 @@ def report() -> ChaosReport:
     return ChaosReport(
         seed=7,
         size=ClusterSize(2, 1, 3),
+        is_synchronous=True,
         wait_replicas=0,
         unsupported={"clock": "no <faketime>"},
         seconds=20.0,
@@ -69,31 +72,58 @@ def test_json() -> None:
     assert document["faults"][0]["places"] == [{"role": "master", "shard": 1, "number": 0}]
 
 
-@pytest.mark.parametrize(
-    ("findings", "problem"),
-    [
-        ({"lost": Counter(set=2), "duplicated": Counter(queue=1)}, "3 acknowledged writes lost"),
-        ({"stale": 1}, "1 stale reads"),
-        ({"resurrected": 1}, "1 refused writes"),
-        ({"writes": 0}, "no write was acknowledged"),
-    ],
-)
-def test_verdicts(findings: dict[str, object], problem: str) -> None:
-    bad = replace(report(), findings=replace(report().findings, **findings))  # type: ignore[arg-type]
-    assert [text.startswith(problem) for text in bad.problems()] == [True]
-    assert not as_json(bad)["ok"]
-    assert problem in format_report(bad)[-1]
+def report_of(**counts: int) -> ChaosReport:
+    """Return a report with so many anomalies of each kind, just before the kill."""
+    anomalies = [
+        Anomaly(kind, "key", 4.0, "it is wrong", ("first", "second"))
+        for kind, count in counts.items()
+        for _ in range(count)
+    ]
+    return replace(report(), findings=Analysis(writes=90, anomalies=anomalies))
+
+
+@pytest.mark.parametrize("kind", ANOMALIES)
+def test_every_anomaly_fails_the_run(kind: str) -> None:
+    bad = report_of(**{kind: 2})
+    assert bad.problems() == [f"2 {ANOMALIES[kind]}"]
+    document = as_json(bad)
+    assert (document["ok"], document["linearizable"], document[kind]) == (False, False, 2)
+    assert format_report(bad)[-1] == f"Verdict: 2 {ANOMALIES[kind]}"
+
+
+def test_anomalies_are_shown_with_their_fault() -> None:
+    bad = report_of(lost=5)
+    lines = bad.list_examples()
+    assert lines[:3] == [
+        "Lost at fault 1 (kill master of shard 2): in key, it is wrong",
+        "    first",
+        "    second",
+    ]
+    assert lines[9:] == ["And 2 more acknowledged writes lost"]
+    assert bad.find_cause(replace(bad.findings.anomalies[0], time=3.0)) is None
 
 
 def test_what_is_allowed_is_no_problem() -> None:
-    findings = Analysis(writes=9, lost=Counter(set=2), duplicated=Counter(queue=1), stale=2)
-    allowed = replace(report(), findings=findings, tolerance=Tolerance(3, 2))
+    allowed = replace(report_of(lost=3, stale=1, dirty=1), tolerance=Tolerance(3, 2))
     assert allowed.problems() == []
-    assert len(replace(allowed, tolerance=Tolerance(2, 1)).problems()) == 2
+    assert "The history is not linearizable" in format_report(allowed)
+    assert replace(allowed, tolerance=Tolerance(2, 1)).problems() == [
+        "3 acknowledged writes lost, 2 allowed",
+        "1 stale reads and 1 reads of writes that were rolled back, 1 allowed",
+    ]
+    others = report_of(duplicated=1, resurrected=1, reordered=1, phantom=1)
+    assert len(replace(others, tolerance=Tolerance(9, 9)).problems()) == 4
+
+
+def test_asynchronous_replication_is_named_but_is_no_excuse() -> None:
+    assert ASYNCHRONOUS_HINT not in format_report(report_of(lost=1))
+    bad = replace(report_of(lost=1), is_synchronous=False)
+    assert format_report(bad)[-2:] == [ASYNCHRONOUS_HINT, "Verdict: 1 acknowledged writes lost"]
 
 
 def test_a_cluster_that_is_broken_or_was_left_alone_is_a_problem() -> None:
     assert replace(report(), final_problem="a slot is gone").problems() == ["a slot is gone"]
+    assert replace(report(), findings=Analysis()).problems() == ["no write was acknowledged"]
     assert replace(report(), events=[MISSED]).problems() == ["no fault was carried out"]
 
 

@@ -1,0 +1,69 @@
+"""A deployment as a run sees it over the network: its health, its roles, and clients for it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from sentrio.cluster.operator.chaos.health import HealthChecker, locate
+from sentrio.cluster.operator.chaos.master_client import MasterClient
+from sentrio.cluster.operator.chaos.schedule import Victim
+from sentrio.cluster.operator.chaos.shard_client import ShardClient
+from sentrio.cluster.operator.chaos.target import ChaosTarget
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.node.client.address import Address
+
+VIEW_TIMEOUT_SECONDS: Final = 1.0
+
+
+class ChaosDeployment(Protocol):
+    """The servers of a run. All members tell what :meth:`await_healthy` has last found."""
+
+    @property
+    def is_synchronous(self) -> bool:
+        """Whether all masters use synchronous replication."""
+        ...
+
+    async def await_healthy(self, limit: float) -> None:
+        """Wait until it is healthy. Raises Failed after ``limit`` seconds, with the problem."""
+        ...
+
+    def locate(self, place: Victim) -> Address:
+        """Return the address of the server that has a role. Raises Failed if none has."""
+        ...
+
+    def make_client(self, pool: NodePool) -> MasterClient:
+        """Return a new client that connects through this pool. Raises Refused."""
+        ...
+
+
+class ClusterDeployment:
+    """A cluster, with or without sentinels. ``pool`` is for the checks of its health."""
+
+    def __init__(self, pool: NodePool, target: ChaosTarget) -> None:
+        self._target = target
+        self._health = HealthChecker(pool, target.size, target.entries, target.sentinels)
+        self._topology = Topology({})
+        self._slots: Sequence[int] = ()  # one of each shard, in the order of the clients' shards
+
+    @property
+    def is_synchronous(self) -> bool:
+        return self._health.is_synchronous
+
+    async def await_healthy(self, limit: float) -> None:
+        self._topology = await self._health.await_healthy(limit)
+
+    def locate(self, place: Victim) -> Address:
+        return locate(place, self._topology, self._slots, self._target.sentinels)
+
+    def make_client(self, pool: NodePool) -> MasterClient:
+        client = ShardClient(pool, self._topology, VIEW_TIMEOUT_SECONDS)
+        if len(client.tags) < self._target.size.shards:
+            raise Refused(
+                f"The cluster has only {len(client.tags)} masters with slots instead of "
+                f"{self._target.size.shards}. Run `sentrio cluster check`."
+            )
+        self._slots = client.slots
+        return client

@@ -1,0 +1,106 @@
+"""What all clients of the workload share: sending to a master, and telling what became of it."""
+
+from __future__ import annotations
+
+import abc
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.chaos.history import MasterChange
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+MAX_REDIRECTS: Final = 5
+MIN_REFRESH_INTERVAL_SECONDS: Final = 0.1
+"""The interval between topology refreshes while requests are failing."""
+REFUSALS: Final = frozenset(
+    (
+        *("BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "NOAUTH", "NOPERM"),
+        *("NOREPLICAS", "NOSYNCREPLICAS", "OOM", "READONLY", "TRYAGAIN"),
+    )
+)
+"""The errors which promise that a request has no effect. UNCONFIRMED is not one of them."""
+
+
+class NotExecuted(Exception):
+    """The operation was certainly not executed."""
+
+
+class OutcomeUnknown(Exception):
+    """The operation may have been executed, or may still be."""
+
+
+class MasterClient(abc.ABC):
+    """Sends requests to the master of each shard, following failovers and redirects.
+
+    A shard is identified by its index. ``tags`` has a hash tag for the keys of each, and
+    ``failovers`` lists the changes of master seen so far. Subclasses find the masters.
+    """
+
+    def __init__(self, pool: NodePool, tags: Sequence[str], owners: Sequence[Address]) -> None:
+        self.tags = list(tags)
+        self.failovers: list[MasterChange] = []
+        self._pool = pool
+        self._owners = list(owners)
+        self._refresh_requested = trio.Event()
+
+    @abc.abstractmethod
+    async def refresh(self, start: float) -> None:
+        """Update the masters. The times of failovers are relative to ``start``."""
+
+    async def follow(self, start: float, interval: float) -> None:
+        """Update the masters forever: after failures, and every ``interval`` seconds."""
+        while True:
+            with trio.move_on_after(interval):
+                await self._refresh_requested.wait()
+                await trio.sleep(MIN_REFRESH_INTERVAL_SECONDS)
+            self._refresh_requested = trio.Event()
+            await self.refresh(start)
+
+    async def call(
+        self, shard: int, requests: Sequence[Request], extra_timeout: float = 0.0
+    ) -> tuple[Address, list[Reply]]:
+        """Send a pipeline for the keys of one shard. Return who has replied, and the replies.
+
+        The first reply determines the outcome. Raises NotExecuted if it is one of the `REFUSALS` or
+        no node could be reached, and OutcomeUnknown if it is another error or does not arrive.
+        ``extra_timeout`` is added to the pool's timeout, in seconds.
+        """
+        address = self._owners[shard]
+        asking: list[Request] = []
+        for _ in range(MAX_REDIRECTS):
+            replies = await self._send(address, [*asking, *requests], extra_timeout)
+            reply = replies[len(asking)]
+            if not isinstance(reply, ErrorReply):
+                return address, replies[len(asking) :]
+            if reply.code not in ("MOVED", "ASK"):
+                self._refresh_requested.set()
+                raise (NotExecuted if reply.code in REFUSALS else OutcomeUnknown)(reply.text)
+            host, _, port = reply.text.split(" ")[2].rpartition(":")
+            address = Address(host or address.host, int(port))
+            asking = [["ASKING"]] if reply.code == "ASK" else []
+            if reply.code == "MOVED":
+                self._owners[shard] = address
+        raise NotExecuted("too many redirections")
+
+    async def _send(
+        self, address: Address, requests: Sequence[Request], extra_timeout: float
+    ) -> list[Reply]:
+        async with self._pool.connected(address) as connection:
+            try:
+                await connection.connect()
+            except Unreachable as error:
+                self._refresh_requested.set()
+                raise NotExecuted(str(error)) from None
+            try:
+                replies = await connection.pipeline(requests, extra_timeout)
+            except Unreachable as error:
+                self._refresh_requested.set()
+                raise OutcomeUnknown(str(error)) from None
+            if isinstance(replies[0], ErrorReply) and replies[0].code == "READONLY":
+                connection.close()  # as the server may have, which the next request would suffer
+            return replies
