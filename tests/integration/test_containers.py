@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import free_port, scale_timeout, wait_until
+from sentrio.testing import Cluster, free_port, scale_timeout, wait_until
 from tests.containers import CONTAINER, ContainerNode, Programs, read_compose
 from tests.installation import ROOT
 from tests.scraping import find, http_get, scrape
+from tests.servers import node_command
 from tests.wire import OK, Client, ask
 
 KEYS = 60
@@ -214,40 +215,52 @@ def test_passwords_are_on_no_command_line(tmp_path: Path) -> None:
         node.stop()
 
 
-def run_chaos(folder: Path, seed: int) -> tuple[str, list[str]]:
-    """Run five rounds with a fake Docker that records its requests; return log and requests."""
+def start_chaos(folder: Path, exit_code: int = 0, **variables: str) -> subprocess.Popen[str]:
+    """Start five rounds with a fake Docker that records its requests in the file `requests`.
+
+    Its clients end with ``exit_code``: 1 after their report, and 4 before they begin.
+    """
     requests = folder / "requests"
     requests.write_text("")
     docker = folder / "docker"
     docker.write_text(
         f"""#!/bin/sh
-case $1 in
-    ps) for n in 1 2 3 4 5 6; do echo "node-$n p_node-${{n}}_1"; done; echo "form p_form_1" ;;
-    exec) case $2 in *-[123]_1) echo master ;; *) echo slave ;; esac ;;
+case "$*" in
+    ps*) for name in node-1 node-2 node-3 node-4 node-5 node-6 form router; do
+        echo "$name p_${{name}}_1"; done ;;
+    "exec -i p_router_1 sentrio-container workload --rate 5")
+        [ {exit_code} != 4 ] || {{ echo "Error: not healthy"; exit 4; }}
+        echo clients >> {requests}; echo "Clients are running"; cat
+        echo report >> {requests}; echo "Verdict: {exit_code}"; exit {exit_code} ;;
+    exec*-[123]_1*role) echo master ;;
+    exec*role) echo slave ;;
     *) echo "$@" >> {requests} ;;
 esac
 """
     )
     docker.chmod(0o755)
-    done = subprocess.run(
-        [ROOT / "deploy" / "chaos" / "kill-masters"],
-        env={
-            "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}",
-            "SEED": str(seed),
-            "ROUNDS": "5",
-            "EVERY": "0 0",
-            "DOWN": "0 0",
-        },
-        capture_output=True,
+    path = f"{folder}{os.pathsep}{os.environ['PATH']}"
+    return subprocess.Popen(
+        [ROOT / "deploy" / "chaos" / "kill-masters", "--rate", "5"],
+        env={"PATH": path, "ROUNDS": "5", "EVERY": "0 0", "DOWN": "0 0", **variables},
+        stdout=subprocess.PIPE,
         text=True,
-        timeout=scale_timeout(60),
-        check=True,
     )
-    return done.stdout, requests.read_text().splitlines()
+
+
+def run_chaos(folder: Path, exit_code: int = 0, **variables: str) -> tuple[str, list[str]]:
+    """Return the log and the requests of :func:`start_chaos`, which must exit as its clients do."""
+    with start_chaos(folder, exit_code, **variables) as process:
+        log, _ = process.communicate(timeout=scale_timeout(60))
+    assert process.returncode == exit_code, log
+    return log, (folder / "requests").read_text().splitlines()
 
 
 def test_chaos_kills_masters_and_starts_them_again(tmp_path: Path) -> None:
-    log, requests = run_chaos(tmp_path, 1)
+    log, everything = run_chaos(tmp_path, SEED="1")
+    first, *requests, last = everything
+    assert (first, last) == ("clients", "report")
+    assert log.endswith("Verdict: 0\n")
     assert len(requests) == 10
     for killed, started in zip(requests[::2], requests[1::2], strict=True):
         victim = killed.removeprefix("kill --signal KILL ")
@@ -255,8 +268,53 @@ def test_chaos_kills_masters_and_starts_them_again(tmp_path: Path) -> None:
         assert started == f"start {victim}"
         assert f"kill -9 {victim}" in log
     assert len(set(requests)) > 2
-    assert run_chaos(tmp_path, 1)[1] == requests
-    assert run_chaos(tmp_path, 2)[1] != requests
+    assert run_chaos(tmp_path, SEED="1")[1] == everything
+    assert run_chaos(tmp_path, SEED="2")[1] != everything
+
+
+def test_chaos_ends_at_the_first_bad_report(tmp_path: Path) -> None:
+    assert run_chaos(tmp_path, REPORT="2")[0].count("Verdict: 0") == 3
+    log, requests = run_chaos(tmp_path, 1, REPORT="2", ROUNDS="0")
+    assert log.endswith("Verdict: 1\n")
+    assert len(requests) == 6
+    log, requests = run_chaos(tmp_path, 4)
+    assert log.endswith("Error: not healthy\n")
+    assert requests == []
+
+
+def test_chaos_restarts_the_master_and_reports_when_it_is_stopped(tmp_path: Path) -> None:
+    requests = tmp_path / "requests"
+    with start_chaos(tmp_path, 1, DOWN="600 600") as process:
+        wait_until(lambda: "kill" in requests.read_text(), "the first kill")
+        process.terminate()
+        process.communicate(timeout=scale_timeout(60))
+    assert process.returncode == 1
+    words = [line.split()[0] for line in requests.read_text().splitlines()]
+    assert words == ["clients", "kill", "start", "report"]
+
+
+def test_the_workload_reports_what_a_cluster_loses() -> None:
+    programs = Programs()
+    with Cluster.of([node_command()], "--requirepass", "secret", password="secret") as cluster:
+        (node,) = cluster.form(1).nodes
+        with subprocess.Popen(
+            [CONTAINER / "sentrio-container", "workload"],
+            env=programs.environment(NODES=f"127.0.0.1:1 {node.endpoint}", PASSWORD="secret"),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as process:
+            # The clients have left the first list when they are at the third.
+            wait_until(lambda: node.call("KEYS", "chaos:*:2:*"), "the clients' third list", 60)
+            (key,) = node.call("KEYS", "chaos:*:0:*")
+            value = node.call("RPOP", key)
+            report, _ = process.communicate(timeout=scale_timeout(60))
+        assert process.returncode == 1
+        assert report.startswith("Clients are running\n")
+        assert f"Lost: in {key}, {value} was acknowledged, but is missing at the end" in report
+        assert "Replication is asynchronous" in report
+        assert "Verdict: 1 acknowledged writes lost" in report
+        assert node.call("DBSIZE") == 0
 
 
 def test_a_sentinel_keeps_its_config_file(tmp_path: Path) -> None:

@@ -48,7 +48,8 @@ def test_services(names: tuple[str, ...]) -> None:
     ports: set[str] = set()
     for name, service in services.items():
         assert "mem_limit" in service, name
-        assert service["restart"] == ("on-failure" if name in BRIEF else "unless-stopped"), name
+        policies = {"chaos": "no", **dict.fromkeys(BRIEF, "on-failure")}
+        assert service["restart"] == policies.get(name, "unless-stopped"), name
         assert set(service["networks"]) <= set(document["networks"]), name
         for volume in service.get("volumes", []):
             source, _, _ = volume.partition(":")
