@@ -11,9 +11,9 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 from typing import Final
 
@@ -138,6 +138,7 @@ class Network:
         self._switch = f"{prefix}-switch"
         self.hosts: list[Host] = []
         self._cut: list[Host] = []
+        self._filtering: set[Host] = set()  # the hosts with rules of `block`
         _run("ip", "netns", "add", self._switch)
         try:
             self._on_switch("link", "add", "bridge", "type", "bridge")
@@ -209,15 +210,25 @@ class Network:
                 self._on_switch("link", "set", host.port, "down")
             return
         others = [host for host in self.hosts if host not in side]
-        for here, there in ((side, others), (others, side)):
-            far = ",".join(host.ip for host in there)
+        links = [*product(side, others), *product(others, side)]
+        self.block(links, way)
+
+    def block(self, links: Collection[tuple[Host, Host]], way: str = DROP) -> None:
+        """Stop the packets from each sender to its receiver, in place of those stopped so far.
+
+        ``way`` is DROP or RESET.
+        """
+        rules: dict[Host, list[str]] = {host: [] for host in self._filtering}
+        for sender, receiver in links:
             if way == RESET:
-                rule = ["OUTPUT", "-p", "tcp", "-d", far, "-j", "REJECT"]
-                rule += ["--reject-with", "tcp-reset"]
+                rule = f"-A OUTPUT -p tcp -d {receiver.ip} -j REJECT --reject-with tcp-reset"
+                rules.setdefault(sender, []).append(rule)
             else:
-                rule = ["INPUT", "-p", "tcp", "-s", far, "-j", "DROP"]
-            for host in here:
-                _run(*host.wrap(["iptables", "-w", "-A", *rule]))
+                rules.setdefault(receiver, []).append(f"-A INPUT -p tcp -s {sender.ip} -j DROP")
+        for host, lines in rules.items():
+            table = "\n".join(["*filter", *lines, "COMMIT", ""])
+            _run(*host.wrap(["iptables-restore", "-w"]), given=table)
+        self._filtering = {host for host, lines in rules.items() if lines}
 
     def heal(self) -> None:
         """Reconnect all hosts."""
@@ -236,8 +247,10 @@ def _enter(namespace: int) -> None:
         raise OSError(number, os.strerror(number))
 
 
-def _run(*words: str) -> None:
-    """Run a command; raise RuntimeError with its error output if it fails."""
-    done = subprocess.run(words, capture_output=True, text=True, timeout=30, check=False)
+def _run(*words: str, given: str = "") -> None:
+    """Run a command with some input; raise RuntimeError with its error output if it fails."""
+    done = subprocess.run(
+        words, input=given, capture_output=True, text=True, timeout=30, check=False
+    )
     if done.returncode != 0:
         raise RuntimeError(f"{' '.join(words)}: {done.stderr.strip() or done.returncode}")

@@ -1,0 +1,70 @@
+"""A short version of `python -m tests.partitions`: real servers in network namespaces."""
+
+from __future__ import annotations
+
+import pytest
+
+from sentrio.cluster.operator.chaos.linearizability import LOST, STALE
+from sentrio.cluster.operator.chaos.schedule import KILL, MASTER, STOP, Fault, Victim
+from sentrio.testing import scale_timeout
+from tests.hosts import find_obstacle
+from tests.partitions.page import format_page
+from tests.partitions.shapes import INBOUND, ONLY_PEERS, REJECT
+from tests.partitions.systems import CLUSTER, MONITORED, OURS, find_systems
+from tests.partitions.trial import Trial, TrialResult, make_settings, run_trials
+
+pytestmark = pytest.mark.timeout(scale_timeout(300))
+
+
+def hit_masters(*faults: tuple[str, float]) -> list[Fault]:
+    """Return faults of the first shard's master, each with its length in seconds."""
+    return [
+        Fault(number, kind, (Victim(MASTER),), 0.0, length)
+        for number, (kind, length) in enumerate(faults, start=1)
+    ]
+
+
+@pytest.fixture(scope="module")
+def results(tmp_path_factory: pytest.TempPathFactory) -> list[TrialResult]:
+    """Ours in both layouts, and Redis with sentinels if it is there."""
+    if obstacle := find_obstacle():
+        pytest.skip(obstacle)
+    plans = [
+        (OURS, MONITORED, hit_masters((REJECT, 3.5), (STOP, 3.5))),
+        (OURS, CLUSTER, hit_masters((INBOUND, 4.0), (KILL, 1.0))),
+    ]
+    if redis := find_systems().get("redis"):
+        plans.append((redis, MONITORED, hit_masters((ONLY_PEERS, 6.0))))
+    output = tmp_path_factory.mktemp("partitions")
+    return run_trials(
+        [
+            Trial(system, layout, make_settings(layout, seed=1, rate=60), faults, output)
+            for system, layout, faults in plans
+        ]
+    )
+
+
+def test_our_histories_are_linearizable(results: list[TrialResult]) -> None:
+    for result in results[:2]:
+        report = result.report
+        assert result.list_problems() == [], (
+            result.trial.folder,
+            report and report.list_examples(),
+        )
+        assert report is not None
+        assert report.is_synchronous
+        assert report.done == 2
+        assert report.failovers
+        assert min(report.findings.writes, report.findings.reads) > 50
+    assert format_page(results, "", "").count("| **linearizable** | **yes** |") == 2
+
+
+def test_the_same_run_shows_what_asynchronous_replication_loses(results: list[TrialResult]) -> None:
+    if len(results) < 3:
+        pytest.skip("needs NEWEST_REDIS_SERVER")
+    report = results[2].report
+    assert report is not None, results[2].errors
+    assert not report.is_synchronous
+    lost, stale = report.findings.count(LOST), report.findings.count(STALE)
+    assert min(lost, stale) > 0
+    assert f"| {lost} lost, {stale} stale in 1 |" in format_page(results, "", "")
