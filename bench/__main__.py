@@ -33,6 +33,7 @@ from bench.router import examine_router
 from bench.scripts import examine_scripts
 from bench.sentinel import examine_sentinels
 from bench.stalls import DEFAULT_KEYS, examine
+from bench.sync_replication import examine_sync_replication
 from bench.tls import examine_tls
 from bench.tracking import examine_tracking
 from bench.types import examine_types
@@ -140,6 +141,15 @@ TLS_METHOD = (
     "with the same certificates (ECDSA, P-256), in {rounds} rounds of about {seconds:g} s each, "
     "with new processes that are warmed up; medians. Clients present certificates. New "
     "connections: each has a full handshake, one PING, and is closed."
+)
+
+SYNC_METHOD = (
+    "`python -m bench --sync` measures a master with one in-sync replica and three sentinels, "
+    "without append-only files, in {rounds} rounds of about {seconds:g} s each; medians. The rows "
+    "`with it and without` alternate `sync-replication` on the same processes, under "
+    "redis-benchmark. The rows with WAIT compare it with a master and a replica of the other "
+    "server, to which a client in Python sends `WAIT 1 0` together with each SET. All processes "
+    "share the machine's cores."
 )
 
 ROUTER_METHOD = (
@@ -264,6 +274,7 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
 @click.option("--scripts", is_flag=True, help="Also measure scripts.")
 @click.option("--tracking", is_flag=True, help="Also measure client-side caching.")
 @click.option("--tls", is_flag=True, help="Also measure clients with TLS.")
+@click.option("--sync", is_flag=True, help="Also measure synchronous replication.")
 @click.option("--router", is_flag=True, help="Also measure requests through a router.")
 @click.option(
     "--types", "data_types", is_flag=True, help="Also measure streams and other newer data types."
@@ -310,6 +321,7 @@ def main(
     scripts: bool,
     tracking: bool,
     tls: bool,
+    sync: bool,
     router: bool,
     data_types: bool,
     newest: str | None,
@@ -329,9 +341,7 @@ def main(
     rounds = rounds or (5 if rivals else 3)
     if quick:
         rounds, seconds, keys = 1, 0.3, keys // 10
-    unknown = {name.upper() for name in commands} - {each.name.upper() for each in WORKLOADS}
-    if unknown:
-        raise click.ClickException(f"There is no benchmark for {', '.join(sorted(unknown))}.")
+    _check_commands(commands)
     console = Console(width=None if Console().is_terminal else 140)
     progress = Console(stderr=True)
     has_files = bool(rivals) if durability is None else durability
@@ -347,6 +357,7 @@ def main(
         ("Benchmarks of scripts", SCRIPT_METHOD, scripts),
         ("Benchmarks of client-side caching", TRACKING_METHOD, tracking),
         ("Benchmarks of TLS", TLS_METHOD, tls),
+        ("Benchmarks of synchronous replication", SYNC_METHOD, sync),
         ("Benchmarks of the router", ROUTER_METHOD, router),
         ("Benchmarks of newer data types", TYPE_METHOD, data_types),
         ("Benchmarks of idle servers", IDLE_METHOD, idle),
@@ -422,6 +433,8 @@ def main(
             report.comparisons += examine_tracking(ours, theirs, rounds, progress.print)
         if tls:
             report.comparisons += examine_tls(ours, theirs, rounds, seconds, progress.print)
+        if sync:
+            report.sync = examine_sync_replication(ours, theirs, rounds, seconds, progress.print)
         if router:
             found, duels = examine_router(ours, rounds, seconds, progress.print)
             report.comparisons += found
@@ -455,6 +468,13 @@ def main(
             page = [f"# Benchmarks beside other servers\n\n{method}\n"]
             page += [report.markdown(is_chapter=True) for report in reports]
         markdown_file.write_text("\n".join(page))
+
+
+def _check_commands(commands: Sequence[str]) -> None:
+    """Raise ClickException unless each command has a benchmark."""
+    unknown = {name.upper() for name in commands} - {each.name.upper() for each in WORKLOADS}
+    if unknown:
+        raise click.ClickException(f"There is no benchmark for {', '.join(sorted(unknown))}.")
 
 
 def _find_peers(oracle: str | None, rivals: Sequence[str]) -> list[list[str]]:

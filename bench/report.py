@@ -143,6 +143,7 @@ class Report:
         self.fixtures: list[Finding] = []
         self.durability: list[Duel] = []
         self.replication: list[Duel] = []
+        self.sync: list[Duel] = []
         self.cluster: list[Duel] = []
         self.sentinels: list[Duel] = []
         self.introspection: list[Duel] = []
@@ -167,6 +168,9 @@ class Report:
         ):
             if duels:
                 found.append((title, DUEL_COLUMNS, duel_rows(duels)))
+        if self.sync:
+            columns = ["what", "with it", "other", *DUEL_COLUMNS[3:]]
+            found.append(("Synchronous replication", columns, duel_rows(self.sync)))
         if self.fixtures:
             found.append(
                 ("Fixtures", STALL_COLUMNS[:-1], [r[:-1] for r in stall_rows(self.fixtures)])
@@ -210,6 +214,7 @@ class Report:
             "memory": [each.as_dict() for each in self.weights],
             "durability": [each.as_dict() for each in self.durability],
             "replication": [each.as_dict() for each in self.replication],
+            "sync": [each.as_dict() for each in self.sync],
             "cluster": [each.as_dict() for each in self.cluster],
             "sentinels": [each.as_dict() for each in self.sentinels],
             "introspection": [each.as_dict() for each in self.introspection],

@@ -1,0 +1,132 @@
+"""The cost of synchronous replication: beside the same servers without it, and beside WAIT."""
+
+from __future__ import annotations
+
+import select
+import socket
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import Final
+
+from bench.duel import Duel
+from bench.load import Contender, Figures, Setting, Workload, fill_strings
+from bench.rounds import measure_medians, run_rounds
+from sentrio.testing import SENTINEL, Sentinels, ServerProcess
+from tests.wire import encode
+
+ALL_CLIENTS: Final = Setting("50 clients", 50, 1, 0.70)
+PIPELINE: Final = Setting("50 clients, pipeline 16", 50, 16, 0.60)
+ONE_CLIENT: Final = Setting("1 client", 1, 1, 0.0)
+MAX_LATENCY_FACTOR: Final = 2.5
+MAX_READ_COST: Final = 1.03  # processor time
+MIN_FACTOR_OVER_WAIT: Final = 1.3
+SET: Final = Workload("SET", ["-t", "set"])
+GET: Final = Workload("GET", ["-t", "get"], fill_strings)
+# Redis's replicas wait five seconds for a full resync otherwise.
+DIRECTIVES: Final = ("--repl-diskless-sync-delay", "0", "--appendonly", "no")
+
+
+def examine_sync_replication(
+    ours: list[str], theirs: list[str], rounds: int, seconds: float, tell: Callable[[str], object]
+) -> list[Duel]:
+    """Measure a master with one replica. ``theirs`` is the server that uses WAIT."""
+    duels: list[Duel] = []
+    with (
+        Sentinels.of([ours] * 2, *DIRECTIVES, sync_replication=True) as group,
+        Sentinels.of([theirs] * 2, *DIRECTIVES) as waiting,
+    ):
+        group.form().monitor([SENTINEL] * 3, down_after_ms=60_000)
+        waiting.form()
+        for setting in (ALL_CLIENTS, PIPELINE, ONE_CLIENT):
+            tell(f"synchronous replication, {setting.name}")
+            duels.append(
+                _compare_writes(*_measure_modes(group, SET, setting, rounds, seconds), setting)
+            )
+            on, off = _measure_modes(group, GET, setting, rounds, seconds)
+            name = f"processor time of GET with it and without, {setting.name}"
+            duels.append(Duel(name, "µs", on.cpu, off.cpu, MAX_READ_COST))
+        _switch(group, is_on=True)
+        for setting in (ALL_CLIENTS, PIPELINE):
+            tell(f"WAIT, {setting.name}")
+            duels.append(
+                _compare_with_wait(group.nodes[0], waiting.nodes[0], setting, rounds, seconds)
+            )
+    return duels
+
+
+def _switch(group: Sentinels, *, is_on: bool) -> None:
+    master, replica = group.nodes
+    for node in (replica, master) if is_on else (master, replica):
+        node.call("CONFIG", "SET", "sync-replication", "yes" if is_on else "no")
+    replica.wait_until_synchronized()
+    group.wait_until_whole()
+
+
+def _measure_modes(
+    group: Sentinels, workload: Workload, setting: Setting, rounds: int, seconds: float
+) -> list[Figures]:
+    """Return the figures of the same processes with synchronous replication, and without."""
+    master = Contender(group.nodes[0])
+    count = master.calibrate(workload, setting, seconds)
+
+    def measure(is_on: bool) -> Figures:
+        _switch(group, is_on=is_on)
+        return master.send(workload, setting, count)
+
+    return [Figures.median(found) for found in run_rounds(measure, (True, False), rounds)]
+
+
+def _compare_writes(on: Figures, off: Figures, setting: Setting) -> Duel:
+    if setting is ONE_CLIENT:
+        name = "latency of SET with it and without, 1 client"
+        return Duel(name, "µs", 1e6 / on.rate, 1e6 / off.rate, MAX_LATENCY_FACTOR)
+    name = f"SET with it and without, {setting.name}"
+    return Duel(name, "/s", on.rate, off.rate, setting.target, least=True)
+
+
+def _compare_with_wait(
+    ours: ServerProcess, theirs: ServerProcess, setting: Setting, rounds: int, seconds: float
+) -> Duel:
+    """Compare writes that a replica has confirmed. WAIT is sent with its SET, which favours it."""
+
+    def measure(server: ServerProcess) -> float:
+        if server is ours:
+            return _count_writes(server, setting, b"", b"", seconds)
+        return _count_writes(server, setting, encode(["WAIT", 1, 0]), b":1\r\n", seconds)
+
+    our_rate, their_rate = measure_medians(measure, (ours, theirs), rounds)
+    name = f"SET with it, and SET with WAIT 1, {setting.name}"
+    return Duel(name, "/s", our_rate, their_rate, MIN_FACTOR_OVER_WAIT, least=True)
+
+
+def _count_writes(
+    server: ServerProcess, setting: Setting, wait: bytes, wait_reply: bytes, seconds: float
+) -> float:
+    """Return the writes per second. redis-benchmark cannot send two commands in turn."""
+    expected = (b"+OK\r\n" + wait_reply) * setting.pipeline
+    with ExitStack() as stack:
+        poller = stack.enter_context(select.epoll())
+        clients: dict[int, tuple[socket.socket, bytes, bytearray]] = {}
+        for number in range(setting.clients):
+            sock = stack.enter_context(socket.create_connection(server.address))
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            keys = [f"key:{number}:{index}" for index in range(setting.pipeline)]
+            request = b"".join(encode(["SET", key, "xxx"]) + wait for key in keys)
+            clients[sock.fileno()] = (sock, request, bytearray())
+            poller.register(sock, select.EPOLLIN)
+        began = time.perf_counter()
+        for sock, request, _ in clients.values():
+            sock.sendall(request)
+        batches = 0
+        while (elapsed := time.perf_counter() - began) < seconds:
+            for descriptor, _ in poller.poll(seconds):
+                sock, request, received = clients[descriptor]
+                received += sock.recv(4096)
+                if received == expected:
+                    received.clear()
+                    batches += 1
+                    sock.sendall(request)
+                elif not received or not expected.startswith(received):
+                    raise RuntimeError(f"{server.name} replied {bytes(received)!r}")
+    return batches * setting.pipeline / elapsed
