@@ -63,10 +63,7 @@ class SyncMasterSide:
             return sync.await_promotion(replica.session, argv, argv)
         if sync.in_sync is not None:
             return self._connect(sync.in_sync, replica, introduction)
-        if self._role.is_replica:
-            if introduction.is_member and is_same_shard and not machine.follows_async:
-                raise ReplyError(NOT_MASTER)
-        elif machine.has_members:
+        if not machine.may_serve_async(introduction.member):
             raise ReplyError(NOT_MASTER)
         self._early.add(replica)
         return Status(ASYNC)

@@ -6,7 +6,6 @@ that follows the newest one it knows, and discards that vote when it learns the 
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Final
 
 from sentrio.node.replication.sync.machine.messages import Report, Vote, VoteRequest, VoteResponse
@@ -31,16 +30,17 @@ class Acceptor:
 
     def handle(self, request: VoteRequest, now: int, monitored: str | None = None) -> VoteResponse:
         """Learn the request's record, vote if it asks for that, and return the response."""
-        before = vote = self.votes.get(request.shard, Vote())
+        before = vote = self.votes.get(request.shard) or Vote()
         epoch = 0 if request.record is None else request.record.epoch
         if epoch > vote.epoch:
             vote = Vote(request.record)
         ballot = request.ballot
         if ballot and epoch == vote.epoch and (vote.promised is None or ballot >= vote.promised):
-            vote = replace(vote, promised=ballot)
-            if request.proposal is not None:
-                vote = replace(vote, accepted=ballot, proposal=request.proposal)
-        if vote != before:
+            if request.proposal is None:
+                vote = Vote(vote.record, ballot, vote.accepted, vote.proposal)
+            else:
+                vote = Vote(vote.record, ballot, ballot, request.proposal)
+        if vote is not before and vote != before:
             self.votes[request.shard] = vote
             self.unsaved = True
         self._reports[request.report.run] = (request.shard, request.report, now)

@@ -28,15 +28,17 @@ class InSyncSet:
         self.commit = CommitPoint()
         self.proposed: Record | None = None  # a change that may be decided at any time
         self.replicas = {m.run: Progress(m, offset, now) for m in record.members[1:]}  # by run
+        self._reviewed_at = now
 
     def is_listed(self, run: str) -> bool:
         """Return whether a replica is a member, or has been proposed as one."""
-        return any(record.find((run,)) for record in (self.record, self.proposed) if record)
+        return bool(self.record.find((run,)) or (self.proposed and self.proposed.find((run,))))
 
     @property
     def may_be_alone(self) -> bool:
         """Whether the master is the only member, or has proposed that."""
-        return any(len(record.members) == 1 for record in (self.record, self.proposed) if record)
+        proposed = self.proposed or self.record
+        return len(self.record.members) == 1 or len(proposed.members) == 1
 
     # Connections.
 
@@ -44,7 +46,7 @@ class InSyncSet:
         """Return the progress of a replica that has connected. ``offset`` is the master's."""
         for other in self.replicas.values():
             is_former = other.member.node == member.node and other.member.run != member.run
-            # A run that is still connected shows that the newcomer has a copy of its files.
+            # A run that is still connected may be alive, and the newcomer a copy of its files.
             if is_former and not other.is_connected:
                 other.must_leave = True
         if not self.is_listed(member.run):
@@ -61,21 +63,16 @@ class InSyncSet:
         progress.lost_at = now
 
     def admit_full_resync(self, progress: Progress) -> bool:
-        """Return whether a replica may delete its data. If not, it will be removed first."""
-        kept = [
-            other
-            for run, other in self.replicas.items()
-            if self.is_listed(run)
-            and (
-                other is progress
-                or (other.must_leave and other.member.node == progress.member.node)
-            )
-        ]
-        for other in kept:
-            other.must_leave = True
-        if not kept:
-            progress.offset = progress.join_offset = -1
-        return not kept
+        """Return whether a replica may delete its data: not while any of its runs is listed.
+
+        If that is the current one, it will be removed.
+        """
+        node = progress.member.node
+        if any(self.is_listed(run) and p.member.node == node for run, p in self.replicas.items()):
+            progress.must_leave |= self.is_listed(progress.member.run)
+            return False
+        progress.offset = progress.join_offset = -1
+        return True
 
     # Reviews.
 
@@ -85,6 +82,7 @@ class InSyncSet:
         ``offset`` is the master's. A replica may take ``timeout`` to acknowledge. Delays before
         ``since`` do not count, because the master itself was not running.
         """
+        self._reviewed_at = now
         for run, progress in list(self.replicas.items()):
             if progress.has_replied:
                 progress.has_replied = False
@@ -122,21 +120,24 @@ class InSyncSet:
         progress.target_at = now
 
     def list_wanted(self) -> tuple[Member, ...]:
-        """Return the members that the next record should have."""
-        wanted = [self.record.members[0]]
-        for run, progress in self.replicas.items():
-            is_fit = progress.is_eligible and not progress.is_lagging and not progress.must_leave
-            if is_fit and (
-                self.record.find((run,)) or 0 <= progress.join_offset <= progress.offset
-            ):
-                wanted.append(progress.member)
-        return tuple(wanted)
+        """Return the members that the next record should have, at most one of each node."""
+        master, *replicas = self.record.members
+        staying = [self.replicas[member.run] for member in replicas]
+        joining = [each for each in self.replicas.values() if 0 <= each.join_offset <= each.offset]
+        wanted = {master.node: master}
+        for progress in staying + joining:
+            if progress.is_eligible and not progress.is_lagging and not progress.must_leave:
+                wanted.setdefault(progress.member.node, progress.member)
+        return tuple(wanted.values())
 
     @property
     def is_settled(self) -> bool:
         """Whether all members are connected and up to date, and no replica is joining."""
         return self.commit.is_open and all(
-            progress.is_connected and progress.join_offset < 0 and not progress.is_lagging
+            progress.is_connected
+            and progress.join_offset < 0
+            and not progress.is_lagging
+            and self._reviewed_at - progress.heard_at <= MAX_SILENCE_MS
             for progress in self.replicas.values()
             if progress.is_required
         )

@@ -23,7 +23,12 @@ from sentrio.node.replication.sync.machine.messages import Report, VoteRequest, 
 from sentrio.node.replication.sync.machine.proposer import Proposer
 from sentrio.node.replication.sync.machine.record import Member, Record
 from sentrio.node.replication.sync.machine.recovery import choose_successor, list_missing
-from sentrio.node.replication.sync.machine.state import CleanShutdown, SavedState, generate_id
+from sentrio.node.replication.sync.machine.state import (
+    CleanShutdown,
+    SavedRun,
+    SavedState,
+    generate_id,
+)
 
 TICK_MS: Final = 100  # between two ticks while anything is unsettled
 # Between two requests to the sentinels: while anything is unsettled, and otherwise.
@@ -32,6 +37,7 @@ MASTER_POLL_MS: Final = 2_000
 REPLICA_POLL_MS: Final = 10_000
 CLAIM_DELAY_MS: Final = 3_000
 PROMOTION_TIMEOUT_MS: Final = 5_000  # for a requested promotion to be proposed
+MAX_DUPLICATES: Final = 4  # see `Report`
 STALL_MS: Final = 500  # a longer time between two events may mean that the process did not run
 
 
@@ -128,8 +134,8 @@ class SyncMachine:
         self._now = now
         self._runs = (self.run, *state.take_runs(*loaded))  # whose data this node has
         self._log_epoch = state.find_epoch(loaded[0])
-        # Whether a crash of the previous process has lost no acknowledged write.
-        self._was_durable = state.syncs_always or (state.has_aof and self._is_alone())
+        self._duplicates: tuple[str, ...] = ()
+        self._has_new_duplicate = False  # which the sentinels have not been sent
         self._has_taken_over = False
         self._master_epoch = 0  # that of the master to which a connection is open; 0: none
         self._granted_until = now + GRANT_MS  # the previous process may have granted a lease
@@ -145,6 +151,8 @@ class SyncMachine:
             )
             state.node = generate_id(random)
             state.min_offset = 0
+        if not settings.is_enabled:
+            state.disown_data()  # the machine is not told what becomes of them
         self._save()
 
     # Queries.
@@ -199,6 +207,16 @@ class SyncMachine:
         replicas = len(self.in_sync.record.members) - 1
         return replicas >= self.settings.min_replicas and (replicas > 0 or self.settings.has_aof)
 
+    def may_serve_async(self, replica: Member) -> bool:
+        """Return whether to send data to a replica of this shard, while ``in_sync`` is None.
+
+        It would leave the in-sync set for data that may be outdated. A member must not, even if it
+        has restarted: its files may be the last ones with some acknowledged write.
+        """
+        if self._driver.is_master():
+            return not self.has_members
+        return self.record is None or self.record.find_node(replica.node) is None
+
     def list_awaited(self) -> list[Member]:
         """Return the members of which one must be promoted, or all must restart, for a master."""
         if self.record is None or self.is_member or self.is_linked:
@@ -220,7 +238,10 @@ class SyncMachine:
     def _report(self) -> Report:
         epoch = 0 if self.record is None else self.record.epoch
         offset = self._driver.position()[1]
-        return Report(self.state.node, self.run, epoch, self.is_member, self._log_epoch, offset)
+        node = self.state.node
+        return Report(
+            node, self.run, epoch, self.is_member, self._log_epoch, offset, self._duplicates
+        )
 
     def _list_reports(self) -> list[Report]:
         others = [each for each in self._proposer.list_reports(self._now) if each.run != self.run]
@@ -240,6 +261,9 @@ class SyncMachine:
             decided = self._proposer.receive(sentinel, response, now)
             if decided is not None:
                 self._learn(decided)
+            for report in response.reports:
+                if report.node == self.state.node and report.run != self.run:
+                    self._note_duplicate(report)
         self._advance()
 
     def learn(self, record: Record, now: int) -> None:
@@ -257,10 +281,13 @@ class SyncMachine:
             self._proposer = self._make_proposer()
         self._proposer.sentinels = settings.sentinels
         if old.is_enabled != settings.is_enabled:
+            self.follows_async = False
+            self._log_epoch = 0
             self._forfeit()
             self._driver.drop_master()
-        if (old.has_aof, old.syncs_always) != (settings.has_aof, settings.syncs_always):
-            self._save()
+        if settings.syncs_always and not old.syncs_always:
+            self._driver.sync_aof()  # the earlier writes, too
+        self._save()
         self._polled_at = now - REPLICA_POLL_MS
         self._advance()
 
@@ -345,6 +372,7 @@ class SyncMachine:
         self._note_master()
         self._runs = (self.run,)
         self._log_epoch = self.state.min_offset = 0
+        self.state.disown_data()
         self._save()
 
     def link_up(self, now: int) -> None:
@@ -385,9 +413,32 @@ class SyncMachine:
         """Continue as a new run, which no record lists and no master waits for."""
         self.run = generate_id(self._random)
         self._runs = (self.run,)
-        self._was_durable = self.is_linked = False
+        self.is_linked = False
         self.in_sync = self.request = None
         self.state.min_offset = 0
+        self.state.disown_data()
+
+    # Copies of a node's files.
+
+    def _note_duplicate(self, report: Report) -> None:
+        """Process the report of another run with this node's ID, which has usually ended."""
+        if self.run in report.duplicates and self.record and self.record.find((report.run,)):
+            self._renew_identity("is running")
+            self._save()
+        elif report.run not in self._duplicates and report.run not in self._runs and self.is_member:
+            self._duplicates = (report.run, *self._duplicates)[:MAX_DUPLICATES]
+            self._has_new_duplicate = True
+
+    def _renew_identity(self, evidence: str) -> None:
+        """Take another node ID, so that these files never stand in for those of the member."""
+        self._driver.log(
+            "warning",
+            f"Another member of {self.shard} with this node's ID {evidence}. These files are a "
+            "copy of its files, or out of date. This node continues with a new ID.",
+        )
+        self.state.node = generate_id(self._random)
+        self._forfeit()
+        self._fence()
 
     # The record.
 
@@ -402,8 +453,7 @@ class SyncMachine:
     def _save(self) -> None:
         state = self.state
         state.note_history(self._driver.position()[0], self._log_epoch)
-        state.has_aof = self.settings.has_aof
-        state.syncs_always = self.settings.syncs_always
+        state.note_run(SavedRun(self.run, self.settings.has_aof, self.settings.syncs_always))
         self._driver.save()
 
     def _learn(self, record: Record) -> None:
@@ -417,7 +467,7 @@ class SyncMachine:
             self._master_changed_at = self._now
         if not (self._is_alone() and record.members[0].node == self.state.node):
             self.state.min_offset = 0
-        if is_own:
+        if is_own and (record.is_promotion or self.in_sync is not None):
             self.request = None
         if is_own and is_mine and record.is_promotion:
             self._begin(record, old)
@@ -425,6 +475,9 @@ class SyncMachine:
             self._continue(self.in_sync, record)
         elif self._master_epoch and self._master_epoch != record.master_epoch:
             self._fence()
+        listed = record.find_node(self.state.node)
+        if listed is not None and listed.run != self.run and not self.state.find_run(listed.run):
+            self._renew_identity("has run on other files")
         self._save()
 
     def _begin(self, record: Record, old: Record | None) -> None:
@@ -471,15 +524,16 @@ class SyncMachine:
         interval = self._poll_interval()
         if interval and self.shard and (is_new or now - self._polled_at >= interval):
             self._polled_at = now
+            self._has_new_duplicate = False
             request = VoteRequest(
                 self.shard, self.record, self._report(), proposer.ballot, proposer.proposal
             )
             for sentinel in self.settings.sentinels:
                 self._driver.send(sentinel, request)
-        times = [now + TICK_MS if interval == FAST_POLL_MS else 0, proposer.retry_at]
-        if in_sync is not None:
-            times.append(in_sync.open_at)
-        self.deadline = min((time for time in times if time > now), default=0)
+        self.deadline = now + TICK_MS if interval == FAST_POLL_MS else 0
+        for time in (proposer.retry_at, 0 if in_sync is None else in_sync.open_at):
+            if time > now:
+                self.deadline = min(self.deadline or time, time)
 
     def explain_failure(self, now: int) -> str:
         """Return why this node is not promoted, and what would help."""
@@ -507,7 +561,7 @@ class SyncMachine:
 
     def _poll_interval(self) -> int:
         """Return the milliseconds between two requests to the sentinels. 0: none are needed."""
-        if self._proposer.ballot is not None or self.is_fenced:
+        if self._proposer.ballot is not None or self.is_fenced or self._has_new_duplicate:
             return FAST_POLL_MS
         if not self.settings.is_enabled:
             return FAST_POLL_MS if self._is_named() else 0
@@ -515,6 +569,8 @@ class SyncMachine:
             return MASTER_POLL_MS if self.in_sync.is_settled else FAST_POLL_MS
         if self._driver.is_master():
             return FAST_POLL_MS if self.has_members or self._driver.may_begin() else MASTER_POLL_MS
+        if not self.is_member and self.record and self.record.find_node(self.state.node):
+            return FAST_POLL_MS  # it has restarted, or runs on a copy of a member's files
         if self.is_linked or self.follows_async or not self.has_members:
             return REPLICA_POLL_MS
         return FAST_POLL_MS
@@ -543,11 +599,21 @@ class SyncMachine:
             return self._plan_promotion((self.member,))
         if self.request is not None and self.request.accepts_loss:
             return self._plan_promotion((self.member,), "an operator has accepted their loss")
-        best = choose_successor(record, self._list_reports())
-        if best is None or best.run != self.run or self.is_linked:
+        if listed is not None or self.is_linked or record.find_node(self.state.node) is None:
             return None
-        cause = "" if self._was_durable else "all members had restarted uncleanly"
+        best = choose_successor(record, self._list_reports())
+        if best is None or best.run != self.run:
+            return None
+        cause = "" if self._has_survived(record) else "all members had restarted uncleanly"
         return self._plan_promotion((self.member,), cause)
+
+    def _has_survived(self, record: Record) -> bool:
+        """Return whether the files had all acknowledged writes when the listed run crashed."""
+        listed = record.find_node(self.state.node)
+        run = None if listed is None else self.state.find_run(listed.run)
+        if run is None or not self.settings.has_aof:
+            return False
+        return run.syncs_always or (run.has_aof and len(record.members) == 1)
 
     def _may_begin(self) -> bool:
         if self.request is not None:
@@ -560,11 +626,16 @@ class SyncMachine:
 
     def _may_claim(self, listed: Member) -> bool:
         """Return whether this member is to become the master without a request."""
-        if any(report.run == listed.run != self.run for report in self._list_reports()):
-            return False  # this process runs on a copy of that one's files
         if self._is_named():
-            return self._now - self._stepped_down_at >= CLAIM_DELAY_MS
-        return self._driver.is_master() and self._now - self._master_changed_at >= CLAIM_DELAY_MS
+            since = self._stepped_down_at
+        elif self._driver.is_master():
+            since = self._master_changed_at
+        else:
+            return False
+        # If the listed run is still there, this process runs on a copy of its files.
+        return self._now - since >= CLAIM_DELAY_MS and not any(
+            report.run == listed.run != self.run for report in self._list_reports()
+        )
 
     def _plan_promotion(self, members: tuple[Member, ...], cause_of_loss: str = "") -> Record:
         record = self.record
@@ -579,7 +650,7 @@ class SyncMachine:
         record = in_sync.record
         members = in_sync.list_wanted()
         voters = self._plan_voters()
-        if set(members) == set(record.members) and voters == record.voters:
+        if members == record.members and voters == record.voters:
             return None
         return replace(record, epoch=record.epoch + 1, members=members, voters=voters)
 

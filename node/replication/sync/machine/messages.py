@@ -27,6 +27,8 @@ class Report:
     is_member   the node is a member in that record, and so has all acknowledged writes
     log_epoch   the ``master_epoch`` of the master from which its data came; 0: unknown
     offset      its replication offset
+    duplicates  other runs with its node ID that it has seen reports of. One that finds itself here
+                knows that both have run at the same time, so that one has a copy of the files.
     """
 
     node: str
@@ -35,6 +37,7 @@ class Report:
     is_member: bool
     log_epoch: int
     offset: int
+    duplicates: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

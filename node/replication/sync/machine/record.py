@@ -51,7 +51,14 @@ class Record:
 
     def find(self, runs: Collection[str]) -> Member | None:
         """Return the member that is one of these runs, or None."""
-        return next((member for member in self.members if member.run in runs), None)
+        for member in self.members:
+            if member.run in runs:
+                return member
+        return None
+
+    def find_node(self, node: str) -> Member | None:
+        """Return the member that has run on this node's files, or None. There is at most one."""
+        return next((member for member in self.members if member.node == node), None)
 
     def describe(self) -> str:
         """Return the members' names, separated by commas.

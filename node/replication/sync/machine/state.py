@@ -9,6 +9,7 @@ from typing import Final
 from sentrio.node.replication.sync.machine.record import Record
 
 MAX_HISTORIES: Final = 16
+MAX_RUNS: Final = 8  # besides one that the record lists
 
 
 def generate_id(random: Random) -> str:
@@ -33,6 +34,19 @@ class CleanShutdown:
     runs: tuple[str, ...]
 
 
+@dataclass(frozen=True, slots=True)
+class SavedRun:
+    """A run on these files, and what they keep of its data after a crash.
+
+    has_aof        what it has synced to the append-only file
+    syncs_always   and that is each write that it has acknowledged
+    """
+
+    id: str
+    has_aof: bool = False
+    syncs_always: bool = False
+
+
 @dataclass(slots=True)
 class SavedState:
     """The state of a node that outlives its process.
@@ -42,8 +56,7 @@ class SavedState:
     shutdown       set by a clean shutdown, and cleared by the next start
     histories      the latest first. Files name their replication ID, and this gives its epoch.
     min_offset     the only member has synced its append-only file at least up to here
-    has_aof        the append-only file is on
-    syncs_always   and each write is synced before it is acknowledged
+    runs           the latest first. A member's run that is missing here had other files.
     """
 
     node: str
@@ -51,8 +64,7 @@ class SavedState:
     shutdown: CleanShutdown | None = None
     histories: tuple[HistoryEpoch, ...] = ()
     min_offset: int = 0
-    has_aof: bool = False
-    syncs_always: bool = False
+    runs: tuple[SavedRun, ...] = ()
 
     def find_epoch(self, id: str) -> int:
         """Return the epoch of the history with this replication ID, or 0."""
@@ -62,6 +74,23 @@ class SavedState:
         """Remember the epoch of the current history."""
         others = [history for history in self.histories if history.id != id]
         self.histories = (HistoryEpoch(id, epoch), *others)[:MAX_HISTORIES]
+
+    def find_run(self, id: str) -> SavedRun | None:
+        """Return the run with this ID, or None."""
+        return next((run for run in self.runs if run.id == id), None)
+
+    def note_run(self, run: SavedRun) -> None:
+        """Remember the current run."""
+        if self.runs[:1] != (run,):
+            runs = [run, *(each for each in self.runs if each.id != run.id)]
+            listed = [
+                each for each in runs[MAX_RUNS:] if self.record and self.record.find((each.id,))
+            ]
+            self.runs = (*runs[:MAX_RUNS], *listed)
+
+    def disown_data(self) -> None:
+        """Note that the files may no longer have the data of the runs so far."""
+        self.runs = tuple(SavedRun(run.id) for run in self.runs)
 
     def take_runs(self, id: str, offset: int) -> tuple[str, ...]:
         """Return the earlier runs whose data are complete in files that end at this position.
