@@ -6,7 +6,8 @@ run that violates one ends with :class:`tests.workload.platform.Broken`.
 
 The world :mod:`.everything` has whole nodes, routers and sentinels under the workload of
 :mod:`tests.workload`, and :mod:`.replication` whole nodes, checked after each step. The others have
-the state machines of the cluster and the sentinels, in larger numbers and for longer.
+the state machines of the cluster and the sentinels, in larger numbers and for longer, and
+:mod:`.in_sync` those of synchronous replication.
 
 - :mod:`.machine_world`: what the worlds of state machines share. :mod:`.bus_world` adds the nodes
   of a cluster, :mod:`.monitoring_world` sentinels;

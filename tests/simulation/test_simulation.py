@@ -41,7 +41,15 @@ sys.path.append(os.environ["SIMULATION_ROOT"])
 runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 """
 # `tests/long seeds` runs thousands.
-SEEDS = {"cluster": 3, "everything": 3, "guarded": 2, "moves": 1, "replication": 12, "sentinel": 2}
+SEEDS = {
+    "cluster": 3,
+    "everything": 3,
+    "guarded": 2,
+    "moves": 1,
+    "replication": 12,
+    "sentinel": 2,
+    "sync": 25,
+}
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000
 

@@ -41,9 +41,9 @@ class Timeline:
 
     def at(self, when: float, action: Action) -> Planned:
         """Plan ``action`` for the time ``when``, or for now if that has passed."""
-        planned = Planned(max(when, self.now), action)
+        planned = Planned(max(self.now, when), action)
         self._serial += 1
-        nearer = planned.when < self.next_time
+        nearer = self.changed is not _do_nothing and planned.when < self.next_time
         heapq.heappush(self._heap, (planned.when, self._serial, planned))
         if nearer:
             self.changed()

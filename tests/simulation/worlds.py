@@ -13,6 +13,7 @@ from typing import Final, TextIO
 from tests.simulation.cluster import ClusterWorld
 from tests.simulation.everything import run_everything
 from tests.simulation.guarded import GuardedWorld
+from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.moves import MovesWorld
 from tests.simulation.replication import run_replication
 from tests.simulation.sentinel import SentinelWorld
@@ -27,4 +28,5 @@ WORLDS: Final[dict[str, World]] = {
     "moves": MovesWorld.run_seed,
     "replication": run_replication,
     "sentinel": SentinelWorld.run_seed,
+    "sync": SyncWorld.run_seed,
 }
