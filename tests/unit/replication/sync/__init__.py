@@ -1,0 +1,1 @@
+"""Tests of synchronous replication without processes."""
