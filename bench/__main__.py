@@ -13,6 +13,7 @@ from rich.console import Console
 
 from bench.cluster import HEALING, PARTS, examine_cluster
 from bench.durability import examine_files, examine_logged_writes
+from bench.failover import examine_failovers
 from bench.fixtures import examine_fixtures
 from bench.idle import examine_idle
 from bench.introspection import examine_introspection
@@ -120,6 +121,17 @@ SENTINEL_METHOD = (
     "client writes all the time, at about 400 writes/s, and tries all servers in turn while none "
     "accepts a write. It counts the acknowledged writes that are missing afterwards. Times are "
     "from SIGKILL to the first accepted write, tried every 5 ms."
+)
+
+FAILOVER_METHOD = (
+    "`python -m bench --kills` kills masters with SIGKILL, ours and those of Redis 8 in turns. "
+    "`down-after-milliseconds` and the cluster's node timeout are 5 s, and all nodes have "
+    "append-only files. Ours replicate synchronously, under three of our sentinels. Redis has "
+    "three of its own sentinels, or is a cluster that elects new masters itself. A client writes "
+    "to each master, at up to 400 writes/s. After the kill it tries again every 5 ms: outside a "
+    "cluster at the address that a sentinel names, and otherwise at the shard's nodes. Times are "
+    "from just before the signal to the first acknowledged write, on all shards that were hit. A "
+    "cluster that has not recovered after 20 s counts as down for good."
 )
 
 SCRIPT_METHOD = (
@@ -257,6 +269,11 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
 @click.option("--reshard", is_flag=True, help="Also measure how fast slots move.")
 @click.option("--sentinels", is_flag=True, help="Also measure failovers by sentinels.")
 @click.option(
+    "--kills",
+    is_flag=True,
+    help="Also measure failovers of killed masters with synchronous replication, beside Redis 8.",
+)
+@click.option(
     "--failovers", default=10, show_default=True, help="Failovers for each kind of sentinel."
 )
 @click.option(
@@ -280,7 +297,8 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
     "--types", "data_types", is_flag=True, help="Also measure streams and other newer data types."
 )
 @click.option(
-    "--newest", help="Newest redis-server, for --types.  [default: NEWEST_REDIS_SERVER's]"
+    "--newest",
+    help="Redis 8, for --types and --kills.  [default: NEWEST_REDIS_SERVER's]",
 )
 @click.option("--idle", is_flag=True, help="Also measure servers that have nothing to do.")
 @click.option("--fixtures", is_flag=True, help="Also measure the fixtures for tests.")
@@ -315,6 +333,7 @@ def main(
     cluster: bool,
     reshard: bool,
     sentinels: bool,
+    kills: bool,
     failovers: int,
     cluster_parts: tuple[str, ...],
     introspection: bool,
@@ -353,6 +372,7 @@ def main(
         ("Benchmarks of cluster mode", CLUSTER_METHOD, cluster),
         ("Benchmarks of moving slots", RESHARD_METHOD, reshard),
         ("Benchmarks of sentinels", SENTINEL_METHOD, sentinels),
+        ("Benchmarks of failovers", FAILOVER_METHOD, kills),
         ("Benchmarks of introspection", INTROSPECTION_METHOD, introspection),
         ("Benchmarks of scripts", SCRIPT_METHOD, scripts),
         ("Benchmarks of client-side caching", TRACKING_METHOD, tracking),
@@ -370,9 +390,7 @@ def main(
     method = "\n\n".join(methods).format(
         rounds=rounds, seconds=seconds, keys=moved, few=moved // KEY_BY_KEY, each=KEYS_EACH
     )
-    newer = shlex.split(newest) if newest else newest_command()
-    if data_types and newer is None:
-        raise click.ClickException("--types needs a Redis 8 server: name it with --newest.")
+    newer = _require_newest(newest) if data_types or kills else None
     valkey = valkey_command()
     if reshard and valkey is None:
         raise click.ClickException("--reshard needs a Valkey 9 server: name it in VALKEY_SERVER.")
@@ -380,7 +398,7 @@ def main(
     def examine_beside(theirs: list[str]) -> Report:
         """Measure our node and one peer."""
         others = [theirs]
-        if data_types and newer is not None:
+        if newer is not None:
             others.insert(0, newer)
         if reshard and valkey is not None:
             others.append(valkey)
@@ -423,6 +441,10 @@ def main(
             watchers = sentinel_command(), _require_sentinel()
             report.sentinels = examine_sentinels(
                 (ours, theirs), watchers, 1 if quick else failovers
+            )
+        if kills and newer is not None:
+            report.sentinels += examine_failovers(
+                (ours, newer), sentinel_command(), 1 if quick else failovers, progress.print
             )
         if introspection:
             progress.print("introspection")
@@ -488,6 +510,16 @@ def _find_peers(oracle: str | None, rivals: Sequence[str]) -> list[list[str]]:
             "install redis-server), or name a newer one in NEWEST_REDIS_SERVER or VALKEY_SERVER."
         )
     return [command for command in found if command is not None]
+
+
+def _require_newest(named: str | None) -> list[str]:
+    """Return the command of Redis 8. Raises ClickException."""
+    command = shlex.split(named) if named else newest_command()
+    if command is None:
+        raise click.ClickException(
+            "--types and --kills need a Redis 8 server: name it with --newest."
+        )
+    return command
 
 
 def _require_sentinel() -> list[str]:

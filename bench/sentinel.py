@@ -54,12 +54,18 @@ def _monitor(group: Sentinels | Cluster, sentinel: list[str]) -> None:
 class Writer(Background):
     """Adds numbers to a set one at a time, and records those that were acknowledged.
 
-    If a server does not accept the write, the next one is tried. ``taken`` is the time from the
-    last :meth:`kill` until a write was accepted, in seconds.
+    If a server does not accept the write, the next one is tried, or the one that the sentinels of
+    ``group`` name. ``taken`` is the time from the last :meth:`mark` until another server accepted a
+    write, in seconds. ``server`` is the last one that has accepted any.
     """
 
-    def __init__(self, servers: Sequence[ServerProcess], key: bytes) -> None:
+    def __init__(
+        self, servers: Sequence[ServerProcess], key: bytes, group: Sentinels | None = None
+    ) -> None:
         super().__init__()
+        self.server = servers[0]
+        self._group = group
+        self._victim: ServerProcess | None = None
         self._servers = list(servers)
         self._key = key
         self._acknowledged: list[bytes] = []
@@ -77,13 +83,15 @@ class Writer(Background):
             member = b"%d" % number
             try:
                 if client is None:
-                    client = Client(self._servers[at], timeout=0.5)
+                    server = self._find_server(at)
+                    client = Client(server, timeout=0.5)
                 accepted = not isinstance(client("SADD", self._key, member), Error)
             except (OSError, Closed):
                 accepted = False
             if accepted:
                 self._acknowledged.append(member)
-                if self._marked:
+                self.server = server
+                if self._marked and server is not self._victim:
                     self.taken = time.perf_counter() - self._marked
                     self._marked = 0.0
                     self._accepted.set()
@@ -97,16 +105,30 @@ class Writer(Background):
         if client is not None:
             client.close()
 
-    def kill(self, victim: ServerProcess) -> None:
-        """Kill the server that accepts the writes."""
+    def _find_server(self, at: int) -> ServerProcess:
+        group = self._group
+        if group is None:
+            return self._servers[at]
+        with Client(group.sentinels[0]) as client:
+            address = client("SENTINEL", "GET-MASTER-ADDR-BY-NAME", group.service)
+        assert isinstance(address, list), address
+        return next(each for each in self._servers if b"%d" % each.port == address[1])
+
+    def mark(self, victim: ServerProcess) -> None:
+        """Start the clock, because the server that accepts the writes is about to be killed."""
         self._accepted.clear()
-        victim.kill()
+        self._victim = victim
         self._marked = time.perf_counter()
 
-    def await_acceptance(self) -> float:
-        """Return the seconds from the kill until a write was accepted."""
-        if not self._accepted.wait(TIMEOUT):
-            raise RuntimeError("no server has taken over")
+    def kill(self, victim: ServerProcess) -> None:
+        """Kill the server that accepts the writes."""
+        self.mark(victim)
+        victim.kill()
+
+    def await_acceptance(self, limit: float = TIMEOUT) -> float:
+        """Return the seconds from the kill until a write was accepted. Raises TimeoutError."""
+        if not self._accepted.wait(limit):
+            raise TimeoutError("no server has taken over")
         return self.taken
 
     def count_lost(self, master: ServerProcess) -> int:
