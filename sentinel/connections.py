@@ -3,7 +3,8 @@
 A link has up to two connections, each with one task that reads and one that writes. While
 the sentinel has unsaved state, requests wait at a barrier until that is on disk. PING, INFO, AUTH
 and CLIENT SETNAME reveal nothing of the state and are sent at once. So a sentinel whose disk is
-full goes on monitoring, although it neither votes nor leads a failover.
+full goes on monitoring, although it neither votes nor leads a failover. Requests that
+promote a node with synchronous replication, or point it to its recorded master, do not wait either.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ class OutboundConnections:
             return
         words = tuple(word.upper() for word in request.argv[:2])
         is_stateless = words in STATELESS_COMMANDS or words[:1] in STATELESS_COMMANDS
-        if is_stateless and not request.follows:
+        if request.is_urgent or (is_stateless and not request.follows):
             _enqueue_request((connection, request))
         else:
             self.barrier.send((connection, request))

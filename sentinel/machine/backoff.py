@@ -38,23 +38,25 @@ class FailoverBackoff:
         """Record that a master has been silent for more than ``down-after-milliseconds``."""
         now = self._machine.now
         if master.has_served and master.run_id:
-            master.silent_run_id = master.run_id
-            master.silent_since = master.link.ping_sent
+            master.silences = {
+                run_id: since for run_id, since in master.silences.items() if _is_recent(since, now)
+            }
+            master.silences[master.run_id] = master.link.ping_sent
             if now < master.backoff_until:
                 master.backoff_until = now + BACKOFF_DURATION_MS
 
     def note_run_id(self, server: Master | ReplicaInstance) -> None:
-        """Back off if the INFO of a replica comes from the master that was silent."""
+        """Back off if the INFO of a replica comes from a master that was silent."""
         machine = self._machine
         master = server.master if isinstance(server, ReplicaInstance) else server
-        if not master.silent_run_id or server.run_id != master.silent_run_id:
-            return
-        master.silent_run_id = ""
-        if server is master:
-            return
-        silence = machine.now - master.silent_since
-        if silence < BACKOFF_DURATION_MS:  # otherwise it was an outage
-            master.backoff = 2 * max(silence, self.find_timeout(master))
+        since = master.silences.pop(server.run_id, 0)
+        if since and server is not master and _is_recent(since, machine.now):
+            master.backoff = max(2 * (machine.now - since), self.find_timeout(master))
             master.backoff_until = machine.now + BACKOFF_DURATION_MS
             text = f" #down-after {self.find_timeout(master)}"
             machine.emit_event("warning", "+failover-backoff", master, text)
+
+
+def _is_recent(since: int, now: int) -> bool:
+    """Return whether a silence that began then is too short for an outage."""
+    return 0 <= now - since < BACKOFF_DURATION_MS

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 REPORT_VALIDITY_PERIODS: Final = 5  # ask periods after which a peer's last report no longer counts
 MIN_ASK_INTERVAL_MS: Final = 25
 MIN_REFUSED_ASK_INTERVAL_MS: Final = 5  # all sentinels notice a refusal at about the same time
+LINK_REPORT_TIMEOUT_MS: Final = 100  # for the members to report their links after a refusal
 REPLY_FIELDS: Final = 3
 
 
@@ -127,6 +128,10 @@ class DownDetector:
             return False
         if master.has(S_DOWN):
             return True
+        # The last report of a member that does not answer counts for a moment.
+        if self._machine.now < since + LINK_REPORT_TIMEOUT_MS:
+            self._machine.wake_at(since + LINK_REPORT_TIMEOUT_MS)
+            since = 0
         links = [
             member.master_link_up and member.role_reported == "slave"
             for member in list_members(master)

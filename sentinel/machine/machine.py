@@ -90,10 +90,11 @@ class InstanceRequest:
 
     ``instance`` is the record for which it was sent, since several records may share a link.
     ``on_reply`` is called with the reply. If ``follows`` is set, the request must stay behind those
-    sent before it, even if it reveals no unsaved state.
+    sent before it, even if it reveals no unsaved state. If ``is_urgent`` is set, it need not wait
+    for unsaved state: what it does depends on a shard's record alone.
     """
 
-    __slots__ = ("argv", "follows", "instance", "on_reply")
+    __slots__ = ("argv", "follows", "instance", "is_urgent", "on_reply")
 
     def __init__(
         self,
@@ -101,11 +102,13 @@ class InstanceRequest:
         argv: Sequence[bytes],
         on_reply: ReplyHandler | None = None,
         follows: bool = False,
+        is_urgent: bool = False,
     ) -> None:
         self.instance = instance
         self.argv = argv
         self.on_reply = on_reply
         self.follows = follows
+        self.is_urgent = is_urgent
 
 
 class Driver:
@@ -673,11 +676,18 @@ class SentinelMachine:
         return master.options.renamed_commands.get(name, name).encode()
 
     def request(
-        self, instance: Instance, argv: Sequence[bytes], on_reply: ReplyHandler | None = None
+        self,
+        instance: Instance,
+        argv: Sequence[bytes],
+        on_reply: ReplyHandler | None = None,
+        *,
+        is_urgent: bool = False,
     ) -> None:
         """Send a request to an instance, whose connection for commands must be open."""
         instance.link.pending += 1
-        self.driver.send(instance.link, InstanceRequest(instance, argv, on_reply))
+        self.driver.send(
+            instance.link, InstanceRequest(instance, argv, on_reply, is_urgent=is_urgent)
+        )
 
     def ask(
         self,
@@ -686,6 +696,7 @@ class SentinelMachine:
         on_reply: ReplyHandler,
         *,
         follows: bool = False,
+        is_urgent: bool = False,
     ) -> None:
         """Send a request whose reply may allow the next step for the instance's master.
 
@@ -699,7 +710,7 @@ class SentinelMachine:
                 self.advance_masters(link)
 
         link.pending += 1
-        self.driver.send(link, InstanceRequest(instance, argv, process, follows))
+        self.driver.send(link, InstanceRequest(instance, argv, process, follows, is_urgent))
 
     def advance_masters(self, link: InstanceLink) -> None:
         """Take every step that a new event on a link allows for its masters."""

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Literal
 
 from sentrio.sentinel.machine.in_sync import has_in_sync_set
-from sentrio.sentinel.machine.state import NONE, InstanceAddress, Master
+from sentrio.sentinel.machine.state import NONE, S_DOWN, InstanceAddress, Master, ReplicaInstance
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
@@ -38,12 +39,20 @@ class MasterSwitch:
         replicas = [each for each in replicas if not each.is_same(address)]
         if not old.is_same(address):
             replicas.append(old)
+        kept: list[ReplicaInstance] = []
         if has_in_sync_set(master):
             machine.records.persist_roles_soon(master)
-        self.forget(master)
+            if master.cluster is None:
+                # Their connections stay open, so that they are pointed to the master at once.
+                kept = [r for r in master.replicas.values() if not r.address.is_same(address)]
+        self.forget(master, kept)
         master.address = master.link.address = address
         master.o_down_since = 0
         master.s_down_since = 0
+        for replica in kept:
+            replica.flags &= S_DOWN
+            replica.repaired_at = replica.misdirected_since = 0
+            machine.emit_event("notice", "+slave", replica)
         for each in replicas:
             added = machine.discovery.add_replica(master, each.host, each.port)
             if added is not None and each is old:
@@ -53,15 +62,17 @@ class MasterSwitch:
         machine.save()
         machine.wake()
 
-    def forget(self, master: Master) -> None:
+    def forget(self, master: Master, kept: Collection[ReplicaInstance] = ()) -> None:
         """Reset a master: discard its replicas, its flags and its failover, but not its sentinels.
 
-        A failover may begin at any time after that. (``sentinelResetMaster``.)
+        A failover may begin at any time after that. The replicas in ``kept`` stay.
+        (``sentinelResetMaster``.)
         """
         machine = self._machine
         now = machine.now
         for replica in list(master.replicas.values()):
-            machine.discovery.forget_replica(replica)
+            if replica not in kept:
+                machine.discovery.forget_replica(replica)
         link = master.link
         machine.links.drop(link)
         master.flags = 0

@@ -176,7 +176,7 @@ class ViewPoller:
         command = machine.command(instance, "CLUSTER")
         self._serial += 1
         on_reply = partial(self._process_nodes_reply, instance, self._serial)
-        machine.ask(instance, [command, b"NODES"], on_reply)
+        machine.ask(instance, [command, b"NODES"], on_reply, is_urgent=instance.sync is not None)
         if instance.node_id not in cluster.shard_ids:
             on_reply = partial(self._process_shard_id_reply, instance)
             machine.ask(instance, [command, b"MYSHARDID"], on_reply)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from sentrio.node.protocol.resp import Error, Reply
@@ -88,16 +89,18 @@ class Promotion:
     def _transact(self, replica: Master | ReplicaInstance, requests: list[list[bytes]]) -> None:
         """Send requests as a transaction. INFO follows, to learn the result."""
         machine = self._machine
+        is_urgent = replica.sync is not None
+        send = partial(machine.request, replica, is_urgent=is_urgent)
 
         def on_reply(reply: Reply) -> None:
             # Redis 7.0 queues no command while its memory is full, and would stay a master.
             is_full = isinstance(reply, Error) and reply.text.startswith(b"OOM")
             if is_full and replica in replica.link.users:
                 for argv in requests:
-                    machine.request(replica, argv)
+                    send(argv)
 
-        machine.request(replica, [machine.command(replica, "MULTI")])
+        send([machine.command(replica, "MULTI")])
         for argv in requests:
-            machine.request(replica, argv, on_reply if argv is requests[0] else None)
-        machine.request(replica, [machine.command(replica, "EXEC")])
-        machine.monitoring.request_info(replica, behind=True)
+            send(argv, on_reply if argv is requests[0] else None)
+        send([machine.command(replica, "EXEC")])
+        machine.monitoring.request_info(replica, behind=not is_urgent, even_if_pending=True)

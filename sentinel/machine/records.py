@@ -40,7 +40,7 @@ from sentrio.sentinel.machine.sync_status import LOADING, SyncStatus
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-REWRITE_DELAY_MS: Final = 300  # from a change of roles to CONFIG REWRITE
+REWRITE_DELAY_MS: Final = 500  # from a change of roles to CONFIG REWRITE
 SUCCESSOR_TIMEOUT_MS: Final = 1_000  # for a node whose promotion is recorded to report that
 
 
@@ -134,10 +134,19 @@ class RecordFollower:
 
     def _switch(self, master: Master, successor: ReplicaInstance) -> None:
         machine = self._machine
+        if successor is master.promoted and not machine.tilt:
+            machine.failover.promoted(master, successor)
+        else:
+            self._adopt(master, successor)
+        for replica in master.replicas.values():
+            is_connected = replica.link.commands_open and replica.is_identified
+            if is_connected and not machine.tilt and not machine.roles.follows(replica, master):
+                machine.roles.point(replica)
+
+    def _adopt(self, master: Master, successor: ReplicaInstance) -> None:
+        """Switch to a master that this sentinel has not promoted."""
+        machine = self._machine
         if master.has(FAILOVER_IN_PROGRESS):
-            if successor is master.promoted and not machine.tilt:
-                machine.failover.promoted(master, successor)
-                return
             machine.failover.abort(
                 master, "-failover-abort-master-changed", election.MASTER_CHANGED
             )
@@ -161,9 +170,8 @@ class RecordFollower:
             replica.misdirected_since = replica.misdirected_since or machine.now
             if master.info_refreshed < replica.misdirected_since:
                 machine.monitoring.request_info(master)  # the replica may know better
-                continue
-            is_master = replica.role_reported == "master"
-            machine.roles.point(replica, "+convert-to-slave" if is_master else "+fix-slave-config")
+            else:
+                machine.roles.point(replica)
 
     def _is_misdirected(self, replica: ReplicaInstance) -> bool:
         """Return whether an INFO since the last correction shows a wrong role or master."""

@@ -143,18 +143,19 @@ class Roles:
             if promotion.is_done(replica):
                 machine.failover.promoted(master, replica)
         elif promotion.repairs and not replica.has(PROMOTED) and self._may_convert(replica):
-            self.point(replica, "+convert-to-slave")
+            self.point(replica)
         elif not promotion.repairs:
             machine.cluster_monitor.suspect(master)
             if master.cluster is not None and replica.sync and replica.sync.is_recorded_master:
                 machine.cluster_monitor.poller.ask(master.cluster, replica)
 
-    def point(self, replica: ReplicaInstance, event: str) -> None:
+    def point(self, replica: ReplicaInstance) -> None:
         """Point a replica to its master, at most once per pause."""
         machine = self._machine
         if replica.repaired_at and machine.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
             return
         replica.repaired_at = machine.now
+        event = "+convert-to-slave" if replica.role_reported == "master" else "+fix-slave-config"
         machine.emit_event("notice", event, replica)
         machine.failover.promotion_of(replica.master).point(replica, replica.master.address)
 
@@ -216,7 +217,7 @@ class Roles:
             and self.was_up_for(replica, timeout)
             and machine.now - replica.conf_changed > timeout
         ):
-            self.point(replica, "+fix-slave-config")
+            self.point(replica)
 
     def follows(self, replica: ReplicaInstance, instance: Instance) -> bool:
         """Return whether a replica reports that instance as its master."""

@@ -343,10 +343,9 @@ class Master(Instance):
         self.has_served = False  # this process has seen a recorded master of the shard
         self.promotion_recorded_at = 0  # when ``record`` got a master that has not been seen yet
         self.rewrite_at = 0  # when the servers are to be sent CONFIG REWRITE
-        # The last master that was silent for too long, and since when. Until ``backoff_until``, a
+        # Since when recent masters were silent for too long, by run ID. Until ``backoff_until``, a
         # master may be silent for ``backoff`` milliseconds (:mod:`.backoff`).
-        self.silent_run_id = ""
-        self.silent_since = 0
+        self.silences: dict[str, int] = {}
         self.backoff = 0
         self.backoff_until = 0
 
@@ -616,7 +615,6 @@ _TIMES: Final[dict[type[Instance], tuple[str, ...]]] = {
         "turn_at",
         "promotion_recorded_at",
         "rewrite_at",
-        "silent_since",
         "backoff_until",
     ),
 }

@@ -169,7 +169,8 @@ class ClusterPromotion(Promotion):
             event = "+takeover-sent"
             words.append(b"TAKEOVER")
         machine.emit_event("warning", event, replica)
-        machine.ask(replica, words, partial(self._process_failover_reply, replica))
+        on_reply = partial(self._process_failover_reply, replica)
+        machine.ask(replica, words, on_reply, is_urgent=replica.sync is not None)
         takeover.request_number = poller.ask_again(cluster, replica)
 
     def _is_handover(self, takeover: Takeover, master: Master) -> bool:

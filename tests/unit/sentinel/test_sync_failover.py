@@ -1,0 +1,290 @@
+"""Failovers of a master with an in-sync set: detection, selection, retries and the backoff."""
+
+from __future__ import annotations
+
+import pytest
+
+from sentrio.sentinel.machine.machine import CommandRefused
+from sentrio.sentinel.machine.state import S_DOWN, InstanceAddress
+from tests.unit.sentinel.stage import IP, MASTER, Stage, master_info, replica_info, run_id
+from tests.unit.sentinel.sync_stage import DOWN_AFTER_MS, SHARD, SyncStage, store_record, sync_info
+
+PROMOTION = ["SLAVEOF NO ONE"]
+
+
+def measure_detection(stage: SyncStage) -> int:
+    """Return the milliseconds until the master is down."""
+    began = stage.now
+    while not stage.master.has(S_DOWN):
+        assert stage.now - began < 100_000
+        stage.run(10)
+    return stage.now - began
+
+
+# Dead or slow.
+
+
+def test_a_killed_master_is_replaced_without_waiting() -> None:
+    stage = SyncStage(1001, 1002)
+    stage.set_replica(1002, offset=99)
+    stage.crash_master()
+    assert measure_detection(stage) <= 10
+    stage.win_election()
+    assert stage.take_sent(1002) == ["MULTI", *PROMOTION, "EXEC"]
+    assert stage.master.current_address.port == MASTER
+    stage.promote(1002, 3, 1001)
+    assert (stage.master.address.port, stage.master.config_epoch) == (1002, 1)
+    assert "+promoted-slave" in stage.names_of_events()
+    assert stage.take_commands(1001) == [f"SLAVEOF {IP} 1002"]
+
+
+def test_a_refusal_does_not_count_without_an_in_sync_set() -> None:
+    stage = Stage(1001)
+    stage.infos[1001] = replica_info(1001, down=0)
+    stage.kill(MASTER)
+    stage.run(990)
+    assert not stage.master.has(S_DOWN)
+
+
+def test_a_refusal_does_not_count_while_a_member_is_connected() -> None:
+    stage = SyncStage(1001, 1002)
+    stage.set_replica(1001, down=0)
+    stage.kill(MASTER)
+    assert measure_detection(stage) > DOWN_AFTER_MS
+
+
+def test_a_member_that_notices_late_is_asked_again() -> None:
+    stage = SyncStage(1001)
+    stage.kill(MASTER)
+    stage.run(15)
+    stage.set_replica(1001, down=0)
+    assert measure_detection(stage) <= 20
+
+
+def test_a_connection_that_is_closed_without_a_reply_counts_as_refused() -> None:
+    stage = SyncStage(1001)
+    stage.set_replica(1001, down=0)
+    stage.silent.add(MASTER)
+    link = stage.master.link
+    stage.machine.lost(link, "commands", "Server closed the connection", stage.now)
+    stage.run(100)
+    assert link.commands_open
+    assert not stage.master.has(S_DOWN)
+    stage.machine.lost(link, "commands", "Server closed the connection", stage.now)
+    assert measure_detection(stage) <= 10
+
+
+def test_a_master_that_was_never_seen_gets_time_to_start() -> None:
+    stage = SyncStage(1001)
+    stage.master.has_served = False
+    stage.crash_master()
+    assert measure_detection(stage) > DOWN_AFTER_MS
+
+
+def test_silence_waits_for_the_timeout() -> None:
+    stage = SyncStage(1001)
+    stage.set_replica(1001, down=0)
+    stage.silent.add(MASTER)
+    assert DOWN_AFTER_MS < measure_detection(stage) <= DOWN_AFTER_MS + 1010
+
+
+@pytest.mark.parametrize(
+    ("state", "is_immediate"),
+    [("deposed", True), ("loading", True), ("starting", False), ("stalled", False)],
+)
+def test_a_master_that_cannot_serve_is_down(state: str, is_immediate: bool) -> None:
+    stage = SyncStage(1001)
+    stage.set_master(MASTER, state)
+    stage.machine.process_vote(SHARD, stage.now, is_new_client=True)
+    taken = measure_detection(stage)
+    assert taken <= 10 if is_immediate else DOWN_AFTER_MS < taken <= 2 * DOWN_AFTER_MS + 1000
+
+
+def test_a_master_that_awaits_its_first_record_is_not_down() -> None:
+    stage = Stage(1001)
+    stage.infos[MASTER] += sync_info("starting", 0, 0, is_member=False)
+    stage.run(30_000)
+    assert "+sdown" not in stage.names_of_events()
+
+
+def test_a_master_that_answers_again_during_the_election_stays() -> None:
+    stage = SyncStage(1001)
+    stage.crash_master()
+    stage.run(10)
+    stage.agree()
+    stage.run_until("+try-failover")
+    stage.up.add(MASTER)
+    stage.run(1100)
+    stage.agree(1)
+    assert "-failover-abort-master-up" in stage.names_of_events()
+    assert stage.take_commands(1001) == []
+
+
+def replace_slow_master(stage: SyncStage, successor: int, epoch: int, *, restarts: bool) -> int:
+    """Let the master be silent until it is replaced. Return how long it took to be down."""
+    old = stage.master.address.port
+    stage.silent.add(old)
+    taken = measure_detection(stage)
+    stage.promote(successor, epoch)
+    stage.silent.clear()
+    stage.set_replica(old, successor, epoch=epoch)
+    if restarts:
+        stage.infos[old] = stage.infos[old].replace(run_id(old), "f" * 40)
+    stage.machine.links.drop(stage.replica(old).link)
+    stage.run(1000)
+    return taken
+
+
+def test_the_successor_of_a_slow_master_gets_more_time_for_a_while() -> None:
+    stage = SyncStage(1001)
+    assert replace_slow_master(stage, 1001, 3, restarts=False) < DOWN_AFTER_MS + 1100
+    assert "+failover-backoff" in stage.names_of_events()
+    assert replace_slow_master(stage, MASTER, 4, restarts=False) > 2 * DOWN_AFTER_MS
+    assert replace_slow_master(stage, 1001, 5, restarts=False) > 4 * DOWN_AFTER_MS
+    assert replace_slow_master(stage, MASTER, 6, restarts=False) < 8 * DOWN_AFTER_MS + 1100
+    stage.run(60_000)
+    assert replace_slow_master(stage, 1001, 7, restarts=False) < DOWN_AFTER_MS + 1100
+
+
+def test_a_slow_master_that_returns_after_a_second_failover_causes_a_backoff() -> None:
+    stage = SyncStage(1001, 1002)
+    for old, new, epoch in ((MASTER, 1001, 3), (1001, 1002, 4)):
+        stage.silent.add(old)
+        measure_detection(stage)
+        stage.promote(new, epoch)
+    stage.silent.remove(MASTER)
+    stage.machine.links.drop(stage.replica(MASTER).link)
+    stage.run(1000)
+    assert "+failover-backoff" in stage.names_of_events()
+
+
+def test_the_backoff_does_not_delay_the_failover_of_a_killed_master() -> None:
+    stage = SyncStage(1001)
+    replace_slow_master(stage, 1001, 3, restarts=False)
+    stage.crash_master()
+    assert measure_detection(stage) <= 10
+
+
+def test_a_silent_master_that_has_restarted_causes_no_backoff() -> None:
+    stage = SyncStage(1001)
+    replace_slow_master(stage, 1001, 3, restarts=True)
+    assert replace_slow_master(stage, MASTER, 4, restarts=True) < DOWN_AFTER_MS + 1100
+
+
+# Selection.
+
+
+def test_only_a_member_is_promoted() -> None:
+    stage = SyncStage(1001, 1002, 1003)
+    stage.infos[1001] = replica_info(1001, offset=99, priority=1)  # Redis
+    stage.set_replica(1002, is_member=False, offset=99)
+    stage.set_replica(1003, down=100_000)
+    stage.crash_master()
+    stage.win_election()
+    assert [stage.take_commands(port) for port in (1001, 1002, 1003)] == [[], [], PROMOTION]
+
+
+def test_the_stored_record_excludes_other_replicas_until_a_member_returns() -> None:
+    stage = SyncStage(1001, 1002)
+    stage.infos[1001] = replica_info(1001)
+    stage.kill(1002, MASTER)
+    stage.machine.master_switch.switch(stage.master, InstanceAddress(IP, MASTER))  # forgets INFO
+    measure_detection(stage)
+    stage.win_election()
+    assert "-failover-abort-no-good-slave" in stage.names_of_events()
+    stage.run(3000)
+    assert stage.take_commands(1001) == []
+    stage.events.clear()
+    stage.up.add(1002)
+    stage.machine.process_vote(SHARD, stage.now, is_new_client=True)
+    stage.win_election()
+    assert stage.take_commands(1002) == PROMOTION
+
+
+def test_a_member_that_knows_the_newest_record_is_preferred() -> None:
+    stage = SyncStage(1001, 1002)
+    stage.set_replica(1001, offset=99)
+    stage.set_replica(1002, epoch=3)
+    stage.crash_master()
+    stage.win_election()
+    assert stage.take_commands(1002) == PROMOTION
+
+
+def test_a_member_in_the_role_of_a_master_is_promoted_only_once_recorded() -> None:
+    stage = SyncStage(1001)
+    stage.infos[1001] = master_info(1001) + sync_info("deposed")
+    stage.replica(1001).priority = 0
+    stage.crash_master()
+    stage.win_election()
+    stage.run(500)
+    assert stage.take_commands(1001) == PROMOTION
+    assert stage.master.current_address.port == MASTER
+
+
+def test_a_forced_failover_does_not_rely_on_info_from_before_the_replica_joined() -> None:
+    stage = SyncStage(1001)
+    stage.set_replica(1001, epoch=3, is_member=False)
+    store_record(stage, SHARD, 3, 1, MASTER)
+    with pytest.raises(CommandRefused, match="NOGOODSLAVE"):
+        stage.machine.force_failover(SHARD, stage.now)
+    store_record(stage, SHARD, 4, 1, MASTER, 1001)
+    stage.run(5)
+    stage.set_replica(1001, epoch=4)
+    stage.machine.force_failover(SHARD, stage.now)
+    stage.run(0)
+    assert stage.take_commands(1001) == PROMOTION
+
+
+def test_a_master_whose_successor_has_failed_unseen_is_promoted_again() -> None:
+    stage = SyncStage(1001)
+    stage.kill(1001)
+    stage.infos[MASTER] = replica_info(MASTER, 1001, down=0) + sync_info("replica", 3, 3)
+    store_record(stage, SHARD, 3, 3, 1001, MASTER)
+    assert measure_detection(stage) < DOWN_AFTER_MS + 500
+    stage.win_election()
+    assert stage.take_commands(MASTER) == PROMOTION
+
+
+# Further attempts.
+
+
+@pytest.mark.parametrize(("fault", "limit"), [("removed", 20), ("killed", 20), ("stuck", 6200)])
+def test_another_member_is_tried_after_a_failed_promotion(fault: str, limit: int) -> None:
+    stage = SyncStage(1001, 1002)
+    stage.crash_master()
+    stage.win_election()
+    assert stage.take_commands(1001) == PROMOTION
+    stage.events.clear()
+    if fault == "removed":
+        stage.set_replica(1001, epoch=3, is_member=False, down=0)
+    elif fault == "killed":
+        stage.kill(1001)
+    stage.run_until("-failover-abort-slave-timeout", limit)
+    stage.win_election(400)
+    assert stage.take_commands(1002) == PROMOTION
+
+
+@pytest.mark.parametrize(("is_dead", "limit"), [(True, 400), (False, 2400)])
+def test_a_voter_takes_over_from_a_leader_that_does_not_finish(is_dead: bool, limit: int) -> None:
+    stage = SyncStage(1001)
+    stage.crash_master()
+    stage.run(10)
+    stage.machine.is_master_down(IP, MASTER, 1, run_id(2000), stage.now)
+    stage.run(500)
+    assert "+try-failover" not in stage.names_of_events()
+    if is_dead:
+        stage.kill(2000)
+        stage.asked = [each for each in stage.asked if each[0].commands_open]
+    stage.win_election(limit)
+    assert stage.take_commands(1001) == PROMOTION
+
+
+def test_no_failover_begins_just_after_a_promotion_has_been_recorded() -> None:
+    stage = SyncStage(1001, 1002)
+    stage.crash_master()
+    store_record(stage, SHARD, 3, 3, 1002, 1001)
+    stage.run(10)
+    stage.agree()
+    stage.run(900)
+    assert "+try-failover" not in stage.names_of_events()
+    stage.run_until("+try-failover", 400)
