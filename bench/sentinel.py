@@ -77,6 +77,7 @@ class Writer(Background):
     def run(self) -> None:
         number = 0
         at = 0
+        server = self.server
         client: Client | None = None
         while not self.stopping.is_set():
             number += 1

@@ -7,7 +7,7 @@ is the master.
 
 - Each sentinel switches to that server as soon as it sees it, with a new config epoch so that
   Redis's sentinels follow. In a cluster it asks that node for its view instead.
-- Since there is no doubt about the master, all other servers are pointed to it at once, whatever
+- Since the master is certain, all other servers are pointed to it at once, whatever
   ``parallel-syncs``. Its first write waits for the members.
 - Nodes tell the sentinels of each new record, which then ask all servers of the shard for INFO.
 - Roles are persisted a moment later, since a node executes nothing while it writes its config file.
