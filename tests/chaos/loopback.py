@@ -106,6 +106,9 @@ class Loopback:
         peers = [other for other in others if other != host]
         self._proxy.cut([host], [*peers, CLIENTS] if from_clients else peers)
 
+    def cut(self, sources: Sequence[str], targets: Sequence[str]) -> None:
+        self._proxy.cut(sources, targets)
+
     def heal(self) -> None:
         self._proxy.heal()
 

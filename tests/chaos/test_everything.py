@@ -17,9 +17,11 @@ import trio
 from sentrio.testing import Proxy, scale_timeout
 from tests.chaos.loopback import Host, Loopback
 from tests.suites import long
+from tests.workload import faults, sync_faults
 from tests.workload.deployment import Cluster, Deployment, Monitored
-from tests.workload.faults import DISRUPTIONS, OPERATIONS, find_impossible
 from tests.workload.rounds import Workload, draw_deployment
+from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
+from tests.workload.sync_rounds import SyncWorkload, draw_sync_deployment
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs many loopback addresses"),
@@ -51,10 +53,15 @@ def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | 
         with Proxy() as proxy:
             platform = Loopback(proxy)
             deployment = make(platform)
-            impossible = find_impossible(deployment)
-            each = [[name] for name in DISRUPTIONS | OPERATIONS if name not in impossible]
+            if isinstance(deployment, SyncDeployment):
+                workload: Workload = SyncWorkload(deployment)
+                impossible = sync_faults.find_impossible(deployment)
+            else:
+                workload = Workload(deployment)
+                impossible = faults.find_impossible(deployment)
+            each = [[name] for name in workload.faults if name not in impossible]
             try:
-                await Workload(deployment).run(each if plan is None else plan)
+                await workload.run(each if plan is None else plan)
             finally:
                 platform.close()
                 hosts.extend(platform.processes)
@@ -70,12 +77,14 @@ def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | 
     [
         pytest.param(Cluster, "everysec", CLUSTER_PLAN, id="cluster"),
         pytest.param(Monitored, "everysec", MONITORED_PLAN, id="sentinels"),
+        long(SyncCluster, "always", None, name="synchronous cluster, every fault"),
+        long(SyncMonitored, "always", None, name="synchronous sentinels, every fault"),
         long(Cluster, "always", None, name="cluster, every fault"),
         long(Monitored, "always", None, name="sentinels, every fault"),
     ],
 )
 def test_planned_rounds(
-    hosts: list[Host], kind: type[Cluster | Monitored], persistence: str, plan: Plan | None
+    hosts: list[Host], kind: type[Deployment], persistence: str, plan: Plan | None
 ) -> None:
     run(hosts, lambda platform: kind(platform, random.Random(1), persistence), plan)
 
@@ -84,3 +93,9 @@ def test_planned_rounds(
 @pytest.mark.parametrize("seed", range(1, 21))
 def test_random_rounds(hosts: list[Host], seed: int) -> None:
     run(hosts, lambda platform: draw_deployment(platform, seed), ())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 11))
+def test_random_synchronous_rounds(hosts: list[Host], seed: int) -> None:
+    run(hosts, lambda platform: draw_sync_deployment(platform, seed), ())

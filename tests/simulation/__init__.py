@@ -4,7 +4,7 @@ A *world* is a set of servers with their network, disks, clients and faults. The
 produces the same run, to the last byte (:mod:`.worlds`). Invariants are checked after each step. A
 run that violates one ends with :class:`tests.workload.platform.Broken`.
 
-The world :mod:`.everything` has whole nodes, routers and sentinels under the workload of
+The worlds of :mod:`.everything` have whole nodes, routers and sentinels under the workload of
 :mod:`tests.workload`, and :mod:`.replication` whole nodes, checked after each step. The others have
 the state machines of the cluster and the sentinels, in larger numbers and for longer, and
 :mod:`.in_sync` those of synchronous replication.

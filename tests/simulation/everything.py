@@ -1,14 +1,18 @@
-"""The world in which :mod:`tests.workload` runs: whole nodes, routers and sentinels.
+"""The worlds in which :mod:`tests.workload` runs: whole nodes, routers and sentinels.
+
+``everything`` has asynchronous replication, and ``everything-sync`` synchronous replication.
+``failovers`` is the latter with one failover after another.
 
 Beside the workload's checks, two nodes that ever report the same offset of the same history must
-have the same data there (:class:`Watch`), and no server may run into an unexpected error.
+have the same data there (:class:`Watch`), no shard may have two masters that can reply
+(:mod:`.masters`), and no server may run into an unexpected error.
 """
 
 from __future__ import annotations
 
 import random
 import zlib
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TextIO
 
 import trio
@@ -20,9 +24,10 @@ from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.server.server import Server
 from sentrio.node.system.log import Log
 from sentrio.sentinel import composition as sentinel
-from tests.simulation.clockwork import run
+from tests.simulation.clockwork import Result, run
 from tests.simulation.contents import describe_data
 from tests.simulation.machine import Machine
+from tests.simulation.masters import MasterWatch
 from tests.simulation.network import Network, both_ways
 from tests.simulation.process import PORT, Process
 from tests.simulation.sockets import HostNetwork
@@ -30,9 +35,12 @@ from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
 from tests.workload.platform import Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
+from tests.workload.sync_rounds import FailoverWorkload, SyncWorkload, draw_sync_deployment
 
 CLIENTS_HOST: Final = "10.0.9.1"
 CALL_SECONDS: Final = 0.002
+CLOCK_RATES: Final = (0.955, 1.0, 1.045)
+"""Leases allow two clocks to differ by a tenth."""
 SAMPLE: Final = 6
 """The data are compared at one of so many offsets."""
 
@@ -90,6 +98,7 @@ class Simulation:
         self.note = trace.note
         self.processes: list[Process] = []
         self.watch = Watch()
+        self.masters = MasterWatch()
 
     def create(self, name: str, program: Program) -> Node | Helper:
         draw = random.Random(self._draw.random())
@@ -97,6 +106,7 @@ class Simulation:
         process = kind(name, self._timeline, self._network, draw, self.note, [])
         self.processes.append(process)
         process.host = f"10.0.0.{len(self.processes)}"
+        process.clock_rate = self._draw.choice(CLOCK_RATES)
         if isinstance(process, Helper):
             process.program = program
         process.processor.after_step = lambda: self._inspect(process)
@@ -115,6 +125,9 @@ class Simulation:
         else:
             self._network.cut -= both_ways([host], clients)
 
+    def cut(self, sources: Sequence[str], targets: Sequence[str]) -> None:
+        self._network.cut |= {(source, target) for source in sources for target in targets}
+
     def heal(self) -> None:
         self._network.heal()
 
@@ -125,6 +138,7 @@ class Simulation:
             raise Broken(f"{process.name}: {process.fault}")
         if isinstance(process, Node):
             self.watch.look(process)
+            self.masters.look(process)
 
 
 class Watch:
@@ -161,15 +175,51 @@ def run_everything(
 
     ``plan`` names the faults of each round. Without one, the seed decides.
     """
+    return run_workload(seed, echo, lambda on: Workload(draw_deployment(on, seed)), plan)
+
+
+def run_synchronous(
+    seed: int, echo: TextIO | None, plan: Sequence[Sequence[str]] = ()
+) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_everything`, with synchronous replication."""
+    return run_workload(seed, echo, lambda on: SyncWorkload(draw_sync_deployment(on, seed)), plan)
+
+
+def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_synchronous`, with a long series of failovers, and fewer clusters."""
+    return run_workload(
+        seed, echo, lambda on: FailoverWorkload(draw_sync_deployment(on, seed, 0.15))
+    )
+
+
+def run_workload(
+    seed: int,
+    echo: TextIO | None,
+    make: Callable[[Simulation], Workload],
+    plan: Sequence[Sequence[str]] = (),
+) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_everything`, with the workload that ``make`` returns."""
+
+    async def work(simulation: Simulation) -> dict[str, int]:
+        workload = make(simulation)
+        await workload.run(plan)
+        counts = workload.counts + simulation.masters.counts
+        return {**counts, "offsets compared": simulation.watch.comparisons}
+
+    return simulate(seed, echo, work)
+
+
+def simulate(
+    seed: int, echo: TextIO | None, work: Callable[[Simulation], Awaitable[Result]]
+) -> tuple[Trace, Result]:
+    """Call ``work`` with a new platform, and return the trace and its result. Raises Broken."""
     timeline = Timeline()
     trace = Trace(timeline, echo)
 
-    async def main() -> dict[str, int]:
+    async def main() -> Result:
         async with trio.open_nursery() as nursery:
-            simulation = Simulation(seed, trace, timeline, nursery)
-            workload = Workload(draw_deployment(simulation, seed))
-            await workload.run(plan)
+            result = await work(Simulation(seed, trace, timeline, nursery))
             nursery.cancel_scope.cancel()
-        return {**workload.counts, "offsets compared": simulation.watch.comparisons}
+        return result
 
     return trace, run(main, seed, timeline)

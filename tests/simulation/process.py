@@ -32,9 +32,13 @@ UPTIME_NS: Final = 10**18
 
 
 class VirtualClock(Clock):
-    """trio's time, or later while the process works. The wall clock is off by ``skew`` seconds."""
+    """trio's time, or later while the process works. The wall clock is off by ``skew`` seconds.
 
-    def __init__(self, skew: float) -> None:
+    The clock that times leases advances by ``rate`` seconds per second.
+    """
+
+    def __init__(self, skew: float, rate: float = 1.0) -> None:
+        self._rate = rate
         self._start = EPOCH + skew
         self._seconds = 0.0
 
@@ -50,6 +54,9 @@ class VirtualClock(Clock):
 
     def monotonic_ns(self) -> int:
         return UPTIME_NS + round(self.read() * 1e9)
+
+    def boottime(self) -> float:
+        return UPTIME_NS / 1e9 + self.read() * self._rate
 
     def spend(self, seconds: float = POLL_SECONDS) -> None:
         """Advance this process's clock, but not the time of the world."""
@@ -95,6 +102,7 @@ class Process:
         self.server: Server | None = None
         self.run_number = 0
         self.fault = ""  # a fault of the server itself, which must never have one
+        self.clock_rate = 1.0  # from the next start on
         self.clock: VirtualClock
         self.files: DiskFiles
         self.processor = Processor(timeline)
@@ -230,7 +238,7 @@ class Process:
     async def _run(self) -> None:
         self.run_number += 1
         self.note(f"starts at {self.host}, run {self.run_number}")
-        self.clock = clock = VirtualClock(self._skew)
+        self.clock = clock = VirtualClock(self._skew, self.clock_rate)
         self.files, _ = self.open_disk()
         server = self.server = self._compose(
             self._configure(),

@@ -6,6 +6,7 @@ Strings have the same hashes in each process, which makes runs reproducible.
 from __future__ import annotations
 
 import os
+import random
 import subprocess
 import sys
 
@@ -29,10 +30,13 @@ from sentrio.sentinel.machine.takeover import ClusterPromotion
 from sentrio.sentinel.machine.topology import ReceivedView
 from sentrio.testing import scale_timeout
 from tests.installation import ROOT
-from tests.simulation.everything import run_everything
+from tests.simulation.everything import Simulation, run_everything, run_workload
 from tests.simulation.storing import StoringPeer
 from tests.simulation.worlds import WORLDS
+from tests.suites import long
 from tests.workload.platform import Broken
+from tests.workload.sync_deployment import SyncMonitored
+from tests.workload.sync_rounds import SyncWorkload
 
 # Runs the checkout's tests with the program under test.
 START = """
@@ -44,12 +48,15 @@ runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 SEEDS = {
     "cluster": 3,
     "everything": 3,
+    "everything-sync": 1,
+    "failovers": 1,
     "guarded": 2,
     "moves": 1,
     "replication": 12,
     "sentinel": 2,
     "sync": 25,
 }
+FIRST_SEEDS = {"everything-sync": 22}  # a small deployment
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000
 
@@ -74,10 +81,10 @@ def simulate(*runs: list[str]) -> list[str]:
 
 
 @pytest.mark.timeout(scale_timeout(900))
-@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize("world", [long(w) if w == "failovers" else w for w in WORLDS])
 def test_nothing_breaks(world: str) -> None:
     """The first seed runs twice, and must give the same trace each time."""
-    common = ["--world", world, "--trace", "--seeds"]
+    common = ["--world", world, "--first", str(FIRST_SEEDS.get(world, 1)), "--trace", "--seeds"]
     whole, first = simulate([*common, str(SEEDS[world])], [*common, "1"])
     assert f"{SEEDS[world]} seeds" in whole
     trace = first.splitlines()[:-2]  # without the totals and the duration
@@ -206,3 +213,17 @@ def test_the_workload_finds_a_held_write_that_outlives_its_client(
     monkeypatch.setattr(Pause, "guard", hold_for_good)
     with pytest.raises(Broken, match="was held"):
         repeat_fault("pause")
+
+
+def test_the_workload_finds_that_synchronous_replication_is_off() -> None:
+    def make(simulation: Simulation) -> SyncWorkload:
+        deployment = SyncMonitored(simulation, random.Random(1), "always")
+        deployment.is_switched_on = False
+        return SyncWorkload(deployment)
+
+    def partition_until_broken() -> None:
+        for seed in range(1, 10):
+            run_workload(seed, None, make, [["isolate master"]])
+
+    with pytest.raises(Broken, match=r"is lost|is stale|rolled back|but the reply was"):
+        partition_until_broken()

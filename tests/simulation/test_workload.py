@@ -6,6 +6,7 @@ import pytest
 
 from sentrio.node.engine.command import WRITE
 from tests.workload.ledger import Ledger, Outcome, Write
+from tests.workload.observations import Observation, Observations
 from tests.workload.platform import Broken
 from tests.workload.requests import TABLES, find_template, get_engine
 
@@ -70,3 +71,40 @@ async def test_a_write_that_was_held_must_not_be_executed() -> None:
     ledger.note_hold([b"{a}"], "host", second.sent_at - 1, second.sent_at + 2)
     with pytest.raises(Broken, match="was held"):
         ledger.check(JOURNAL, first.tokens + second.tokens)
+
+
+def observe(sent_at: float, length: int | None = None, token: bytes | None = None) -> Observation:
+    """Return a read that takes one second."""
+    return Observation(JOURNAL, "a read", sent_at, sent_at + 1, length, token)
+
+
+@pytest.mark.parametrize(
+    ("reads", "complaint"),
+    [
+        ([observe(3.5, 0)], "stale"),  # after the write was acknowledged
+        ([observe(4, 2), observe(6, token=b"a")], "stale"),
+        ([observe(0, 1)], "stale"),  # the write finds less than was read before it
+        ([observe(4, 3)], "rolled back"),
+        ([observe(4, token=b"c")], "rolled back"),
+        ([observe(4, 1, b"b")], "rolled back"),
+    ],
+)
+def test_a_wrong_read_is_found(reads: list[Observation], complaint: str) -> None:
+    write = Write(JOURNAL, [b"a"], "c1.1", "host", 2, Outcome.ACKNOWLEDGED, 1, answered_at=3)
+    observations = Observations()
+    observations.reads = [observe(2.5, 0), observe(4, 2, b"b"), observe(4.5, 1)]  # they overlap
+    assert observations.check_reads(JOURNAL, [b"a", b"b"], [write], 10) == 3
+    observations.reads = reads
+    with pytest.raises(Broken, match=complaint):
+        observations.check_reads(JOURNAL, [b"a", b"b"], [write], 10)
+
+
+def test_a_delivery_must_last_and_be_the_only_one() -> None:
+    observations = Observations()
+    observations.deliveries = [observe(0, token=b"a")]
+    observations.check_deliveries(JOURNAL, {b"a"})
+    with pytest.raises(Broken, match="rolled back"):
+        observations.check_deliveries(JOURNAL, set())
+    observations.deliveries.append(observe(2, token=b"a"))
+    with pytest.raises(Broken, match="both get"):
+        observations.check_deliveries(JOURNAL, {b"a"})

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, TextIO
 
 from tests.simulation.cluster import ClusterWorld
-from tests.simulation.everything import run_everything
+from tests.simulation.everything import run_everything, run_failovers, run_synchronous
 from tests.simulation.guarded import GuardedWorld
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.moves import MovesWorld
@@ -24,6 +24,8 @@ World = Callable[[int, TextIO | None], tuple[Trace, dict[str, int]]]
 WORLDS: Final[dict[str, World]] = {
     "cluster": ClusterWorld.run_seed,
     "everything": run_everything,
+    "everything-sync": run_synchronous,
+    "failovers": run_failovers,
     "guarded": GuardedWorld.run_seed,
     "moves": MovesWorld.run_seed,
     "replication": run_replication,

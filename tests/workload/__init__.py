@@ -13,4 +13,7 @@ processes (`tests/chaos/test_everything.py`).
 - :mod:`.ledger`: what they have sent and were told, and what that promises;
 - :mod:`.faults`: what the operator does, in part with the tool (:mod:`.resharding`);
 - :mod:`.rounds`: a run, and the checks after each round of faults.
+
+Synchronous replication promises more. Its deployments, clients, faults and rounds extend these, in
+the modules that begin with ``sync_``, and :mod:`.observations` checks what clients have read.
 """

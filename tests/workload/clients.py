@@ -25,6 +25,7 @@ from tests.workload.requests import Request, Requests
 JOURNAL: Final = b"journal"
 QUEUE: Final = b"queue"
 DONE: Final = b"done"
+STREAM: Final = b"stream"
 MEMBERS: Final = b"members"
 BRIEF: Final = b"brief"
 CHANNEL: Final = b"channel"
@@ -54,7 +55,8 @@ ELSEWHERE: Final = ("READONLY ", "MASTERDOWN ", "ERR Function not found")
 REFUSALS: Final = (
     *ELSEWHERE,
     *("MOVED ", "ASK ", "TRYAGAIN ", "CLUSTERDOWN ", "LOADING ", "BUSY ", "OOM ", "MISCONF "),
-    *("NOREPLICAS ", "EXECABORT ", "ERR The node refused the command for a moment"),
+    *("NOREPLICAS ", "NOSYNCREPLICAS ", "EXECABORT "),
+    "ERR The node refused the command for a moment",
 )
 # Errors that leave it open: the router's, and those of a master that learns during a script that it
 # has been deposed, or that a replica has more data.
@@ -76,6 +78,7 @@ class Link:
         self.name = name
         self.host = host
         self.stream = stream
+        self.has_met_master = False  # the server has shown on this connection that it is a master
         self._reader = hiredis.Reader(replyError=ErrorReply)
 
     async def send(self, requests: Sequence[Sequence[Word]]) -> None:
@@ -163,7 +166,7 @@ class Client:
 
         async def send(link: Link, tag: bytes) -> None:
             writes.extend(self._begin(link, tag + JOURNAL) for _ in range(6))
-            pipeline = [_push(write, 0) for write in writes]
+            pipeline = [push(write, 0) for write in writes]
             await self._exchange(link, tag, pipeline, dict(enumerate(writes)), is_last=True)
             await self._close(link)
             self._asked_to = ""
@@ -285,7 +288,9 @@ class Client:
                 if isinstance(reply, ErrorReply):
                     self._follow(tag, reply)
                 if at in unanswered:
-                    _conclude(unanswered.pop(at), reply)
+                    write = unanswered.pop(at)
+                    _conclude(write, reply)
+                    link.has_met_master |= write.outcome is Outcome.ACKNOWLEDGED
             return replies
         await self._close(link)
         for write in unanswered.values():
@@ -332,19 +337,19 @@ class Client:
                 pipeline.append(request.argv)
             if draw.random() < 0.5:
                 write = writes[len(pipeline)] = self._begin(link, tag + JOURNAL)
-                pipeline.append(_push(write, 0))
+                pipeline.append(push(write, 0))
         await self._exchange(link, tag, pipeline, writes)
 
     async def _stream(self, link: Link, tag: bytes) -> None:
         """Send a pipeline slowly, so that an obstacle may begin and end in the middle of it."""
         writes = [self._begin(link, tag + JOURNAL) for _ in range(12)]
-        pipeline = [_push(write, 0) for write in writes]
+        pipeline = [push(write, 0) for write in writes]
         await self._exchange(link, tag, pipeline, dict(enumerate(writes)), GAP_SECONDS)
 
     async def _send_transaction(self, link: Link, tag: bytes) -> None:
         others = [request.argv for request in await self._draw_requests(link, tag)]
         write = self._begin(link, tag + JOURNAL, 2)
-        pipeline = [("MULTI",), _push(write, 0), *others, _push(write, 1), ("EXEC",)]
+        pipeline = [("MULTI",), push(write, 0), *others, push(write, 1), ("EXEC",)]
         await self._exchange(link, tag, pipeline, {len(pipeline) - 1: write})
 
     async def _run_script(self, link: Link, tag: bytes, seconds: float = 0.0) -> None:
@@ -367,7 +372,7 @@ class Client:
         milliseconds = round(500 * self._timeout)
         wait: list[Word] = ["WAITAOF", 1] if deployment.persistence == "always" else ["WAIT"]
         write = self._begin(link, tag + JOURNAL)
-        pipeline = [_push(write, 0), [*wait, replicas, milliseconds]]
+        pipeline = [push(write, 0), [*wait, replicas, milliseconds]]
         _, counted = await self._exchange(link, tag, pipeline, {0: write})
         if write.outcome is Outcome.ACKNOWLEDGED and counted in (replicas, [1, replicas]):
             write.is_safe = True
@@ -376,7 +381,7 @@ class Client:
         journal = tag + JOURNAL
         watched, length = await self._exchange(link, tag, [("WATCH", journal), ("LLEN", journal)])
         write = self._begin(link, journal)
-        await self._exchange(link, tag, [("MULTI",), _push(write, 0), ("EXEC",)], {2: write})
+        await self._exchange(link, tag, [("MULTI",), push(write, 0), ("EXEC",)], {2: write})
         if watched == b"OK" and isinstance(length, int) and write.length not in (0, length + 1):
             raise Broken(f"{write} is element {write.length}, but WATCH has seen {length}")
 
@@ -386,11 +391,11 @@ class Client:
         (reply,) = await self._exchange(owner, tag, [("LLEN", tag + JOURNAL)])
         if isinstance(reply, ErrorReply) and reply.code == "ASK":
             write = self._begin(link, tag + JOURNAL)
-            await self._exchange(link, tag, [("ASKING",), _push(write, 0)], {1: write})
+            await self._exchange(link, tag, [("ASKING",), push(write, 0)], {1: write})
 
     async def _produce(self, link: Link, tag: bytes) -> None:
         write = self._begin(link, tag + QUEUE)
-        await self._exchange(link, tag, [_push(write, 0)], {0: write})
+        await self._exchange(link, tag, [push(write, 0)], {0: write})
         write.length = 0  # consumers shorten the queue
 
     async def _consume(self, link: Link, tag: bytes) -> None:
@@ -423,16 +428,24 @@ class Client:
                 raise Broken(f"a scan of {self.name} misses {len(missed)} members")
 
 
-def _push(write: Write, part: int) -> Sequence[Word]:
+def push(write: Write, part: int) -> Sequence[Word]:
+    """Return the request that appends one of a write's tokens."""
     return "RPUSH", write.journal, write.tokens[part]
 
 
 def _conclude(write: Write, reply: Reply) -> None:
     """Record the reply to a write, or to the EXEC that it ends. Raises Broken."""
+    write.answered_at = trio.current_time()
     if isinstance(reply, list):
         reply = reply[-1]
+    if isinstance(reply, ErrorReply):
+        write.error = reply.text
     if isinstance(reply, int):
         write.outcome, write.length = Outcome.ACKNOWLEDGED, reply
+    elif isinstance(reply, bytes) and write.journal.endswith(STREAM):
+        write.outcome = Outcome.ACKNOWLEDGED
+    elif isinstance(reply, ErrorReply) and reply.code == "UNCONFIRMED":
+        write.outcome = Outcome.UNCONFIRMED
     elif reply is None or (isinstance(reply, ErrorReply) and reply.text.startswith(REFUSALS)):
         write.outcome = Outcome.REFUSED
     elif not (isinstance(reply, ErrorReply) and reply.text.startswith(UNKNOWN_OUTCOME_ERRORS)):

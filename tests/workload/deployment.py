@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import random
 from abc import ABC, abstractmethod
@@ -24,6 +25,7 @@ from tests.workload.platform import CONFIG_FILE, Broken, Platform, Process, Prog
 TAGS: Final = (b"{a}", b"{b}", b"{c}")
 """The hash tags of all keys."""
 SERVICE: Final = "shop"
+SENTINEL_COUNT: Final = 3
 POLL_SECONDS: Final = 0.2
 RECOVERY_TIMEOUTS: Final = 40
 """How many of the platform's timeouts the servers may take to recover."""
@@ -60,9 +62,11 @@ class NotYet(Exception):
 class Deployment(ABC):
     """Nodes in shards of a master and its replicas, and the ``helpers``: a router, or sentinels.
 
-    The nodes of a shard stay the same. ``masters`` and ``homes`` are as of the last
-    :meth:`check_health`: the master of each shard, and the shard of each hash tag.
+    ``masters`` and ``homes`` are as of the last :meth:`check_health`: the master of each shard, and
+    the shard of each hash tag. ``reports`` has what each node said in INFO when it was last asked.
     """
+
+    is_synchronous = False
 
     def __init__(self, platform: Platform, draw: random.Random, persistence: str) -> None:
         self.platform = platform
@@ -71,6 +75,11 @@ class Deployment(ABC):
         self.nodes: list[Process] = []
         self.helpers: list[Process] = []
         self.router: Process | None = None
+        self.sentinels: list[Process] = []
+        self.reports: dict[Process, dict[str, str]] = {}
+        self._node_numbers = itertools.count(1)
+        self._sentinel_numbers = itertools.count(1)
+        self.replica_count = 1  # of each shard, at the start
         self.shards: list[Shard] = []
         self.masters: list[Process] = []
         self.homes: dict[bytes, Shard] = {}
@@ -90,6 +99,9 @@ class Deployment(ABC):
             *(f"{name} {draw.choice(values)}" for name, values in SETTINGS.items()),
         ]
 
+    def __str__(self) -> str:
+        return f"{type(self).__name__}, {self.persistence}"
+
     @abstractmethod
     async def form(self) -> None:
         """Start all servers, and introduce them to each other."""
@@ -99,7 +111,7 @@ class Deployment(ABC):
         """Return the host at which a client without a router looks for a key. Raises NotYet."""
 
     @abstractmethod
-    async def fail_over(self, shard: Shard) -> None:
+    async def fail_over(self, shard: Shard, master: Process) -> None:
         """Ask for a planned failover. Raises NotYet if it is refused."""
 
     @abstractmethod
@@ -109,13 +121,36 @@ class Deployment(ABC):
     def create(self, name: str, program: Program, lines: Sequence[str]) -> Process:
         """Return a process with these lines in its config file. It does not run yet."""
         process = self.platform.create(name, program)
-        files, folder = process.open_disk()
-        descriptor = files.append(f"{folder}/{CONFIG_FILE}")
-        files.write_all(descriptor, "\n".join(["protected-mode no", *lines, ""]).encode())
-        files.fsync(descriptor)
-        files.close(descriptor)
-        files.sync_folder(folder)
+        extend_config(process, lines)
         return process
+
+    def create_node(self, *lines: str) -> Process:
+        """Return a node with the deployment's settings and these. It does not run yet."""
+        return self.create(f"n{next(self._node_numbers)}", "node", [*self.node_lines, *lines])
+
+    def add_sentinel(self) -> Process:
+        """Return a new sentinel, which has no config file yet."""
+        sentinel = self.platform.create(f"s{next(self._sentinel_numbers)}", "sentinel")
+        self.sentinels.append(sentinel)
+        self.helpers.append(sentinel)
+        return sentinel
+
+    def start_sentinel(self, sentinel: Process, node: Process) -> None:
+        """Start a sentinel that has no config file. It monitors a master, or a node's cluster."""
+        port = self.platform.port
+        directive = "monitor" if self.router is None else "monitor-cluster"
+        lines = [
+            f"sentinel {directive} {SERVICE} {node.host} {port} 2",
+            f"sentinel down-after-milliseconds {SERVICE} {self.timeout_ms}",
+            f"sentinel failover-timeout {SERVICE} {3 * self.timeout_ms}",
+            f"sentinel announce-port {port}",
+        ]
+        extend_config(sentinel, lines)
+        sentinel.start()
+
+    async def is_only_member(self, node: Process) -> bool:
+        """Return whether a node is the only one in its in-sync set."""
+        return False
 
     def get_master(self, shard: Shard) -> Process:
         """Return the node that was the shard's master at the last check."""
@@ -180,6 +215,7 @@ class Deployment(ABC):
             node: parse_info(await self.call(node, "INFO", "replication", "persistence"))
             for node in shard
         }
+        self.reports |= reports
         masters = [node for node in shard if reports[node]["role"] == "master"]
         if len(masters) != 1:
             raise NotYet(f"the shard of {shard[0].name} has {len(masters)} masters")
@@ -201,7 +237,7 @@ class Deployment(ABC):
 
 
 class Cluster(Deployment):
-    """Two shards with a replica each, and a router.
+    """Two shards with their replicas, and a router.
 
     A third master, the ``voter``, has one slot and no keys. Elections need it, and it saves the
     time of a third replica.
@@ -216,23 +252,25 @@ class Cluster(Deployment):
             f"cluster-node-timeout {self.timeout_ms}",
             f"cluster-require-full-coverage {self.draw.choice(['yes', 'no'])}",
         ]
-        self.nodes = [self.create(f"n{i + 1}", "node", self.node_lines) for i in range(5)]
+        size = 1 + self.replica_count
+        self.nodes = [self.create_node() for _ in range(2 * size + 1)]
         *others, self.voter = self.nodes
-        self.shards = [others[:2], others[2:]]
+        self.shards = [others[:size], others[size:]]
         for node in self.nodes:
             node.start()
-        owners = {others[0]: (1, SLOTS // 2), others[2]: (SLOTS // 2 + 1, SLOTS - 1)}
+        owners = {others[0]: (1, SLOTS // 2), others[size]: (SLOTS // 2 + 1, SLOTS - 1)}
         for epoch, (node, slots) in enumerate((owners | {self.voter: (0, 0)}).items(), 1):
             await self.order(node, "CLUSTER", "SET-CONFIG-EPOCH", epoch)
             await self.order(node, "CLUSTER", "ADDSLOTSRANGE", *slots)
         for at, node in enumerate(self.nodes):
             for other in self.nodes[:at]:
                 await self.meet(node, other)
-        for master, replica in self.shards:
-            await self.order(replica, "CLUSTER", "REPLICATE", await self.identify(master))
+        for master, *replicas in self.shards:
+            for replica in replicas:
+                await self.order(replica, "CLUSTER", "REPLICATE", await self.identify(master))
         seeds = ",".join(f"{node.host}:{self.platform.port}" for node in self.nodes)
         self.router = self.create("router", "router", [f"cluster {seeds}"])
-        self.helpers = [self.router]
+        self.helpers.append(self.router)
         self.router.start()
 
     async def identify(self, node: Process) -> str:
@@ -248,8 +286,8 @@ class Cluster(Deployment):
     async def locate(self, tag: bytes, draw: random.Random) -> str:
         return draw.choice(self.nodes).host  # which redirects the client
 
-    async def fail_over(self, shard: Shard) -> None:
-        (replica,) = (node for node in shard if node is not self.get_master(shard))
+    async def fail_over(self, shard: Shard, master: Process) -> None:
+        replica = self.draw.choice([node for node in shard if node is not master])
         await self.call(replica, "CLUSTER", "FAILOVER")
 
     async def _check_agreement(self) -> None:
@@ -283,34 +321,32 @@ ENDS_OF_MOVES: Final = ("success", "failed", "cancelled")
 class Monitored(Deployment):
     """A master with one or two replicas, and three sentinels."""
 
+    def __init__(self, platform: Platform, draw: random.Random, persistence: str) -> None:
+        super().__init__(platform, draw, persistence)
+        self.replica_count = draw.choice([1, 2])
+
     async def form(self) -> None:
-        port = self.platform.port
-        master = self.create("n1", "node", self.node_lines)
-        lines = [*self.node_lines, f"replicaof {master.host} {port}"]
-        count = self.draw.choice([1, 2])
-        self.nodes = [master, *(self.create(f"n{i + 2}", "node", lines) for i in range(count))]
-        self.shards = [self.nodes]
-        self.homes = dict.fromkeys(TAGS, self.nodes)
+        for _ in range(SENTINEL_COUNT):
+            self.add_sentinel()
+        master = self.create_node()
+        line = f"replicaof {master.host} {self.platform.port}"
+        replicas = [self.create_node(line) for _ in range(self.replica_count)]
+        self.nodes = [master, *replicas]
+        self.shards = [list(self.nodes)]
+        self.homes = dict.fromkeys(TAGS, self.shards[0])
         for node in self.nodes:
             node.start()
         await self.insist(lambda: self.find_master(self.nodes))
-        lines = [
-            f"sentinel monitor {SERVICE} {master.host} {port} 2",
-            f"sentinel down-after-milliseconds {SERVICE} {self.timeout_ms}",
-            f"sentinel failover-timeout {SERVICE} {3 * self.timeout_ms}",
-            f"sentinel announce-port {port}",
-        ]
-        self.helpers = [self.create(f"s{i + 1}", "sentinel", lines) for i in range(3)]
-        for sentinel in self.helpers:
-            sentinel.start()
+        for sentinel in self.sentinels:
+            self.start_sentinel(sentinel, master)
 
     async def locate(self, tag: bytes, draw: random.Random) -> str:
-        sentinel = draw.choice(self.helpers)
+        sentinel = draw.choice(self.sentinels)
         host: bytes = (await self.call(sentinel, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", SERVICE))[0]
         return host.decode()
 
-    async def fail_over(self, shard: Shard) -> None:
-        sentinel = self.draw.choice(self.helpers)
+    async def fail_over(self, shard: Shard, master: Process) -> None:
+        sentinel = self.draw.choice(self.sentinels)
         await self.call(sentinel, "SENTINEL", "FAILOVER", SERVICE, "COORDINATED")
 
     async def _check_agreement(self) -> None:
@@ -323,6 +359,16 @@ class Monitored(Deployment):
             found = {row["ip"]: row["flags"] for row in rows}
             if found != wanted or int(rows[0]["num-other-sentinels"]) < len(self.helpers) - 1:
                 raise NotYet(f"{sentinel.name} sees {found}, not {wanted} and all other sentinels")
+
+
+def extend_config(process: Process, lines: Sequence[str]) -> None:
+    """Append lines to the config file of a process, durably. The file may be missing."""
+    files, folder = process.open_disk()
+    descriptor = files.append(f"{folder}/{CONFIG_FILE}")
+    files.write_all(descriptor, "\n".join(["protected-mode no", *lines, ""]).encode())
+    files.fsync(descriptor)
+    files.close(descriptor)
+    files.sync_folder(folder)
 
 
 def read_fields(reply: Reply) -> dict[str, str]:

@@ -8,9 +8,10 @@ guarantees allow it to lose.
 from __future__ import annotations
 
 import contextlib
+import copy
 import random
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Final, Self
 
 import trio
 
@@ -25,6 +26,7 @@ from tests.workload.platform import Broken, Process
 from tests.workload.resharding import move_slot
 
 AOF_FOLDER: Final = "appendonlydir"
+SYNC_STATE_FILE: Final = "sync-state.json"
 MARGIN: Final = 0.15
 """The part of the platform's timeout within which a server notices that a connection has ended."""
 
@@ -55,18 +57,31 @@ class Round:
         self.victim = self.master if draw.random() < 0.75 else draw.choice(self.shard)
         self.failed: list[Shard] = []  # whose master may have been replaced without its consent
         self.moves: list[tuple[bytes, Shard]] = []  # hash tags, and where they were to go
+        self.began_at = trio.current_time()
+        self.stopped_at: dict[Process, float] = {}  # when each process was last killed or shut down
+        self.accepted_losses: list[Shard] = []  # by the operator
+        # What the operator does when all faults have ended.
+        self.cleanups: list[Callable[[], Awaitable[object]]] = []
 
-    async def run(self) -> None:
-        """Cause all faults, and return when they have ended."""
+    def aim_at(self, victim: Process) -> Self:
+        """Return this round with another victim. Both note what happens in the same places."""
+        other = copy.copy(self)
+        other.victim = victim
+        return other
+
+    async def run(self, faults: Mapping[str, Fault]) -> None:
+        """Cause the round's faults, which are among these, and return when they have ended."""
         async with trio.open_nursery() as nursery:
             for name in self.names:
-                nursery.start_soon(self._cause, name)
+                nursery.start_soon(self._cause, name, faults[name])
+        for clean_up in self.cleanups:
+            await clean_up()
 
-    async def _cause(self, name: str) -> None:
+    async def _cause(self, name: str, fault: Fault) -> None:
         await trio.sleep(self.draw.uniform(0.1, 0.6))
         self.platform.note("fault", f"{name}: master {self.master.name}, victim {self.victim.name}")
         try:
-            await (DISRUPTIONS | OPERATIONS)[name](self)
+            await fault(self)
         except NotYet as refusal:
             self.platform.note("fault", f"{name} has failed: {refusal}")
 
@@ -93,6 +108,11 @@ class Round:
             end -= MARGIN * self.platform.timeout
             self.ledger.note_hold(self.deployment.get_tags(self.shard), process.host, begin, end)
 
+    def crash(self, process: Process, *, power: bool) -> None:
+        """Kill a process. With ``power``, cut the power of its host."""
+        process.crash(power=power)
+        self.stopped_at[process] = trio.current_time()
+
     async def shut_down(self, node: Process) -> None:
         """Send SHUTDOWN until the node has ended."""
 
@@ -101,24 +121,26 @@ class Round:
                 await self.deployment.call(node, "SHUTDOWN")
 
         await self.deployment.insist(attempt)
+        self.stopped_at[node] = trio.current_time()
 
 
 # Disruptions.
 
 
-async def _kill(round: Round, damage: Callable[[Round], None] | None = None) -> None:
+async def kill(round: Round, damage: Callable[[Round], None] | None = None) -> None:
     """Kill a node, and start it again: at once, or when it has been replaced."""
     victim, timeout = round.victim, round.platform.timeout
     power = round.draw.random() < 0.3
     round.failed.append(round.shard)
-    victim.crash(power=power)
+    round.crash(victim, power=power)
     killed_at = trio.current_time()
     await round.wait(0, 0.3, 3)
-    router = round.deployment.router
-    if router is not None and victim is round.master and not power:
+    deployment = round.deployment
+    router = deployment.router
+    if router is not None and victim is round.master and not power and not deployment.sentinels:
         end = min(trio.current_time(), killed_at + timeout + FIXED_DELAY_MS / 1000)
         round.note_hold(router, killed_at + MARGIN * timeout, end)
-    if damage is not None:
+    if damage is not None and not await deployment.is_only_member(victim):
         damage(round)
     victim.start()
 
@@ -148,8 +170,16 @@ def _remove_data(round: Round) -> None:
         files.remove(path)
 
 
-def _remove_identity(round: Round) -> None:
+def remove_files(round: Round) -> None:
+    """Remove the victim's data, and its identity under synchronous replication."""
     _remove_data(round)
+    files, folder = round.victim.open_disk()
+    if SYNC_STATE_FILE in files.list_folder(folder):
+        files.remove(f"{folder}/{SYNC_STATE_FILE}")
+
+
+def _remove_identity(round: Round) -> None:
+    remove_files(round)
     files, folder = round.victim.open_disk()
     for name in files.list_folder(folder):
         if name.startswith("nodes.conf"):
@@ -157,11 +187,11 @@ def _remove_identity(round: Round) -> None:
 
 
 async def _restart_shortened(round: Round) -> None:
-    await _kill(round, _shorten_log)
+    await kill(round, _shorten_log)
 
 
 async def _restart_empty(round: Round) -> None:
-    await _kill(round, _remove_data)
+    await kill(round, _remove_data)
 
 
 async def _replace(round: Round) -> None:
@@ -169,20 +199,28 @@ async def _replace(round: Round) -> None:
     cluster, victim = round.deployment, round.victim
     assert isinstance(cluster, Cluster)
     old = await cluster.identify(victim)
-    await _kill(round, _remove_identity)
-    (other,) = (node for node in round.shard if node is not victim)
+    await kill(round, _remove_identity)
+    if await cluster.identify(victim) == old:
+        return  # it had the only copy, and has kept it
 
-    async def check_promotion() -> None:
-        if (await cluster.call(other, "ROLE"))[0] != b"master":
-            raise NotYet(f"{other.name} has not replaced {victim.name}")
+    async def find_successor() -> Process:
+        for node in round.shard:
+            if node is not victim and (await cluster.call(node, "ROLE"))[0] == b"master":
+                return node
+        raise NotYet(f"no node has replaced {victim.name}")
 
-    await cluster.insist(check_promotion)
+    await cluster.insist(find_successor)
     for node in cluster.nodes:
         if node is not victim:
             with contextlib.suppress(NotYet):  # another node may have told it already
                 await cluster.call(node, "CLUSTER", "FORGET", old)
             await cluster.meet(victim, node)
-    await cluster.order(victim, "CLUSTER", "REPLICATE", await cluster.identify(other))
+
+    async def replicate() -> None:
+        name = await cluster.identify(await find_successor())
+        await cluster.call(victim, "CLUSTER", "REPLICATE", name)
+
+    await cluster.insist(replicate)
 
 
 async def _restart(round: Round) -> None:
@@ -226,6 +264,7 @@ async def _fill_disk(round: Round) -> None:
     await round.wait(MARGIN)
     if not victim.is_running:
         round.failed.append(round.shard)
+        round.stopped_at[victim] = trio.current_time()
         victim.start()
     elif round.deployment.persistence == "everysec":
         # After three failures, the next automatic rewrite waits for a minute.
@@ -233,10 +272,10 @@ async def _fill_disk(round: Round) -> None:
 
 
 async def _black_out(round: Round) -> None:
-    """Cut the power of all nodes at once. They sync each write."""
+    """Cut the power of all nodes at once."""
     round.failed += round.deployment.shards
     for node in round.deployment.nodes:
-        node.crash(power=True)
+        round.crash(node, power=True)
     for node in round.draw.sample(round.deployment.nodes, len(round.deployment.nodes)):
         await round.wait(0, 0.2)
         node.start()
@@ -250,8 +289,8 @@ async def _swap_addresses(round: Round) -> None:
         or [node for node in round.shard if node is not one]
     )
     round.failed += deployment.shards
-    one.crash(power=False)
-    other.crash(power=False)
+    round.crash(one, power=False)
+    round.crash(other, power=False)
     one.host, other.host = other.host, one.host
     await round.wait(0, 0.3, 3)
     one.start()
@@ -263,7 +302,7 @@ async def _reuse_address(round: Round) -> None:
     deployment, victim = round.deployment, round.victim
     round.failed.append(round.shard)
     foreign = deployment.create("foreign", "node", deployment.node_lines)
-    victim.crash(power=False)
+    round.crash(victim, power=False)
     victim.host, foreign.host = foreign.host, victim.host
     foreign.start()
     if isinstance(deployment, Cluster):
@@ -280,7 +319,7 @@ async def _reuse_address(round: Round) -> None:
 
 
 async def _fail_over(round: Round) -> None:
-    await round.deployment.fail_over(round.shard)
+    await round.deployment.fail_over(round.shard, round.master)
     await round.wait(0.5)
 
 
@@ -295,7 +334,7 @@ async def _move_whole(round: Round) -> None:
     for _ in range(round.draw.choice([1, 2, 3])):
         name = await cluster.call(target, "CLUSTER", "MYID")
         round.moves.append((tag, shards[1]))
-        if DISRUPTIONS.keys() & round.names:
+        if DISRUPTIONS.keys() & round.names and not cluster.is_synchronous:
             round.ledger.endangered.add(tag)
         await cluster.call(
             source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", name
@@ -397,7 +436,7 @@ async def _kill_helper(round: Round) -> None:
 
 
 DISRUPTIONS: Final[dict[str, Fault]] = {
-    "kill": _kill,
+    "kill": kill,
     "restart shortened": _restart_shortened,
     "restart empty": _restart_empty,
     "replace": _replace,
@@ -424,6 +463,7 @@ OPERATIONS: Final[dict[str, Fault]] = {
     "replace library": _replace_library,
     "kill helper": _kill_helper,
 }
+FAULTS: Final = DISRUPTIONS | OPERATIONS
 FREQUENT: Final = frozenset({"fail over", "move whole", "long script"})
 NEED_CLUSTER: Final = frozenset({"replace", "move whole", "reshard", "interrupt service"})
 # Faults that make requests wait only briefly, and end no connection.
@@ -431,7 +471,7 @@ BRIEF_WAITS: Final = frozenset(
     {"half close", "long script", "move whole", "reshard", "configure", "save", "replace library"}
 )
 # Faults that do not happen together.
-CONFLICTS: Final = {
+CONFLICTS: Final[dict[str, set[str]]] = {
     # It takes several steps at one master. If that changes, the cluster needs a repair.
     "interrupt service": {*DISRUPTIONS, "fail over", "move whole", "reshard"},
     # If a master fails, a key may be on both sides, and only the operator can choose one.
@@ -457,12 +497,24 @@ def draw_faults(deployment: Deployment) -> list[str]:
     names: list[str] = []
     if draw.random() < 0.5:
         names.append(draw.choice([name for name in DISRUPTIONS if name not in impossible]))
+    return add_operations(names, [n for n in OPERATIONS if n not in impossible], CONFLICTS, draw)
+
+
+def add_operations(
+    first: Sequence[str],
+    operations: Collection[str],
+    conflicts: Mapping[str, set[str]],
+    draw: random.Random,
+) -> list[str]:
+    """Return the ``first`` faults of a round, and some operations that may happen with them."""
+    names = list(first)
     for _ in range(draw.choice([0, 1, 2, 3] if names else [1, 2, 4])):
-        for name, others in CONFLICTS.items():
+        excluded = set(names)
+        for name, others in conflicts.items():
             if name in names:
-                impossible |= others
+                excluded |= others
             elif others.intersection(names):
-                impossible.add(name)
-        possible = [name for name in OPERATIONS if name not in impossible and name not in names]
+                excluded.add(name)
+        possible = [name for name in operations if name not in excluded]
         names += draw.choices(possible, [3 if name in FREQUENT else 1 for name in possible])
     return names

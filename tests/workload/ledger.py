@@ -21,6 +21,7 @@ class Outcome(enum.Enum):
 
     UNKNOWN = "without a reply"
     REFUSED = "refused"
+    UNCONFIRMED = "unconfirmed"
     ACKNOWLEDGED = "acknowledged"
 
 
@@ -35,6 +36,8 @@ class Write:
     sent_at: float
     outcome: Outcome = Outcome.UNKNOWN
     length: int = 0  # of the journal afterwards, by the reply; 0: not known
+    answered_at: float = math.inf
+    error: str = ""  # the reply, if it is one
     abandoned_at: float = math.inf  # when the client closed the connection without a reply
     is_safe: bool = False  # all replicas are known to have it
     may_be_lost: bool = False  # a fault has happened that it need not survive
@@ -43,7 +46,7 @@ class Write:
     def __str__(self) -> str:
         return (
             f"{b'+'.join(self.tokens).decode()} in {self.journal.decode()} (sent to {self.host} "
-            f"at {self.sent_at:.4f} over {self.connection}, {self.outcome.value})"
+            f"at {self.sent_at:.4f} over {self.connection}, {self.error or self.outcome.value})"
         )
 
 
@@ -61,15 +64,19 @@ class Ledger:
         self.writes.append(Write(journal, tokens, connection, host, trio.current_time()))
         return self.writes[-1]
 
+    def find_write(self, token: bytes) -> Write:
+        """Return the write of a token."""
+        return self.writes[int(token[1:].partition(b".")[0])]
+
     def excuse_unsafe(self, tags: Collection[bytes]) -> None:
         """Allow the loss of the writes with these hash tags that some replica may have lacked."""
         for write in self._find(tags):
             write.may_be_lost |= not write.is_safe
 
-    def excuse_all(self, tags: Collection[bytes]) -> None:
-        """Allow the loss of all writes with these hash tags."""
+    def excuse_all(self, tags: Collection[bytes], before: float = math.inf) -> None:
+        """Allow the loss of all writes with these hash tags that were sent before a time."""
         for write in self._find(tags):
-            write.may_be_lost = True
+            write.may_be_lost |= write.sent_at < before
 
     def note_hold(self, tags: Collection[bytes], host: str, begin: float, end: float) -> None:
         """Note that a server has held all writes with these hash tags between two times."""
@@ -83,6 +90,12 @@ class Ledger:
             is_late = write.host == host and write.sent_at > begin
             if is_late and write.outcome is Outcome.ACKNOWLEDGED:
                 raise Broken(f"{write} should have been refused from {begin:.4f} on")
+
+    def check_confirmed(self, begin: float) -> None:
+        """Raise Broken if a write that was sent after a time was answered with UNCONFIRMED."""
+        for write in self.writes:
+            if write.sent_at > begin and write.outcome is Outcome.UNCONFIRMED:
+                raise Broken(f"{write} is not confirmed, although nothing has failed")
 
     def _find(self, tags: Collection[bytes]) -> list[Write]:
         return [write for write in self.writes if write.journal.startswith(tuple(tags))]

@@ -98,6 +98,13 @@ class Platform(Protocol):
         """Let nothing through between a host and others, until :meth:`heal`."""
         ...
 
+    def cut(self, sources: Sequence[str], targets: Sequence[str]) -> None:
+        """Let nothing through from some hosts to others, until :meth:`heal`.
+
+        The other direction goes on working, if the platform can tell the two apart.
+        """
+        ...
+
     def heal(self) -> None:
         """Repair the network."""
         ...

@@ -11,23 +11,21 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import ClassVar, Final
 
 import trio
 
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, MEMBER_NAMES, MEMBERS, QUEUE, Client
 from tests.workload.deployment import PERSISTENCE, TAGS, Cluster, Deployment, Monitored, NotYet
-from tests.workload.faults import Round, draw_faults
+from tests.workload.faults import FAULTS, Fault, Round, draw_faults
 from tests.workload.ledger import Ledger
 from tests.workload.platform import Broken, Platform, Process, compare_data
 from tests.workload.requests import Requests
 
 ROUNDS: Final = (1, 1, 2)
 """A run has one of these numbers of rounds. Short runs try more configurations in the same time."""
-THINK_SECONDS: Final = 0.04
-"""The mean time between two actions of a client."""
 LOADED_RECOVERY: Final = 1.0
 """For how many of the platform's timeouts the clients go on after the faults have ended."""
 # Whether each client uses the router, if there is one, and its timeout in those of the platform.
@@ -44,6 +42,9 @@ def draw_deployment(platform: Platform, seed: int) -> Deployment:
 class Workload:
     """One run. ``counts`` has how often each kind of event has happened."""
 
+    faults: ClassVar[Mapping[str, Fault]] = FAULTS
+    think_seconds: ClassVar[float] = 0.04  # the mean time between two actions of a client
+
     def __init__(self, deployment: Deployment) -> None:
         self.counts: Counter[str] = Counter()
         self._deployment = deployment
@@ -54,7 +55,7 @@ class Workload:
     async def run(self, plan: Sequence[Sequence[str]] = ()) -> None:
         """Run rounds with the faults that ``plan`` names, or with random ones. Raises Broken."""
         deployment = self._deployment
-        self._platform.note("operator", f"{type(deployment).__name__}, {deployment.persistence}")
+        self._platform.note("operator", str(deployment))
         await deployment.form()
         await deployment.insist(deployment.check_health)
         for master in deployment.masters:
@@ -66,10 +67,9 @@ class Workload:
         leaver = self._make_client("leaver", deployment.draw.random() < 0.5, 5.0)
         try:
             await application.restart_scan()
-            plan = plan or [draw_faults(deployment) for _ in range(deployment.draw.choice(ROUNDS))]
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listener.listen)
-                for names in plan:
+                for names in plan or self._draw_plan():
                     self.counts.update(["rounds", *names])
                     faults = Round(deployment, self._ledger, application, leaver, names)
                     await self._run_round(faults, clients)
@@ -79,6 +79,10 @@ class Workload:
                 await client.close()
         self.counts["replies"] = sum(client.replies for client in clients)
         self.counts.update(f"writes {write.outcome.value}" for write in self._ledger.writes)
+
+    def _draw_plan(self) -> list[list[str]]:
+        deployment = self._deployment
+        return [draw_faults(deployment) for _ in range(deployment.draw.choice(ROUNDS))]
 
     def _make_client(self, name: str, is_routed: bool, timeouts: float) -> Client:
         timeout = timeouts * self._platform.timeout
@@ -98,29 +102,37 @@ class Workload:
         async def work(client: Client) -> None:
             while not rest.is_set():
                 await client.act()
-                await trio.sleep(draw.expovariate(1 / THINK_SECONDS))
+                await trio.sleep(draw.expovariate(1 / self.think_seconds))
 
         async with trio.open_nursery() as nursery:
             for client in clients:
                 nursery.start_soon(work, client)
-            await round.run()
+            await round.run(self.faults)
             await round.wait(LOADED_RECOVERY / 3, LOADED_RECOVERY)
             rest.set()
-        round.excuse_losses()
+        await self._review(round)
         await self._check()
         await round.client.restart_scan()
 
     # Checks.
 
+    async def _review(self, round: Round) -> None:
+        """Tell the ledger what a round may have lost. Raises Broken."""
+        round.excuse_losses()
+        self._ledger.check_confirmed(round.began_at)
+
     async def _check(self) -> None:
         deployment = self._deployment
         journals = await deployment.insist(self._read_journals)
         self._platform.note("operator", "the servers have recovered")
-        for journal, tokens in journals.items():
-            self._ledger.check(journal, tokens)
+        self._check_journals(journals)
         if deployment.persistence in ("everysec", "always"):
             node = deployment.draw.choice(deployment.draw.choice(deployment.shards))
             await deployment.insist(partial(self._compare_log, node))
+
+    def _check_journals(self, journals: dict[bytes, list[bytes]]) -> None:
+        for journal, tokens in journals.items():
+            self._ledger.check(journal, tokens)
 
     async def _read_journals(self) -> dict[bytes, list[bytes]]:
         """Return the journals when the servers have recovered, and all replicas have them."""

@@ -1,0 +1,165 @@
+"""A run of the workload with synchronous replication, which promises much more.
+
+- No acknowledged write is lost, unless a recovery says so in ``sync_last_loss``. It may only do so
+  after all members have stopped, and never with ``appendfsync always``.
+- Reads on masters are linearizable, and nothing that a client has seen is rolled back
+  (:mod:`.observations`).
+- No write is UNCONFIRMED unless something fails. A planned failover is no failure.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import ClassVar, Final
+
+import trio
+
+from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
+from tests.workload.deployment import TAGS, Shard
+from tests.workload.faults import Round
+from tests.workload.observations import Observations
+from tests.workload.platform import Broken, Platform
+from tests.workload.rounds import Workload
+from tests.workload.sync_clients import GROUP, SyncClient
+from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
+from tests.workload.sync_faults import FAULTS, MAY_LEAVE_UNCONFIRMED, draw_faults
+
+READ_INTERVAL_SECONDS: Final = 0.06  # the mean
+PERSISTENCE: Final = ("always", "always", "everysec", "everysec", "everysec", "snapshots", "none")
+MAX_PENDING: Final = 1_000_000
+
+
+def draw_sync_deployment(
+    platform: Platform, seed: int, cluster_share: float = 0.4
+) -> SyncDeployment:
+    """Return a deployment that is not formed yet. Some begin with asynchronous replication."""
+    draw = random.Random(seed)
+    kind = SyncCluster if draw.random() < cluster_share else SyncMonitored
+    deployment = kind(platform, draw, draw.choice(PERSISTENCE))
+    deployment.is_switched_on = draw.random() < 0.85
+    return deployment
+
+
+class SyncWorkload(Workload):
+    """One run with synchronous replication."""
+
+    faults = FAULTS
+    think_seconds = 0.15
+    # The first fault of each round that is drawn. "": any.
+    themes: ClassVar[Sequence[str]] = ("", "", "")
+
+    def __init__(self, deployment: SyncDeployment) -> None:
+        super().__init__(deployment)
+        self._deployment: SyncDeployment = deployment
+        self._observations = Observations()
+        self._losses: list[str] = []  # what each shard had reported before the round
+        self._read_at = 0.0  # when the journals were last read
+        self._taken: dict[bytes, set[bytes]] = {}  # what consumers have taken, by journal
+
+    def _draw_plan(self) -> list[list[str]]:
+        deployment = self._deployment
+        themes = self.themes if deployment.is_switched_on else ("switch on", *self.themes)
+        return [draw_faults(deployment, first) for first in themes]
+
+    def _make_client(self, name: str, is_routed: bool, timeouts: float) -> SyncClient:
+        return SyncClient(
+            name,
+            self._deployment,
+            self._ledger,
+            self._requests,
+            self._observations,
+            is_routed=is_routed,
+            timeout=timeouts * self._platform.timeout,
+        )
+
+    async def _run_round(self, round: Round, clients: Sequence[Client]) -> None:
+        """Run a round, in which some more clients only read and listen to the round's shard."""
+        deployment = self._deployment
+        tag = round.draw.choice(deployment.get_tags(round.shard))
+        self._losses = [deployment.get_last_loss(shard) for shard in deployment.shards]
+        number = self.counts["rounds"]
+        reader = self._make_client(f"reader{number}", round.draw.random() < 0.3, 3.0)
+        subscriber = self._make_client(f"subscriber{number}", False, 2.0)
+
+        async def read() -> None:
+            while True:
+                await reader.read(tag)
+                await trio.sleep(round.draw.expovariate(1 / READ_INTERVAL_SECONDS))
+
+        async def listen() -> None:
+            while True:
+                await subscriber.listen_to_events(tag)
+                await trio.sleep(READ_INTERVAL_SECONDS)
+
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(read)
+                nursery.start_soon(listen)
+                await super()._run_round(round, clients)
+                nursery.cancel_scope.cancel()
+        finally:
+            await reader.close()
+            await subscriber.close()
+
+    async def _review(self, round: Round) -> None:
+        deployment = self._deployment
+        if MAY_LEAVE_UNCONFIRMED.isdisjoint(round.names):
+            self._ledger.check_confirmed(round.began_at)
+        await deployment.insist(deployment.check_health)
+        for shard, known in zip(deployment.shards, self._losses, strict=True):
+            if deployment.get_last_loss(shard) != known:
+                await self._excuse_loss(round, shard)
+
+    async def _excuse_loss(self, round: Round, shard: Shard) -> None:
+        """Allow what a recovery has reported. Raises Broken if there was no reason for a loss."""
+        deployment = self._deployment
+        times = [round.stopped_at[node] for node in shard if node in round.stopped_at]
+        # A single member has synced its append-only file, unless it had none at that moment.
+        has_log = deployment.persistence == "everysec" and "configure" not in round.names
+        is_possible = deployment.persistence != "always" and len(times) > has_log
+        if not is_possible and shard not in round.accepted_losses:
+            raise Broken(f"a needless loss is reported: {deployment.get_last_loss(shard)}")
+        self.counts["losses reported"] += 1
+        tags = {*deployment.get_tags(shard), *(tag for tag, _ in round.moves)}
+        self._ledger.excuse_all(tags, max(times))
+        self._ledger.endangered |= tags
+        self._observations.excuse(tags, max(times))
+        await deployment.order(deployment.get_master(shard), "FUNCTION", "LOAD", "REPLACE", LIBRARY)
+
+    async def _read_journals(self) -> dict[bytes, list[bytes]]:
+        deployment = self._deployment
+        self._read_at = trio.current_time()
+        journals = await super()._read_journals()
+        for tag in TAGS:
+            *_, (_, entries, pending, done) = await deployment.ask(
+                deployment.get_master(deployment.homes[tag]),
+                ("MULTI",),
+                ("XGROUP", "CREATE", tag + STREAM, GROUP, 0, "MKSTREAM"),  # unless it exists
+                ("XRANGE", tag + STREAM, "-", "+"),
+                ("XPENDING", tag + STREAM, GROUP, "-", "+", MAX_PENDING),
+                ("LRANGE", tag + DONE, 0, -1),
+                ("EXEC",),
+            )
+            tokens = {name: token for name, (_, token) in entries}
+            journals[tag + STREAM] = list(tokens.values())
+            self._taken[tag + STREAM] = {tokens[name] for name, *_ in pending}
+            self._taken[tag + QUEUE] = set(done)
+        return journals
+
+    def _check_journals(self, journals: dict[bytes, list[bytes]]) -> None:
+        super()._check_journals(journals)
+        observations = self._observations
+        for journal in (tag + JOURNAL for tag in TAGS):
+            writes = self._ledger.writes
+            tokens = journals[journal]
+            self.counts["reads"] += observations.check_reads(journal, tokens, writes, self._read_at)
+        for journal, taken in self._taken.items():
+            observations.check_deliveries(journal, taken)
+        self.counts["deliveries"] = len(observations.deliveries)
+
+
+class FailoverWorkload(SyncWorkload):
+    """One run in which masters are replaced all the time."""
+
+    themes = ("long series",)
