@@ -38,8 +38,9 @@ if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.transaction import QueuedCommand
 
+UNCONFIRMED: Final = b"-UNCONFIRMED "  # the subtransaction was executed, and may take effect
 # Errors that EXEC passes on without saying that the transaction was discarded.
-PASSTHROUGH_ERRORS: Final = (b"-EXECABORT", UNCERTAIN, DISCARDED, *NOT_EXECUTED)
+PASSTHROUGH_ERRORS: Final = (b"-EXECABORT", UNCERTAIN, UNCONFIRMED, DISCARDED, *NOT_EXECUTED)
 # Commands that depend on connection state, and so cannot run on a shared connection.
 CONNECTION_COMMANDS: Final = frozenset(
     (
@@ -346,7 +347,9 @@ class SplitTransaction:
         if self._missing:
             return
         if len(self.failures) == len(self.subtransactions):
-            self._on_end(self.failures[0])
+            # After any other error, the client would assume that nothing was executed.
+            unconfirmed = [failure for failure in self.failures if failure.startswith(UNCONFIRMED)]
+            self._on_end((unconfirmed or self.failures)[0])
         elif any(step.needs_refresh for step in self._steps.values()):
             self._client.pool.dispatcher.refresh(self._end)
         else:
