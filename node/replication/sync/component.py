@@ -98,7 +98,6 @@ class SyncReplication(Component):
         self._control = control
         self._file = StateFile(server)
         self._sentinels = SentinelConnections(server, self._receive)
-        self._started = trio.Event()  # set when requests can be sent to the sentinels
         self._timer = trio.CancelScope()  # its deadline is the machine's
         self._depth = 0  # of nested events
         self._is_unsettled = False  # there has been an event since the consequences were applied
@@ -129,7 +128,7 @@ class SyncReplication(Component):
     # Start, configuration and end.
 
     async def _load(self) -> None:
-        await self._started.wait()
+        # This must not wait: the data are loaded, and clients would get them unguarded.
         try:
             self._start_machine()
         except ConfigError as error:
@@ -475,8 +474,7 @@ class SyncReplication(Component):
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._sentinels.run)
-            self._started.set()
+            nursery.start_soon(self._sentinels.run)
             while True:
                 with self._timer:
                     await trio.sleep_forever()

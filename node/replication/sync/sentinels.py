@@ -45,23 +45,23 @@ class SentinelConnections:
         self._mailboxes: dict[str, _Mailbox] = {}  # by address
         self._nursery: trio.Nursery | None = None
 
-    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the tasks of all connections. Requests are dropped unless this is running."""
+    async def run(self) -> None:
+        """Run the tasks of all connections. Requests are sent only while this is running."""
         try:
             async with trio.open_nursery() as self._nursery:
-                task_status.started()
+                for sentinel, mailbox in self._mailboxes.items():
+                    self._nursery.start_soon(self._serve, sentinel, mailbox)
                 await trio.sleep_forever()
         finally:
             self._nursery = None
 
     def send(self, sentinel: str, request: VoteRequest) -> None:
         """Send a request as soon as the previous one has been answered. Never waits."""
-        if self._nursery is None:
-            return
         mailbox = self._mailboxes.get(sentinel)
         if mailbox is None:
             mailbox = self._mailboxes[sentinel] = _Mailbox()
-            self._nursery.start_soon(self._serve, sentinel, mailbox)
+            if self._nursery is not None:
+                self._nursery.start_soon(self._serve, sentinel, mailbox)
         mailbox.request = request
         mailbox.is_filled.set()
 
