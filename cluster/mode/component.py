@@ -214,7 +214,11 @@ class ClusterMode(Component, ClusterDriver):
             machine.slot_moves.all and machine.slot_moves.imported
         )
         address = Address(myself.ip or myself.name, myself.port or myself.tls_port)
-        self.sync.join_shard(myself.shard, str(address), has_slots)
+        may_be_replaced = any(
+            not (replica.data_received or replica.suspect or replica.failed)
+            for replica in myself.replicas
+        )
+        self.sync.join_shard(myself.shard, str(address), has_slots, may_be_replaced)
 
     def _take_over(self) -> None:
         """Replace the master, since the sentinels have recorded this node's promotion."""

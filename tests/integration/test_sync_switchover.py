@@ -1,16 +1,131 @@
-"""A deployment that replicates asynchronously is switched over to synchronous replication."""
+"""A deployment that replicates asynchronously is switched over to synchronous replication.
+
+The steps are those of `docs/operations.md`.
+"""
 
 from __future__ import annotations
 
-from contextlib import closing
+import signal
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
 
 import pytest
+import redis
+from redis.cluster import RedisCluster
 
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.replication.sync.introduction import Introduction
 from sentrio.node.replication.sync.machine.codec import encode
 from sentrio.node.replication.sync.machine.record import Member
-from sentrio.testing import NODE, SENTINEL, Sentinels
+from sentrio.testing import (
+    NODE,
+    SENTINEL,
+    Cluster,
+    Sentinels,
+    ServerProcess,
+    free_port_range,
+    wait_until,
+)
+from sentrio.testing.in_sync import make_directives
+from tests.background import Background
+from tests.local_clusters import up
+from tests.suites import long
+from tests.wire import Client, info
+
+Group = Sentinels | Cluster
+
+
+class Writer(Background):
+    """Adds numbers to a set, and remembers those that were acknowledged."""
+
+    def __init__(self, client: Any) -> None:
+        super().__init__()
+        self.acknowledged: list[int] = []
+        self._client = client
+
+    def run(self) -> None:
+        number = 0
+        while not self.stopping.wait(0.002):
+            number += 1
+            with suppress(redis.RedisError):
+                self._client.sadd("numbers", number)
+                self.acknowledged.append(number)
+
+    def wait_for_more(self) -> None:
+        """Wait until further writes have been acknowledged."""
+        wanted = len(self.acknowledged) + 20
+        wait_until(lambda: len(self.acknowledged) >= wanted, "further writes")
+
+
+def find_master(group: Group) -> ServerProcess:
+    return group.master if isinstance(group, Sentinels) else group.masters[0]
+
+
+def switch_on(group: Group, node: ServerProcess) -> None:
+    """Switch a running node over."""
+    directives = make_directives(group.sentinels, group.service, "")
+    node.call("CONFIG", "SET", *(word for pair in directives.items() for word in pair))
+    node.call("CONFIG", "REWRITE")
+
+
+def edit_config(group: Group, node: ServerProcess) -> None:
+    """Switch a node over at its next start."""
+    directives = make_directives(group.sentinels, group.service, "")
+    node.configure(*(f'{name} "{value}"' for name, value in directives.items()))
+
+
+@pytest.mark.parametrize(
+    ("kind", "restarts"),
+    [(Sentinels, True), (Cluster, False), long(Sentinels, False), long(Cluster, True)],
+)
+def test_one_process_at_a_time(kind: type[Group], restarts: bool) -> None:
+    """With ``restarts``, as in an upgrade: each process starts from its asynchronous files."""
+    shape: dict[str, Any] = {"shards": 1} if kind is Cluster else {}
+    with kind(replicas=1, sync_replication=False, **shape) as group:
+        old, (new,) = find_master(group), group.replicas
+        with Writer(group.client()) as writer:
+            for sentinel in group.sentinels if restarts else ():
+                sentinel.restart()
+                group.wait_until_whole()
+            for node in (new, old):
+                writer.wait_for_more()
+                if not restarts:
+                    switch_on(group, node)
+                else:
+                    if node is old:
+                        group.failover() if isinstance(group, Sentinels) else group.failover("a")
+                    edit_config(group, node)
+                    node.restart()
+                group.wait_until_whole()
+            writer.wait_for_more()
+            master = find_master(group)
+            assert master is (new if restarts else old)
+            assert master.info()["sync_guarantee"] == "replicas"
+            master.kill()
+            group.wait_until_whole()
+            writer.wait_for_more()
+        found = set(map(int, find_master(group).call("SMEMBERS", "numbers")))
+        assert set(writer.acknowledged) - found == set()
+
+
+def test_a_replaced_master_does_not_begin_the_set_from_its_old_files() -> None:
+    directives = {"cluster-node-timeout": 60_000}
+    with Cluster(shards=1, sync_replication=False, directives=directives) as cluster:
+        old, new = cluster.nodes
+        old.kill()
+        cluster.wait_until_whole()
+        new.call("SET", "order:1", "paid")
+        new.pause()
+        edit_config(cluster, old)
+        old.start()
+        wait_until(lambda: old.info()["sync_sentinels_ok"] == "3", "the sentinels' answers")
+        wait_until(lambda: old.is_up, "the end of the master's delay after its start")
+        assert old.info()["sync_epoch"] == "0"
+        new.resume()
+        switch_on(cluster, new)
+        wait_until(lambda: old.info()["sync_member"] == "1", "the old master in the set")
+        assert new.call("GET", "order:1") == "paid"
 
 
 def test_a_replica_in_its_handshake_does_not_stay_asynchronous() -> None:
@@ -23,3 +138,28 @@ def test_a_replica_in_its_handshake_does_not_stay_asynchronous() -> None:
         shop.monitor([SENTINEL])
         with pytest.raises(ErrorReply, match="LOADING"):
             replica.call("PSYNC", "?", "-1")
+
+
+@pytest.mark.long
+def test_a_folder_of_sentrio_up(tmp_path: Path) -> None:
+    """Each start finds all earlier writes, and the same master."""
+    port = free_port_range(2)
+    runs = [
+        (("--sync-replication", "no"), None),
+        ((), "replicas"),
+        ((), "replicas"),
+        (("--sentinels", "1", "--password", "secret"), "replicas"),
+        (("--sentinels", "1", "--password", "secret", "--sync-replication", "no"), None),
+    ]
+    for number, (words, guarantee) in enumerate(runs):
+        password = "secret" if "secret" in words else None
+        with up("", port, tmp_path / "cluster", "--shards", "1", "--router", "no", *words) as run:
+            run.wait_for("The cluster is ready")
+            with Client(("127.0.0.1", port)) as master:
+                if password:
+                    master("AUTH", password)
+                fields = info(master, "replication")
+            assert (fields["role"], fields.get("sync_guarantee")) == ("master", guarantee)
+            with RedisCluster("127.0.0.1", port, password=password) as client:
+                assert client.incr("starts") == number + 1
+            assert run.end(signal.SIGTERM) == 0

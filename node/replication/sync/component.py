@@ -113,6 +113,7 @@ class SyncReplication(Component):
         self._shard = ""
         self._name = ""
         self._has_slots = False
+        self._may_be_replaced = False
 
         server.hub.confirmer = self.replies
         self.replies.is_enabled = self.is_enabled
@@ -217,10 +218,15 @@ class SyncReplication(Component):
 
     # Cluster mode.
 
-    def join_shard(self, shard: str, name: str, has_slots: bool) -> None:
-        """Set the ID of the node's shard, its address, and whether it has or imports slots."""
-        if (shard, name, has_slots) != (self._shard, self._name, self._has_slots):
-            self._shard, self._name, self._has_slots = shard, name, has_slots
+    def join_shard(self, shard: str, name: str, has_slots: bool, may_be_replaced: bool) -> None:
+        """Set the ID of the node's shard, its address, and whether it has or imports slots.
+
+        ``may_be_replaced``: one of its replicas has neither answered nor timed out since the node
+        started, and so may have become the master meanwhile.
+        """
+        found = (shard, name, has_slots, may_be_replaced)
+        if found != (self._shard, self._name, self._has_slots, self._may_be_replaced):
+            self._shard, self._name, self._has_slots, self._may_be_replaced = found
             self.poke()
 
     def leave_shard(self) -> None:
@@ -496,7 +502,9 @@ class SyncReplication(Component):
 
     def may_begin(self) -> bool:
         # A master that has restarted first waits for replicas that may have more data.
-        return not self._restart.is_withholding and (self._has_slots or not self._role.clustered)
+        if self._restart.is_withholding or self._may_be_replaced:
+            return False
+        return self._has_slots or not self._role.clustered
 
     def position(self) -> tuple[str, int]:
         return self._history.id.decode(), self._history.offset
