@@ -252,6 +252,12 @@ class SyncReplication(Component):
         return machine.may_be_promoted if machine is not None else not self.is_enabled
 
     @property
+    def is_eligible(self) -> bool:
+        """Whether the configuration lets the node join the in-sync set as a replica."""
+        config = self._config
+        return config.boolean("sync-eligible") and config.integer("replica-priority") != 0
+
+    @property
     def is_fenced(self) -> bool:
         """Whether the node must not connect to its master now."""
         machine = self.active_machine
@@ -538,9 +544,10 @@ class SyncReplication(Component):
         machine = self.active_machine
         if machine is not None:
             fields += describe(machine, state, self.now())
-        replicas = self._feed.replicas.values()
+        replicas = [each for each in self._feed.replicas.values() if not each.snapshot_only]
         return [
             *fields,
+            ("sync_eligible", int(self.is_eligible)),
             ("sync_async_replicas", sum(replica.progress is None for replica in replicas)),
             ("sync_waiting_replies", len(self.replies.held)),
             ("sync_unconfirmed_replies", self.replies.unconfirmed),

@@ -137,4 +137,4 @@ class SyncReplicaSide:
         # After a full resync, the file on disk has other data until it has been rewritten.
         if config.boolean("appendonly") and self._aof.state != ON and not machine.is_member:
             return False
-        return config.boolean("sync-eligible") and config.integer("replica-priority") != 0
+        return self.sync.is_eligible
