@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
+from sentrio.cluster.operator.deployment.guarantees import find_sync_problems
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.protocol.slots import SLOTS
@@ -66,6 +67,17 @@ def diagnose(topology: Topology, strays: Strays | None = None) -> list[Finding]:
 def diagnose_replicas(topology: Topology) -> list[Finding]:
     """Return findings about replicas whose data may differ from their master's."""
     return [*_find_diverged(topology), *_find_broken_links(topology)]
+
+
+def diagnose_guarantees(topology: Topology) -> list[Finding]:
+    """Return findings about synchronous replication. Those of shards that serve are warnings."""
+    members = {member.name: member for member in topology.in_order()}
+    masters = {name: each.sync for name, each in members.items() if each.me.slots}
+    others = {name: each.sync for name, each in members.items() if not each.me.slots}
+    return [
+        Finding(each.kind, each.text, nodes=(members[each.node].id,), warning=not each.is_outage)
+        for each in find_sync_problems(masters, others)
+    ]
 
 
 def describe_broken_link(replica: Member) -> str:

@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.guarantees import read_sync_report
 from sentrio.cluster.operator.deployment.retries import TRANSIENT, classify
 from sentrio.cluster.operator.deployment.slot_jobs import DIALECTS, REDIS, Dialect, SlotJob
 from sentrio.cluster.operator.deployment.topology import Member, Topology
@@ -196,6 +197,7 @@ class NodePool:
             current_epoch=int(fields.get("cluster_current_epoch", 0)),
             failed_commands=int(fields.get("slave_failed_commands", 0)),
             is_link_down=fields.get("master_link_status") == "down",
+            sync=read_sync_report(fields),
         )
 
     async def survey(self) -> Topology:

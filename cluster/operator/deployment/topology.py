@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.guarantees import SyncReport
 from sentrio.node.client.address import Address
 from sentrio.node.client.topology import NodeLine, View
 from sentrio.node.protocol.slots import SLOTS
@@ -28,6 +29,7 @@ class Member:
     current_epoch: int = 0
     failed_commands: int = 0
     is_link_down: bool = False
+    sync: SyncReport = field(default_factory=SyncReport)
 
     @property
     def id(self) -> str:

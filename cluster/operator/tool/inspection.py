@@ -9,7 +9,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose, diagnose_replicas
+from sentrio.cluster.operator.deployment.diagnosis import (
+    blocking,
+    diagnose,
+    diagnose_guarantees,
+    diagnose_replicas,
+)
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.ranges import format_ranges
@@ -42,8 +47,10 @@ async def check(
     """
     topology = await pool.survey()
     show_nodes(topology, display)
+    masters = [master for master in topology.masters() if master.me.slots]
+    display.table(["shard of", "guarantee"], [[m.address, m.sync.describe()] for m in masters])
     found = diagnose(topology, await pool.find_strays(topology) if strays else None)
-    found += diagnose_replicas(topology)
+    found += diagnose_replicas(topology) + diagnose_guarantees(topology)
     monitored = await show_monitored(pool, sentinel, topology, display)
     if monitored is not None:
         found += diagnose_sentinel(monitored, topology)
@@ -59,6 +66,10 @@ async def check(
         "ok": ok,
         "findings": [finding.as_json() for finding in found],
         "nodes": describe_members(topology.in_order()),
+        "shards": [
+            {"master": master.id, "address": str(master.address), **master.sync.as_json()}
+            for master in masters
+        ],
         "sentinel": monitored.as_json() if monitored is not None else None,
     }
     return document, ok

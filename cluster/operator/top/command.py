@@ -127,6 +127,7 @@ def format_json(survey: Survey) -> str:
         "cluster": survey.is_cluster,
         "state": survey.verdict[0],
         "nodes": [_describe(node) for node in survey.all()],
+        "warnings": list(survey.warnings),
         "failovers": [
             {**asdict(failover), "at": failover.at.isoformat()} for failover in survey.failovers
         ],

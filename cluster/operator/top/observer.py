@@ -20,13 +20,14 @@ from sentrio.cluster.operator.top.monitoring import HELLO_CHANNEL, read_masters
 from sentrio.cluster.operator.top.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
 from sentrio.cluster.operator.top.owner import ProcessOwner
 from sentrio.cluster.operator.top.probes import get_integer, read_master
-from sentrio.cluster.operator.top.reading import arrange, read_node, read_sentinel
+from sentrio.cluster.operator.top.reading import arrange, list_warnings, read_node, read_sentinel
 from sentrio.cluster.operator.top.sentinels import SentinelTracker
 from sentrio.cluster.operator.top.survey import (
     FailoverEvent,
     LogEvent,
     NodeStatus,
     ServerRole,
+    Severity,
     Survey,
 )
 from sentrio.node.client.address import Address
@@ -192,6 +193,9 @@ class DeploymentObserver:
         if before.nodes:
             for text, level in compare(before, after, _now()):
                 self._emit(LogEvent(_now(), text, level))
+        for text in after.warnings:
+            if text not in before.warnings:
+                self._emit(LogEvent(_now(), text, Severity.TRANSIENT))
         self.survey = replace(after, events=tuple(self._events))
         self.has_surveyed.set()
         if on_survey is not None:
@@ -218,6 +222,7 @@ class DeploymentObserver:
             sentinels=tuple(sorted(sentinels, key=lambda node: node.address)),
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
+            warnings=tuple(list_warnings(nodes, self._nodes.probes)),
         )
 
     def _read(self, address: Address, line: NodeLine | None, now: float) -> NodeStatus:

@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from sentrio.cluster.operator.deployment.guarantees import find_sync_problems, read_sync_report
 from sentrio.cluster.operator.top.probes import NodeProbe, ServerProbe, get_integer
 from sentrio.cluster.operator.top.sentinels import SentinelProbe
 from sentrio.cluster.operator.top.survey import (
@@ -53,6 +54,10 @@ def read_node(
     lag = None
     if role is ServerRole.REPLICA and offset is not None and silence is None:
         lag = max(0, offset - get_integer(info, "slave_repl_offset"))
+    sync = read_sync_report(info)
+    # A cluster's master without slots has no writes to guarantee.
+    has_data = role is ServerRole.REPLICA or line is None or bool(line.slots)
+    is_current = silence is None and probe.has_answered and has_data
     return NodeStatus(
         address,
         role,
@@ -70,7 +75,18 @@ def read_node(
         detail=detail,
         level=level,
         ended=silence is not None and bool(end),
+        guarantee=sync.guarantee if is_current else "",
+        is_in_sync=is_current and sync.is_member,
     )
+
+
+def list_warnings(nodes: Sequence[NodeStatus], probes: Mapping[Address, NodeProbe]) -> list[str]:
+    """Return the problems of synchronous replication that these nodes report."""
+    current = [node for node in nodes if node.guarantee]
+    reports = {str(node.address): read_sync_report(probes[node.address].info) for node in current}
+    names = [str(node.address) for node in current if node.role is ServerRole.MASTER]
+    masters = {name: reports.pop(name) for name in names}
+    return [problem.text for problem in find_sync_problems(masters, reports)]
 
 
 def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:
@@ -88,6 +104,11 @@ def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:
             return "full resync", "", Severity.TRANSIENT
         seconds = get_integer(info, "master_link_down_since_seconds")
         return LINK_DOWN, f"{max(0, seconds)} s", Severity.BAD
+    sync_state = info.get("sync_state", "")
+    if sync_state in ("deposed", "stalled", "read-only"):
+        return sync_state, "", Severity.BAD
+    if sync_state == "starting":
+        return sync_state, "", Severity.TRANSIENT
     if probe.cluster.get("cluster_state", OK) != OK:
         return "cluster down", "", Severity.BAD
     if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):

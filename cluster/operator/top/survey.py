@@ -44,7 +44,8 @@ class NodeStatus:
     its successor. ``slots`` is a bitmap, as in `node/protocol/slots.py`. ``memory``,
     ``memory_limit`` and the replication ``lag`` are in bytes. ``silent`` is how many seconds ago
     the server stopped answering, or None. ``detail`` is shown after the state: its duration or
-    progress.
+    progress. ``guarantee`` is that of a master's shard, as in `deployment/guarantees.py`. A replica
+    has `asynchronous` if it takes no part, and ``is_in_sync`` if it is in the in-sync set.
 
     The field names are the keys of `sentrio top --json`.
     """
@@ -66,6 +67,8 @@ class NodeStatus:
     level: Severity = Severity.GOOD
     detail: str = ""
     ended: bool = False
+    guarantee: str = ""
+    is_in_sync: bool = False
 
     @property
     def is_reachable(self) -> bool:
@@ -101,7 +104,8 @@ class FailoverEvent:
 class Survey:
     """All nodes and sentinels: each master is followed by its replicas.
 
-    ``failovers`` and ``events`` have the latest first.
+    ``failovers`` and ``events`` have the latest first. ``warnings`` say what weakens or stops
+    synchronous replication, each with its remedy.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -109,6 +113,7 @@ class Survey:
     failovers: tuple[FailoverEvent, ...] = ()
     events: tuple[LogEvent, ...] = ()
     is_cluster: bool = False
+    warnings: tuple[str, ...] = ()
 
     @property
     def masters(self) -> list[NodeStatus]:
@@ -149,6 +154,9 @@ class Survey:
         if not any(node.is_reachable for node in self.masters):
             return "no master answers", Severity.BAD
         faulty = [node for node in self.all() if node.level is not Severity.GOOD]
+        if not faulty and self.warnings:
+            count = len(self.warnings)
+            return f"{count} warning{'' if count == 1 else 's'}", Severity.TRANSIENT
         if not faulty:
             return "all ok", Severity.GOOD
         return f"{len(faulty)} not ok", max(node.level for node in faulty)

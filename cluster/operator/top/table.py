@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import datetime as dt
+import textwrap
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from rich.text import Text
 
+from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, DISK, REPLICAS
 from sentrio.cluster.operator.top.survey import (
+    OK,
     FailoverEvent,
     NodeStatus,
     ServerRole,
@@ -152,11 +155,24 @@ def _draw_lag(node: NodeStatus, _: int) -> Text:
 
 
 def draw_state(node: NodeStatus) -> Text:
-    """Return the state, with how long it has lasted."""
+    """Return the state, with how long it has lasted, or else with the guarantee that holds."""
     text = Text(node.state, STYLES[node.level])
     if node.detail:
         text.append(f" {node.detail}")
+    elif node.state == OK and node.guarantee:
+        text.append(" ").append(_draw_guarantee(node))
     return text
+
+
+def _draw_guarantee(node: NodeStatus) -> Text:
+    if node.guarantee == ASYNCHRONOUS:
+        return Text("async", "dim")
+    warning = STYLES[Severity.TRANSIENT]
+    if node.role is not ServerRole.MASTER:
+        return Text("in sync") if node.is_in_sync else Text("not in sync", warning)
+    if node.guarantee == REPLICAS:
+        return Text("synchronous")
+    return Text("disk only" if node.guarantee == DISK else "no writes", warning)
 
 
 def format_count(number: int, width: int) -> str:
@@ -233,6 +249,9 @@ def format_lines(survey: Survey, width: int) -> list[Text]:
     columns = choose_columns(survey, width)
     lines = [draw_title(survey, width), Text(), draw_header(columns)]
     lines += [draw_row(columns, node) for node in survey.all()]
+    if survey.warnings:
+        lines += [Text(), Text("warnings")]
+        lines += [Text(line) for text in survey.warnings for line in textwrap.wrap(text, width)]
     if survey.failovers:
         lines += [Text(), Text("failovers"), *map(draw_failover, survey.failovers)]
     return lines

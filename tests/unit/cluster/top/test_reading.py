@@ -44,6 +44,9 @@ def probe(info: Mapping[str, str], fault: str = "") -> NodeProbe:
             ("loading", "45%", Severity.TRANSIENT),
         ),
         ({"role": "master", "rdb_last_bgsave_status": "err"}, ("saving fails", "", Severity.BAD)),
+        ({"role": "master", "sync_state": "serving"}, ("ok", "", Severity.GOOD)),
+        ({"role": "master", "sync_state": "stalled"}, ("stalled", "", Severity.BAD)),
+        ({"role": "master", "sync_state": "starting"}, ("starting", "", Severity.TRANSIENT)),
     ],
 )
 def test_state_of_a_node_that_answers(

@@ -45,6 +45,22 @@ def test_longest_addresses_leave_room_for_all_figures(width: int) -> None:
     assert "28,722" in next(line for line in lines if str(address) in line)
 
 
+def test_guarantees_and_warnings_fit_a_narrow_terminal() -> None:
+    survey = replace(make_cluster(), warnings=("Start or add a replica. " * 5,))
+    for port, guarantee, is_in_sync, shown in (
+        (7000, "replicas", True, "ok synchronous"),
+        (7003, "replicas", True, "ok in sync"),
+        (7001, "disk", True, "ok disk only"),
+        (7004, "disk", False, "ok not in sync"),
+        (7002, "asynchronous", False, "ok async"),
+    ):
+        lines = draw(change(survey, port, guarantee=guarantee, is_in_sync=is_in_sync), 78)
+        assert next(line for line in lines if f":{port} " in line).rstrip().endswith(shown)
+    assert lines[0].endswith("1 warning")
+    assert max(map(len, lines)) <= 78
+    assert " ".join(lines[-2:]) == survey.warnings[0].strip()
+
+
 def test_columns() -> None:
     names = [column.name for column in choose_columns(make_cluster(), 78)]
     assert names == ["node", "slots", "keys", "memory", "ops/s", "lag", "state"]

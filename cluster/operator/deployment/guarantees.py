@@ -1,0 +1,222 @@
+"""Which guarantee holds for a shard's acknowledged writes, and what weakens it.
+
+Everything follows from the nodes' INFO replication, whose fields `docs/sync-replication.md`
+explains. Redis's and Valkey's nodes have none of these fields, and replicate asynchronously.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+# Where acknowledged writes are. The first three are values of ``sync_guarantee``.
+REPLICAS: Final = "replicas"
+DISK: Final = "disk"
+NO_WRITES: Final = "no-writes"
+ASYNCHRONOUS: Final = "asynchronous"
+
+UNAVAILABLE_STATES: Final = ("starting", "deposed", "stalled")
+"""The values of ``sync_state`` with which a master refuses reads and writes."""
+ACTING_STATES: Final = ("serving", "handing-over", "read-only", "stalled")
+"""Those of a master that the sentinels have recorded."""
+
+# The kinds of problems.
+UNAVAILABLE: Final = "sync-unavailable"
+WAITING: Final = "sync-waiting"
+SOLE_MEMBER: Final = "sole-member"
+VOTERS: Final = "sync-voters"
+LOSS: Final = "sync-loss"
+MIXED: Final = "asynchronous"
+
+
+@dataclass(frozen=True, slots=True)
+class SyncReport:
+    """What one node says about synchronous replication. ``state`` is empty if it takes no part."""
+
+    state: str = ""
+    guarantee: str = ASYNCHRONOUS
+    shard: str = ""
+    epoch: int = 0
+    members: tuple[str, ...] = ()
+    is_member: bool = False
+    is_eligible: bool = False
+    voters: int = 0
+    voters_ok: int = 0
+    async_replicas: int = 0
+    waiting_for: tuple[str, ...] = ()
+    last_loss: str = ""
+
+    @property
+    def takes_part(self) -> bool:
+        """Whether the node has `sync-replication yes`."""
+        return bool(self.state)
+
+    def describe(self) -> str:
+        """Return the guarantee of a master in words."""
+        if self.guarantee == REPLICAS:
+            return f"synchronous: acknowledged writes are on {len(self.members)} nodes"
+        if self.guarantee == DISK:
+            return "synchronous: acknowledged writes are on the master's disk only"
+        if self.guarantee == NO_WRITES:
+            return "synchronous: the master accepts no writes"
+        return "asynchronous: a failover may lose acknowledged writes"
+
+    def as_json(self) -> dict[str, Any]:
+        """Return a master's report for `--json`."""
+        return {
+            "guarantee": self.guarantee,
+            "sync_state": self.state or None,
+            "members": list(self.members),
+            "voters": self.voters,
+            "voters_ok": self.voters_ok,
+            "async_replicas": self.async_replicas,
+            "waiting_for": list(self.waiting_for),
+            "last_loss": self.last_loss or None,
+        }
+
+
+def read_sync_report(info: Mapping[str, str]) -> SyncReport:
+    """Return the report in the fields of INFO replication.
+
+    >>> read_sync_report({"role": "master"}).guarantee
+    'asynchronous'
+    """
+    state = info.get("sync_state", "")
+    guarantee = info.get("sync_guarantee", "none")
+    if state in (*UNAVAILABLE_STATES, "read-only"):
+        guarantee = NO_WRITES
+    return SyncReport(
+        state,
+        ASYNCHRONOUS if guarantee == "none" else guarantee,
+        shard=info.get("sync_shard", ""),
+        epoch=int(info.get("sync_epoch", 0)),
+        members=_split(info.get("sync_members", "")),
+        is_member=info.get("sync_member") == "1",
+        is_eligible=info.get("sync_eligible") == "1",
+        voters=int(info.get("sync_sentinels", 0)),
+        voters_ok=int(info.get("sync_sentinels_ok", 0)),
+        async_replicas=int(info.get("sync_async_replicas", 0)),
+        waiting_for=_split(info.get("sync_waiting_for", "")),
+        last_loss=info.get("sync_last_loss", ""),
+    )
+
+
+def _split(names: str) -> tuple[str, ...]:
+    return tuple(names.split(",")) if names else ()
+
+
+class SyncProblem(NamedTuple):
+    """Something that the node named ``node`` reports, with its remedy in ``text``."""
+
+    kind: str
+    node: str
+    text: str
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether the shard refuses requests, and is not merely more vulnerable."""
+        return self.kind in (UNAVAILABLE, WAITING)
+
+
+def find_sync_problems(
+    masters: Mapping[str, SyncReport], others: Mapping[str, SyncReport]
+) -> list[SyncProblem]:
+    """Return the problems of all shards. Both arguments have reports by the node's name.
+
+    ``masters`` are the nodes that should serve clients, and ``others`` all other reachable ones.
+    A deployment in which no node takes part has no problems: it has promised nothing.
+    """
+    reports = {**masters, **others}
+    if not any(report.takes_part for report in reports.values()):
+        return []
+    problems = []
+    # While a node returns, it waits for the others, too. That matters only without a master.
+    settled = {report.shard for report in masters.values() if report.state in ACTING_STATES}
+    for name, report in reports.items():
+        if report.waiting_for and report.shard not in settled:
+            settled.add(report.shard)
+            text = (
+                f"The shard of {name} has no master, and waits for {', '.join(report.waiting_for)}"
+                ", which may have writes that the others lack. Start what is missing. If it is "
+                "gone for good, send FAILOVER ACCEPT-LOSS to the node with the best data."
+            )
+            problems.append(SyncProblem(WAITING, name, text))
+    for name, report in masters.items():
+        problems += [SyncProblem(kind, name, text) for kind, text in _examine(name, report)]
+    return problems
+
+
+def _examine(name: str, report: SyncReport) -> Iterator[tuple[str, str]]:
+    """Yield the kind and the text of each problem of a master."""
+    if not report.takes_part:
+        yield (
+            MIXED,
+            (
+                f"{name} replicates asynchronously, unlike other nodes, so a failover may lose its "
+                "writes. Give it `sync-replication yes`, or replace it if it is Redis or Valkey."
+            ),
+        )
+        return
+    if refusal := _explain_refusal(report):
+        yield UNAVAILABLE, f"{name} {refusal}"
+    elif report.guarantee == DISK:
+        yield (
+            SOLE_MEMBER,
+            (
+                f"{name} is the only member of its in-sync set. It syncs its disk for each write, and "
+                "cannot be replaced if it fails. Start or add a replica."
+            ),
+        )
+    if report.state in ACTING_STATES and report.voters_ok < report.voters:
+        yield (
+            VOTERS,
+            (
+                f"Only {report.voters_ok} of the {report.voters} sentinels that store the in-sync set "
+                f"of {name} answer it. Without a majority, no failed node can be replaced. Start the "
+                "others, or correct sync-sentinels: only Sentrio's sentinels count."
+            ),
+        )
+    if report.state in ACTING_STATES and report.async_replicas:
+        yield (
+            MIXED,
+            (
+                f"{name} has replicas that take no part in synchronous replication "
+                f"({report.async_replicas}). Writes may be lost if another program, such as Redis's "
+                "sentinel, promotes one. Give them `sync-replication yes`, or else `replica-priority "
+                "0` and `cluster-replica-no-failover yes`."
+            ),
+        )
+    if report.last_loss:
+        yield (
+            LOSS,
+            (
+                f"The shard of {name} has recovered, but {report.last_loss}. Check the writes of that "
+                "time. With `appendfsync always`, a power cut loses none."
+            ),
+        )
+
+
+def _explain_refusal(report: SyncReport) -> str:
+    """Return why a master refuses requests, or an empty text if it does not."""
+    if report.state == "starting":
+        return (
+            "refuses requests until the sentinels have recorded it as the master. Check that those "
+            "in sync-sentinels run, are Sentrio's, and accept sync-sentinel-pass."
+        )
+    if report.state == "deposed" and not report.waiting_for:
+        return (
+            "refuses requests, because it is not the recorded master of its shard. Check that the "
+            "sentinels run: they make it a replica, or promote it."
+        )
+    if report.state == "stalled":
+        return (
+            "refuses requests: a replica in its in-sync set is silent and cannot be removed, or "
+            "its disk fails. Start that replica, or a majority of the sentinels, or check the disk."
+        )
+    if report.state == "read-only":
+        return (
+            "refuses writes, which would have too few copies. Start a replica, lower "
+            "min-sync-replicas, or set `appendonly yes`."
+        )
+    return ""

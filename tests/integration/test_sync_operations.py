@@ -1,0 +1,84 @@
+"""What `docs/operations.md` tells an operator to do with synchronous replication, and to see."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from sentrio.testing import SENTRIO, Cluster, Sentinels, ServerProcess, wait_until
+from tests.suites import long
+
+
+def read_json(*words: str) -> Any:
+    """Run one of our programs with `--json`, and return its document."""
+    done = subprocess.run([*SENTRIO, *words, "--json"], capture_output=True, check=False)
+    assert done.stdout, done.stderr
+    return json.loads(done.stdout)
+
+
+def remove_data(node: ServerProcess) -> None:
+    shutil.rmtree(node.folder / "appendonlydir")
+    (node.folder / "dump.rdb").unlink(missing_ok=True)
+    (node.folder / "sync-state.json").unlink()
+
+
+def test_check_and_top_follow_a_shard_that_loses_a_member_for_good(tmp_path: Path) -> None:
+    with Cluster(shards=1) as cluster:
+        master, replica = cluster.nodes
+        master.call("SET", "order:1", "paid")
+
+        def check() -> tuple[bool, str, set[str]]:
+            found = read_json("cluster", "check", master.endpoint)
+            kinds = {finding["kind"] for finding in found["findings"]} - {"unreachable", "state"}
+            return found["ok"], found["shards"][0]["guarantee"], kinds
+
+        assert check() == (True, "replicas", set())
+        assert read_json("cluster", "backup", master.endpoint, str(tmp_path))["complete"]
+        assert b"order:1" in next(tmp_path.glob("*.rdb")).read_bytes()
+        replica.pause()
+        master.kill()
+        replica.kill()
+        master.start()
+        wait_until(lambda: master.info().get("sync_waiting_for") == replica.endpoint, "the wait")
+        assert check() == (False, "no-writes", {"sync-waiting"})
+        shown = read_json("top", master.endpoint)
+        assert shown["nodes"][0]["state"] == "deposed"
+        assert f"waits for {replica.endpoint}" in shown["warnings"][0]
+        master.call("FAILOVER", "ACCEPT-LOSS")
+        cluster.wait_until_whole()
+        assert check() == (True, "disk", {"sole-member", "sync-loss"})
+        assert master.call("GET", "order:1") == "paid"
+
+
+@pytest.mark.parametrize("source", ["snapshot", long("log")])
+def test_restoring_a_master_with_sentinels(source: str, tmp_path: Path) -> None:
+    with Sentinels(replicas=1) as shop:
+        master, replica = shop.nodes
+        master.call("SET", "order:1", "paid")
+        master.call("SAVE")
+        backup = shutil.move(master.folder / "dump.rdb", tmp_path)
+        master.call("FLUSHALL")
+        for node in (replica, master):
+            node.terminate()
+        remove_data(replica)
+        if source == "snapshot":
+            remove_data(master)
+            shutil.copy(backup, master.folder)
+            master.directives += ["--appendonly", "no"]
+        else:
+            (log,) = master.folder.glob("appendonlydir/*.incr.aof")
+            log.write_bytes(log.read_bytes().partition(b"*1\r\n$8\r\nFLUSHALL")[0])
+        master.start()
+        master.call("FAILOVER", "ACCEPT-LOSS")
+        assert shop.client().get("order:1") == b"paid"
+        master.call("CONFIG", "SET", "appendonly", "yes")
+        replica.start()
+        shop.wait_until_whole()
+        assert shop.master is master
+        with master.killed():
+            assert shop.client().get("order:1") == b"paid"

@@ -1,0 +1,52 @@
+"""The guarantee of a shard and its problems, from what its nodes report."""
+
+from __future__ import annotations
+
+import pytest
+
+from sentrio.cluster.operator.deployment.guarantees import (
+    SyncReport,
+    find_sync_problems,
+    read_sync_report,
+)
+
+REDIS = read_sync_report({"role": "master"})
+
+
+def report(**changes: str) -> SyncReport:
+    """Return the report of a healthy master, with other values of its `sync_` fields."""
+    fields = {"state": "serving", "guarantee": "replicas", "shard": "s", "members": "a:1,b:1"}
+    fields |= {"sentinels": "3", "sentinels_ok": "3", **changes}
+    return read_sync_report({f"sync_{name}": value for name, value in fields.items()})
+
+
+@pytest.mark.parametrize(
+    ("master", "guarantee", "kind", "remedy"),
+    [
+        (report(guarantee="disk"), "disk", "sole-member", "add a replica"),
+        (report(sentinels_ok="2"), "replicas", "sync-voters", "correct sync-sentinels"),
+        (report(async_replicas="1"), "replicas", "asynchronous", "replica-priority 0"),
+        (report(last_loss="writes may be lost"), "replicas", "sync-loss", "appendfsync always"),
+        (report(state="stalled"), "no-writes", "sync-unavailable", "Start that replica"),
+        (report(state="read-only"), "no-writes", "sync-unavailable", "min-sync-replicas"),
+        (report(state="starting", guarantee="none"), "no-writes", "sync-unavailable", "Sentrio's"),
+        (report(state="deposed"), "no-writes", "sync-unavailable", "sentinels run"),
+        (report(state="deposed", waiting_for="b:1"), "no-writes", "sync-waiting", "ACCEPT-LOSS"),
+        (REDIS, "asynchronous", "asynchronous", "sync-replication yes"),
+    ],
+)
+def test_problems(master: SyncReport, guarantee: str, kind: str, remedy: str) -> None:
+    (problem,) = find_sync_problems({"a:1": master, "c:1": report(shard="other")}, {})
+    assert (master.guarantee, problem.node, problem.kind) == (guarantee, "a:1", kind)
+    assert remedy in problem.text
+    assert problem.is_outage is (guarantee == "no-writes")
+
+
+def test_a_deployment_that_is_asynchronous_throughout_has_no_problem() -> None:
+    assert find_sync_problems({"a:1": REDIS}, {"b:1": REDIS}) == []
+
+
+def test_waiting_replicas_are_reported_once_and_only_without_a_master() -> None:
+    waiting = dict.fromkeys(("b:1", "c:1"), report(state="replica", waiting_for="a:1"))
+    assert [problem.kind for problem in find_sync_problems({}, waiting)] == ["sync-waiting"]
+    assert find_sync_problems({"a:1": report()}, waiting) == []
