@@ -30,7 +30,7 @@ from sentrio.cluster.operator.deployment.local.folder import (
     describe_folder,
     require_cluster,
 )
-from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, ROUTER_PORT
+from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS, FIRST_PORT, ROUTER_PORT
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
@@ -137,10 +137,18 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
 @click.option(
     "--down-after",
     type=click.IntRange(min=1),
-    default=1000,
+    default=DOWN_AFTER_MS,
     show_default=True,
     metavar="MS",
     help="How long a node must not answer before the sentinels report it as down.",
+)
+@click.option(
+    "--sync-replication",
+    type=bool,
+    default=None,
+    metavar="yes|no",
+    help="Whether a master replies to a write only when its replicas have it, so that a failover "
+    "loses none. By default it does, if there are sentinels and the nodes are Sentrio's.",
 )
 @click.option(
     "--tls",

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +14,12 @@ import click
 from click.core import ParameterSource
 
 from sentrio.cluster.operator.deployment.local.folder import read_size
-from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, FIRST_PORT, ClusterPlan
+from sentrio.cluster.operator.deployment.local.plan import (
+    ANY_PORT,
+    FIRST_PORT,
+    ClusterPlan,
+    find_directive,
+)
 from sentrio.cluster.operator.tool.layout import MIN_MASTERS
 from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.node.client.address import LOOPBACK
@@ -61,6 +68,12 @@ def make_plan(
     size = read_size(folder)
     kept = {name: value for name, value in size.items() if name not in given}
     plan = ClusterPlan(**{**options, **kept})
+    if options["sync_replication"] is None:
+        plan = replace(plan, sync_replication=can_replicate_synchronously(plan))
+    elif plan.sync_replication and not plan.sentinels:
+        raise click.UsageError(
+            "--sync-replication needs sentinels, which store the in-sync sets. Use --sentinels 3."
+        )
     check_directives(context, plan.directives, known=not plan.node_command)
     if plan.user and not plan.secret:
         raise click.UsageError("--user needs a password. Set SENTRIO_AUTH, or use --password.")
@@ -90,6 +103,17 @@ def make_plan(
             f"--metrics-port: the cluster itself needs port {min(taken)}. Choose other ports."
         )
     return plan
+
+
+def can_replicate_synchronously(plan: ClusterPlan) -> bool:
+    """Return whether the plan has sentinels, and Sentrio's nodes with append-only files.
+
+    Without such a file, a master would refuse writes after each failover.
+    """
+    command = [Path(word).name for word in shlex.split(plan.node_command)]
+    is_sentrio = not command or ("sentrio", "node") in pairwise(command)
+    has_aof = find_directive(plan.directives, "appendonly").lower() != "no"
+    return plan.sentinels > 0 and is_sentrio and has_aof
 
 
 def check_directives(context: click.Context, words: Sequence[str], known: bool) -> None:

@@ -9,6 +9,7 @@ import trio
 
 from sentrio.cluster.operator.deployment.diagnosis import EPOCHS, OPEN, diagnose
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.guarantees import UNAVAILABLE_STATES
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.sentinels import (
     ReportedCluster,
@@ -73,7 +74,12 @@ async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
 
     Raises Unreachable or ErrorReply if it does not answer yet, or is loading its data.
     """
-    await pool.call(process.address, "PING")
+    try:
+        await pool.call(process.address, "PING")
+    except ErrorReply as error:
+        # A former master stays in this state until the sentinels have made it a replica.
+        if error.code != "BEHIND":
+            raise
     info = parse_info(await pool.call(process.address, "INFO", "server"))
     found = int(info.get("process_id", 0))
     # A wrapper command may run the node as its child.
@@ -88,11 +94,13 @@ async def find_readiness_problem(pool: NodePool, sentinels: Sequence[ManagedProc
     """Return why the cluster is not ready, or an empty text if it is.
 
     It is ready when all slots are served, all replicas are connected to their masters, and each
-    sentinel monitors all shards and knows all other sentinels.
+    sentinel monitors all shards and knows all other sentinels. With synchronous replication, the
+    replicas must also be in sync.
     """
     try:
         topology = await pool.survey()
         found = check_nodes(topology, await pool.fetch_link_states(topology))
+        found = found or check_in_sync(topology)
         for process in sentinels:
             if not found:
                 monitored = await fetch_monitored_clusters(pool, process.address)
@@ -100,6 +108,20 @@ async def find_readiness_problem(pool: NodePool, sentinels: Sequence[ManagedProc
     except (Unreachable, Refused) as error:
         return str(error)
     return found
+
+
+def check_in_sync(topology: Topology) -> str:
+    """Return why an in-sync set is not complete, or an empty text."""
+    for member in topology.in_order():
+        status = member.sync
+        if status.state in UNAVAILABLE_STATES:
+            return f"{member.name} has the sync_state {status.state}"
+        master = topology.members.get(member.me.master)
+        if master is not None and status.takes_part and master.sync.epoch:
+            is_in_sync = status.is_member and status.epoch == master.sync.epoch
+            if not is_in_sync and status.is_eligible:
+                return f"{member.name} is not in the in-sync set of its master"
+    return ""
 
 
 def check_nodes(topology: Topology, links: Mapping[str, str]) -> str:

@@ -8,8 +8,12 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES
-from sentrio.cluster.operator.deployment.local.folder import SENTINEL_PREFIX, sentinel_home
-from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.deployment.local.folder import (
+    SENTINEL_PREFIX,
+    node_home,
+    sentinel_home,
+)
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan, find_directive
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.up.processes import ManagedProcess
 from sentrio.node.client.address import Address
@@ -19,26 +23,35 @@ from sentrio.node.system.replacement import replace_file
 
 CLUSTER_NAME: Final = "sentrio"
 CONFIG_NAME: Final = "sentinel.conf"
+STATE_NAME: Final = "sync-state.json"
+"""The default of the nodes' `sync-state-file`."""
 FAILOVER_TIMEOUT_MS: Final = 10_000
 """The sentinels' `failover-timeout`, in milliseconds."""
 
 
 def prepare(folder: Path, plan: ClusterPlan) -> None:
-    """Create a config file for each sentinel that has none. Raises OSError.
+    """Create a config file for each sentinel that has none. No process may run. Raises OSError.
 
     If the password or the number of sentinels has changed, all their folders are deleted first:
-    sentinels count majorities among all sentinels that they have ever known.
+    sentinels count majorities among all sentinels that they have ever known. The in-sync sets go
+    with them, so the nodes forget theirs, too, and each master begins a new one. The same happens
+    when synchronous replication is switched off, after which the sets would be out of date.
     """
     homes = [sentinel_home(folder, address) for address in plan.sentinel_addresses]
-    old = {path.resolve() for path in folder.glob(f"{SENTINEL_PREFIX}*")}
+    old = {path.absolute() for path in folder.glob(f"{SENTINEL_PREFIX}*")}
     changed = any(
         read_password(home / CONFIG_NAME) != plan.password
         or bool(read_directive(home / CONFIG_NAME, b"tls-port")) != plan.tls
         for home in homes
     )
-    if old != set(homes) or changed:
+    state_name = find_directive(plan.directives, "sync-state-file") or STATE_NAME
+    states = [node_home(folder, address) / state_name for address in plan.addresses]
+    is_switched_off = not plan.sync_replication and any(path.exists() for path in states)
+    if old != set(homes) or changed or is_switched_off:
         for path in folder.glob(f"{SENTINEL_PREFIX}*"):
             shutil.rmtree(path)
+        for path in states:
+            path.unlink(missing_ok=True)
     for address, home in zip(plan.sentinel_addresses, homes, strict=True):
         home.mkdir(parents=True, exist_ok=True)
         path = home / CONFIG_NAME

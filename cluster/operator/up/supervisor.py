@@ -165,11 +165,16 @@ class ClusterSupervisor:
         """Start and form the cluster, and wait until all nodes have exited. Raises ToolError."""
         plan = self.plan
         began = trio.current_time()
+        try:
+            prepare(self.folder, plan)
+        except OSError as error:
+            raise Failed(f"{self.folder}: {error.strerror}") from None
         for address in plan.addresses:
             home = node_home(self.folder, address)
             self.nodes.append(self._start(plan.node_words(address), home, address))
         await await_answers(self.pool, self.nodes)
-        # The sentinels start during cluster formation, which is mostly idle time.
+        # The sentinels start during cluster formation, which is mostly idle time. Any earlier, they
+        # would replace masters that are still starting.
         self._start_sentinels()
         if plan.router:
             home = self.folder.absolute() / ROUTER_HOME
@@ -203,12 +208,7 @@ class ClusterSupervisor:
 
     def _start_sentinels(self) -> None:
         """Start the sentinels, if there are any. Raises Failed."""
-        plan = self.plan
-        try:
-            prepare(self.folder, plan)
-        except OSError as error:
-            raise Failed(f"{self.folder}: {error.strerror}") from None
-        for address in plan.sentinel_addresses:
+        for address in self.plan.sentinel_addresses:
             home = sentinel_home(self.folder, address)
             words = [*SENTINEL_COMMAND, str(home / CONFIG_NAME)]
             self.sentinels.append(self._start(words, home, address))

@@ -33,6 +33,8 @@ TLS_ARGUMENTS: Final = (
     *("--port", "0", "--tls-cluster", "yes"),
     *(word for name, value in DIRECTIVES.items() for word in (f"--{name}", value)),
 )
+DOWN_AFTER_MS: Final = 2000
+"""The default of the sentinels' `down-after-milliseconds`."""
 NODE_TIMEOUT_MS: Final = 5000
 """The nodes' `cluster-node-timeout`, in milliseconds."""
 
@@ -51,7 +53,8 @@ class ClusterPlan:
     metrics_port: int = 0
     router: int = 0
     sentinels: int = 0
-    down_after: int = 1000
+    down_after: int = DOWN_AFTER_MS
+    sync_replication: bool = False
     node_command: str = ""
     tls: bool = False
     user: str = ""
@@ -148,7 +151,17 @@ class ClusterPlan:
             # A replica logs in to its master, which has the same users.
             *(("--masteruser", self.user) if self.user else ()),
             *(("--masterauth", self.password) if self.password else ()),
+            *self._sync_words(),
             *self.directives,
+        ]
+
+    def _sync_words(self) -> list[str]:
+        if not self.sync_replication:
+            return []
+        return [
+            *("--sync-replication", "yes", "--sync-sentinels", *map(str, self.sentinel_addresses)),
+            *(("--sync-sentinel-user", self.user) if self.user else ()),
+            *(("--sync-sentinel-pass", self.password) if self.password else ()),
         ]
 
     def router_words(self) -> list[str]:
