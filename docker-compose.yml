@@ -50,6 +50,8 @@ x-environment: &environment
     --cluster-enabled yes
     --cluster-node-timeout ${NODE_TIMEOUT:-5000}
     --cluster-replica-no-failover yes
+    --sync-replication ${SYNC_REPLICATION:-yes}
+    --sync-sentinels sentinel-1:26379 sentinel-2:26380 sentinel-3:26381
     --appendonly yes
     --appendfsync ${APPENDFSYNC:-everysec}
     --maxmemory ${MAXMEMORY:-256mb}
@@ -58,9 +60,9 @@ x-environment: &environment
 x-sentinel: &sentinel
   <<: *server
   mem_limit: 192m
+  # They must not wait for `form`: masters serve only once the sentinels have recorded them.
   depends_on:
-    form:
-      condition: service_completed_successfully
+    node-1: {condition: service_started}
 
 x-monitor: &monitor
   PASSWORD: ${PASSWORD:-}
@@ -71,7 +73,7 @@ x-monitor: &monitor
     protected-mode no
     sentinel resolve-hostnames yes
     sentinel monitor-cluster cluster node-1 7001 ${QUORUM:-2}
-    sentinel down-after-milliseconds cluster ${DOWN_AFTER:-5000}
+    sentinel down-after-milliseconds cluster ${DOWN_AFTER:-2000}
     sentinel failover-timeout cluster 60000
 
 services:

@@ -1,4 +1,5 @@
-# Alerts for Sentrio. The metrics have redis_exporter's names, so the rules also work for Redis.
+# Alerts for Sentrio. The metrics have redis_exporter's names, so the rules also work for Redis,
+# except those about synchronous replication.
 groups:
   - name: sentrio
     rules:
@@ -43,6 +44,41 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no replica, so there is only one copy of its data"
+
+      - alert: ShardUnavailable
+        expr: redis_sync_state{state=~"stalled|deposed|starting"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests, since it is {{ $labels.state }}"
+          description: "`sentrio cluster check` and `sentrio top` name the cause and the remedy."
+
+      - alert: ShardReadOnly
+        expr: redis_sync_state{state="read-only"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, since too few replicas are in sync"
+
+      - alert: SoleMember
+        expr: redis_sync_replicas == 0 and on (instance) redis_sync_state{state="serving"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no replica in sync, so none can replace it"
+
+      - alert: VotersMissing
+        expr: redis_sync_sentinels_ok < redis_sync_sentinels and on (instance) redis_sync_state{state="serving"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Only {{ $value }} of the sentinels that store its in-sync set answer {{ $labels.instance }}"
+
+      - alert: RepliesUnconfirmed
+        expr: increase(redis_sync_unconfirmed_replies_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has told clients that the outcome of requests is unknown"
 
       - alert: WatchedMasterDown
         expr: redis_sentinel_master_status == 0

@@ -53,6 +53,8 @@ x-environment: &environment
     --cluster-enabled yes
     --cluster-node-timeout ${NODE_TIMEOUT:-5000}
     --cluster-replica-no-failover yes
+    --sync-replication ${SYNC_REPLICATION:-yes}
+    --sync-sentinels sentinel-1:26379 sentinel-2:26380 sentinel-3:26381
     --appendonly yes
     --appendfsync ${APPENDFSYNC:-everysec}
     --maxmemory ${MAXMEMORY:-256mb}

@@ -40,6 +40,9 @@ x-environment: &environment
   PASSWORD: ${PASSWORD:-}
   OPTIONS: >-
     --protected-mode no
+    --sync-replication ${SYNC_REPLICATION:-yes}
+    --sync-sentinels sentinel-1:26379 sentinel-2:26380 sentinel-3:26381
+    --sync-master-name shop
     --appendonly yes
     --appendfsync ${APPENDFSYNC:-everysec}
     --maxmemory ${MAXMEMORY:-256mb}
@@ -59,7 +62,7 @@ x-monitor: &monitor
     sentinel resolve-hostnames yes
     sentinel announce-hostnames yes
     sentinel monitor shop redis-1 6379 ${QUORUM:-2}
-    sentinel down-after-milliseconds shop ${DOWN_AFTER:-5000}
+    sentinel down-after-milliseconds shop ${DOWN_AFTER:-2000}
     sentinel failover-timeout shop 60000
 
 services:

@@ -15,6 +15,9 @@ data:
     --cluster-enabled yes
     --cluster-node-timeout 5000
     --cluster-replica-no-failover yes
+    --sync-replication yes
+    --sync-sentinels sentrio-sentinel-0.sentrio-sentinel:26379
+    sentrio-sentinel-1.sentrio-sentinel:26379 sentrio-sentinel-2.sentrio-sentinel:26379
     --appendonly yes
     --appendfsync everysec
     --maxmemory 1gb
@@ -91,6 +94,8 @@ spec:
   # Start all pods at once, since none is ready before all of them form a cluster.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
+  # Time for a restarted pod to join its in-sync set, before the next one stops.
+  minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: sentrio}
   template:

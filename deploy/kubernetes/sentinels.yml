@@ -1,4 +1,5 @@
-# Three sentinels, each on a machine of its own, that monitor the cluster of cluster.yml.
+# Three sentinels, each on a machine of its own, that monitor the cluster of cluster.yml. Their volumes
+# hold the shards' in-sync sets, and must be kept like those of the nodes.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -10,7 +11,7 @@ data:
     protected-mode no
     sentinel resolve-hostnames yes
     sentinel monitor-cluster cluster sentrio-0.sentrio 6379 2
-    sentinel down-after-milliseconds cluster 5000
+    sentinel down-after-milliseconds cluster 2000
     sentinel failover-timeout cluster 60000
 ---
 apiVersion: v1
@@ -26,7 +27,7 @@ spec:
     - {name: sentinel, port: 26379, targetPort: sentinel}
     - {name: metrics, port: 9121, targetPort: metrics}
 ---
-# Two sentinels must always run, since a failover needs a majority.
+# Two sentinels must always run, since a failover and each change of an in-sync set need a majority.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

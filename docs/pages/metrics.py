@@ -25,7 +25,9 @@ port only to the network of your Prometheus server and your probes.
 
 A server is ready when it has loaded its data. A replica must also be connected to its master and
 fully synchronized, a node of a cluster must see the cluster as up, and a sentinel must monitor at
-least one master.
+least one master. A master with [synchronous replication](sync-replication.md) is not ready while
+its `sync_state` is `starting`, `deposed` or `stalled`. A restart would not help it, so `/healthz`
+stays 200.
 
 A scrape runs in slices of half a millisecond, and clients are served in between. At most 32
 connections are accepted, and each request must arrive within ten seconds.

@@ -14,7 +14,8 @@ def unready_reason(info: Mapping[str, object]) -> str:
     ``info`` has fields of INFO, and in cluster mode those of CLUSTER INFO. A server is ready when
     it has loaded its dataset; a replica also needs a completed synchronization and a connected
     master. A cluster node is ready while it considers the cluster up, and a sentinel while it
-    monitors at least one master.
+    monitors at least one master. A master with synchronous replication must be able to confirm its
+    replies.
 
     >>> unready_reason({"role": "master", "loading": 1})
     'loading the data from disk'
@@ -25,6 +26,8 @@ def unready_reason(info: Mapping[str, object]) -> str:
         return "loading the master's dataset"
     if _is_set(info.get("master_withholds_data")):
         return "a replica may have newer data than this restarted master"
+    if info.get("sync_state") in ("starting", "deposed", "stalled"):
+        return f"sync_state is {info['sync_state']}"
     if info.get("role") == "slave":
         if _is_set(info.get("master_sync_in_progress")):
             return "full resync with the master in progress"

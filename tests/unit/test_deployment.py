@@ -40,6 +40,22 @@ def environment_of(service: Service) -> dict[str, str]:
     return {name: str(value) for name, value in service.get("environment", {}).items()}
 
 
+def list_sentinels(document: dict[str, Any]) -> list[str]:
+    """Return the addresses of the sentinels."""
+    commands = {name: service["command"].split() for name, service in own_services(document)}
+    return [f"{name}:{words[-1]}" for name, words in commands.items() if words[0] == "sentinel"]
+
+
+@files
+def test_sentinels_start_without_a_formed_cluster(names: tuple[str, ...]) -> None:
+    """Masters serve only once the sentinels have recorded them, and growing needs that."""
+    document = read_compose(names)
+    for address in list_sentinels(document):
+        service = document["services"][address.partition(":")[0]]
+        assert "form" not in service["depends_on"]
+        assert re.search(r"down-after-milliseconds \w+ 2000\n", service["environment"]["SENTINEL"])
+
+
 @files
 def test_services(names: tuple[str, ...]) -> None:
     document = read_compose(names)
@@ -101,6 +117,12 @@ def test_command_lines_are_those_of_a_node(names: tuple[str, ...]) -> None:
         assert config.values("metrics-bind") == ("*", "-::*")
         assert not config.boolean("protected-mode")
         assert config.boolean("appendonly")
+        assert config.boolean("sync-replication")
+        assert config.text("sync-sentinel-pass") == 'a "b'
+        assert list(config.values("sync-sentinels")) == list_sentinels(document)
+        if not wanted:
+            monitor = document["services"]["sentinel-1"]["environment"]["SENTINEL"]
+            assert f"sentinel monitor {config.text('sync-master-name')} " in monitor
         if wanted:
             assert config.boolean("cluster-enabled")
             assert config.boolean("cluster-replica-no-failover")

@@ -144,6 +144,12 @@ def test_command_line_is_that_of_a_node() -> None:
     config.check()
     assert config.integer("port") == 6379
     assert config.text("cluster-announce-hostname") == "sentrio-0.sentrio"
+    assert config.boolean("sync-replication")
+    sentinels = of_kind("StatefulSet")["sentrio-sentinel"]["spec"]
+    assert list(config.values("sync-sentinels")) == [
+        f"sentrio-sentinel-{n}.{sentinels['serviceName']}:26379"
+        for n in range(sentinels["replicas"])
+    ]
 
 
 def require(name: str) -> str:

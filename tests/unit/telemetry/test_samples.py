@@ -148,6 +148,9 @@ def test_samples_are_of_declared_metrics_with_declared_labels() -> None:
         ({"role": "master", "cluster_state": "fail"}, "cluster_state is fail"),
         ({"redis_mode": "sentinel", "sentinel_masters": 2}, ""),
         ({"redis_mode": "sentinel", "sentinel_masters": 0}, "no master is monitored"),
+        ({"role": "master", "sync_state": "deposed"}, "sync_state is deposed"),
+        ({"role": "master", "sync_state": "stalled"}, "sync_state is stalled"),
+        ({"role": "master", "sync_state": "read-only"}, ""),
     ],
 )
 def test_readiness(fields: dict[str, object], reason: str) -> None:
