@@ -6,7 +6,7 @@ explains. Redis's and Valkey's nodes have none of these fields, and replicate as
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -143,58 +143,45 @@ def find_sync_problems(
             )
             problems.append(SyncProblem(WAITING, name, text))
     for name, report in masters.items():
-        problems += [SyncProblem(kind, name, text) for kind, text in _examine(name, report)]
+        found = _examine(name, report)
+        problems += [SyncProblem(kind, name, text) for kind, text in found.items()]
     return problems
 
 
-def _examine(name: str, report: SyncReport) -> Iterator[tuple[str, str]]:
-    """Yield the kind and the text of each problem of a master."""
+def _examine(name: str, report: SyncReport) -> dict[str, str]:
+    """Return the texts of a master's problems, by kind."""
+    found = {}
     if not report.takes_part:
-        yield (
-            MIXED,
-            (
-                f"{name} replicates asynchronously, unlike other nodes, so a failover may lose its "
-                "writes. Give it `sync-replication yes`, or replace it if it is Redis or Valkey."
-            ),
+        found[MIXED] = (
+            f"{name} replicates asynchronously, unlike other nodes, so a failover may lose its "
+            "writes. Give it `sync-replication yes`, or replace it if it is Redis or Valkey."
         )
-        return
-    if refusal := _explain_refusal(report):
-        yield UNAVAILABLE, f"{name} {refusal}"
+    elif refusal := _explain_refusal(report):
+        found[UNAVAILABLE] = f"{name} {refusal}"
     elif report.guarantee == DISK:
-        yield (
-            SOLE_MEMBER,
-            (
-                f"{name} is the only member of its in-sync set. It syncs its disk for each write, and "
-                "cannot be replaced if it fails. Start or add a replica."
-            ),
+        found[SOLE_MEMBER] = (
+            f"{name} is the only member of its in-sync set. It syncs its disk for each write, and "
+            "cannot be replaced if it fails. Start or add a replica."
         )
     if report.state in ACTING_STATES and report.voters_ok < report.voters:
-        yield (
-            VOTERS,
-            (
-                f"Only {report.voters_ok} of the {report.voters} sentinels that store the in-sync set "
-                f"of {name} answer it. Without a majority, no failed node can be replaced. Start the "
-                "others, or correct sync-sentinels: only Sentrio's sentinels count."
-            ),
+        found[VOTERS] = (
+            f"Only {report.voters_ok} of the {report.voters} sentinels that store the in-sync set "
+            f"of {name} answer it. Without a majority, no failed node can be replaced. Start the "
+            "others, or correct sync-sentinels: only Sentrio's sentinels count."
         )
     if report.state in ACTING_STATES and report.async_replicas:
-        yield (
-            MIXED,
-            (
-                f"{name} has replicas that take no part in synchronous replication "
-                f"({report.async_replicas}). Writes may be lost if another program, such as Redis's "
-                "sentinel, promotes one. Give them `sync-replication yes`, or else `replica-priority "
-                "0` and `cluster-replica-no-failover yes`."
-            ),
+        found[MIXED] = (
+            f"{name} has replicas that take no part in synchronous replication "
+            f"({report.async_replicas}). Writes may be lost if another program, such as Redis's "
+            "sentinel, promotes one. Give them `sync-replication yes`, or else `replica-priority "
+            "0` and `cluster-replica-no-failover yes`."
         )
     if report.last_loss:
-        yield (
-            LOSS,
-            (
-                f"The shard of {name} has recovered, but {report.last_loss}. Check the writes of that "
-                "time. With `appendfsync always`, a power cut loses none."
-            ),
+        found[LOSS] = (
+            f"The shard of {name} has recovered, but {report.last_loss}. Check the writes of that "
+            "time. With `appendfsync always`, a power cut loses none."
         )
+    return found
 
 
 def _explain_refusal(report: SyncReport) -> str:
