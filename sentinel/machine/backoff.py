@@ -5,6 +5,10 @@ same to the next. So if a master that was replaced for its silence returns with 
 masters of that shard may be silent for twice as long as it was, until the shard has been calm for a
 while. A master that refuses connections or has restarted is replaced as quickly as ever.
 
+A partition or a paused process says nothing about the next master, and must not delay its
+replacement. So a silence counts only if the master has spent much of it executing commands, or
+does not tell (`eventloop_duration_cmd_sum` in INFO).
+
 This applies only to shards with an in-sync set.
 """
 
@@ -18,7 +22,7 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 MAX_BACKOFF_FACTOR: Final = 8  # times down-after-milliseconds
-BACKOFF_DURATION_MS: Final = 60_000  # since a master was last silent for down-after-milliseconds
+BACKOFF_DURATION_MS: Final = 60_000  # since a master was last too busy to answer
 
 
 class FailoverBackoff:
@@ -42,19 +46,41 @@ class FailoverBackoff:
                 run_id: since for run_id, since in master.silences.items() if _is_recent(since, now)
             }
             master.silences[master.run_id] = master.link.ping_sent
-            if now < master.backoff_until:
-                master.backoff_until = now + BACKOFF_DURATION_MS
 
-    def note_run_id(self, server: Master | ReplicaInstance) -> None:
-        """Back off if the INFO of a replica comes from a master that was silent."""
+    def note_info(self, server: Master | ReplicaInstance, command_time: int | None) -> None:
+        """Back off if an INFO comes from a master that was silent because it was busy.
+
+        ``command_time`` is the milliseconds that the server has spent in commands, if it tells.
+        """
         machine = self._machine
         master = server.master if isinstance(server, ReplicaInstance) else server
         since = master.silences.pop(server.run_id, 0)
-        if since and server is not master and _is_recent(since, machine.now):
+        before = master.command_times.pop(server.run_id, None)
+        if server is master and command_time is not None:
+            master.command_times = {
+                run_id: spent
+                for run_id, spent in master.command_times.items()
+                if run_id in master.silences
+            }
+            master.command_times[server.run_id] = command_time
+        if not since or not _is_recent(since, machine.now):
+            return
+        if not _was_busy(before, command_time, master.options.down_after):
+            return
+        if server is master:
+            if since < master.backoff_until:
+                master.backoff_until = machine.now + BACKOFF_DURATION_MS
+        else:
             master.backoff = max(2 * (machine.now - since), self.find_timeout(master))
             master.backoff_until = machine.now + BACKOFF_DURATION_MS
             text = f" #down-after {self.find_timeout(master)}"
             machine.emit_event("warning", "+failover-backoff", master, text)
+
+
+def _was_busy(before: int | None, after: int | None, down_after: int) -> bool:
+    """Return whether commands may explain a silence, given their total time before and after it."""
+    # CONFIG RESETSTAT makes the difference negative.
+    return before is None or after is None or not 0 <= after - before < down_after // 2
 
 
 def _is_recent(since: int, now: int) -> bool:

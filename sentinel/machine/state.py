@@ -346,6 +346,9 @@ class Master(Instance):
         # Since when recent masters were silent for too long, by run ID. Until ``backoff_until``, a
         # master may be silent for ``backoff`` milliseconds (:mod:`.backoff`).
         self.silences: dict[str, int] = {}
+        # By run ID, the milliseconds that these and the master had spent in commands at their last
+        # INFO, if they report that.
+        self.command_times: dict[str, int] = {}
         self.backoff = 0
         self.backoff_until = 0
 

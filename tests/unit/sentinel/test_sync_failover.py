@@ -158,6 +158,47 @@ def test_a_slow_master_that_returns_after_a_second_failover_causes_a_backoff() -
     assert "+failover-backoff" in stage.names_of_events()
 
 
+def report_command_time(stage: SyncStage, port: int, milliseconds: int) -> None:
+    """Let a node report how long it has spent executing commands since its start."""
+    stage.infos[port] += f"eventloop_duration_cmd_sum:{milliseconds * 1000}\r\n"
+
+
+@pytest.mark.parametrize(("busy_ms", "backs_off"), [(50, False), (DOWN_AFTER_MS, True)])
+def test_a_master_that_was_cut_off_or_paused_causes_no_backoff(
+    busy_ms: int, backs_off: bool
+) -> None:
+    stage = SyncStage(1001)
+    report_command_time(stage, MASTER, 90_000)
+    stage.run(11_000)
+    stage.silent.add(MASTER)
+    measure_detection(stage)
+    stage.promote(1001, 3)
+    stage.silent.clear()
+    stage.set_replica(MASTER, 1001, epoch=3)
+    report_command_time(stage, MASTER, 90_000 + busy_ms)
+    stage.machine.links.drop(stage.replica(MASTER).link)
+    stage.run(1000)
+    stage.silent.add(1001)
+    assert (measure_detection(stage) > 2 * DOWN_AFTER_MS) == backs_off
+
+
+@pytest.mark.parametrize(("busy_ms", "is_prolonged"), [(50, False), (DOWN_AFTER_MS, True)])
+def test_only_slow_commands_prolong_the_backoff(busy_ms: int, is_prolonged: bool) -> None:
+    stage = SyncStage(1001)
+    replace_slow_master(stage, 1001, 3, restarts=False)
+    report_command_time(stage, 1001, 0)
+    stage.run(35_000)
+    stage.silent.add(1001)
+    stage.run(DOWN_AFTER_MS + 2000)
+    stage.silent.clear()
+    stage.set_master(1001, "serving", 3, 3)
+    report_command_time(stage, 1001, busy_ms)
+    stage.machine.links.drop(stage.master.link)
+    stage.run(25_000)
+    stage.silent.add(1001)
+    assert (measure_detection(stage) > 2 * DOWN_AFTER_MS) == is_prolonged
+
+
 def test_the_backoff_does_not_delay_the_failover_of_a_killed_master() -> None:
     stage = SyncStage(1001)
     replace_slow_master(stage, 1001, 3, restarts=False)
