@@ -79,6 +79,7 @@ class NodeComponents(NamedTuple):
 
     child: ForkChild
     debugging: Debugging
+    loading: Loading
     migration: Migration
     pause: Pause
     pubsub: PubSub
@@ -143,7 +144,6 @@ def _make_components(
     slow_log = SlowLog(server)
     latency = Latency(server)
     debugging = Debugging(server)
-    migration = Migration(server)
     telemetry = Telemetry(server, slow_log, latency)
     scripts = Scripts(server)
     functions = Functions(server, scripts)
@@ -154,6 +154,7 @@ def _make_components(
     server.shutdown_hooks += [snapshots.stop_child, aof.finish, snapshots.save_on_shutdown]
     child.after_fork.append(telemetry.abandon)
     replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)
+    migration = Migration(server, replication.sync)
 
     debugging.add(b"aof-flush-sleep", 3, 3, aof.delay_flushes)
     debugging.add(b"change-repl-id", 2, 2, replication.change_id)
@@ -195,5 +196,5 @@ def _make_components(
     ]
     replication.begin()
     return components, NodeComponents(
-        child, debugging, migration, pause, pubsub, replication, telemetry, tracking
+        child, debugging, loading, migration, pause, pubsub, replication, telemetry, tracking
     )

@@ -26,6 +26,7 @@ The parts:
 - :mod:`.manual_failover`: manual failover
 - :mod:`.replica_migration`: replica migration
 - :mod:`.slot_moves`: slots that move with all their keys
+- :mod:`.shard_slots`: slots under synchronous replication
 
 Behaviour follows ``cluster.c`` of Redis 7.2 and the cluster specification.
 """
@@ -42,6 +43,7 @@ from sentrio.cluster.machine.manual_failover import ManualFailover
 from sentrio.cluster.machine.message import Packet, encode
 from sentrio.cluster.machine.ownership import Ownership
 from sentrio.cluster.machine.replica_migration import ReplicaMigration
+from sentrio.cluster.machine.shard_slots import ShardDriver, ShardSlots
 from sentrio.cluster.machine.slot_moves import MigrationDriver, SlotMoves
 from sentrio.cluster.machine.state import (
     FAIL,
@@ -54,6 +56,7 @@ from sentrio.cluster.machine.state import (
     ClusterNode,
     State,
     random_name,
+    slot_bits,
 )
 
 TICKS_PER_SECOND: Final = 10
@@ -219,6 +222,7 @@ class Machine:
         driver: ClusterDriver,
         migration_driver: MigrationDriver,
         random: Random,
+        shard_driver: ShardDriver | None = None,
     ) -> None:
         self.state = state
         self.settings = settings
@@ -242,6 +246,7 @@ class Machine:
         self.manual_failover = ManualFailover(self)
         self.replica_migration = ReplicaMigration(self)
         self.slot_moves = SlotMoves(self, migration_driver)
+        self.shard = ShardSlots(self, shard_driver or ShardDriver())
 
     @property
     def myself(self) -> ClusterNode:
@@ -349,6 +354,7 @@ class Machine:
             self.manual_failover.advance()
             self.election.advance()
             self.replica_migration.migrate_if_needed()
+            self.shard.advance()
         if not self.state.up:
             self.recheck_state()
         self.slot_moves.advance()
@@ -362,7 +368,7 @@ class Machine:
         """
         if not self.state.up or self._must_recheck or self.manual_failover.in_progress:
             return 0
-        if self.slot_moves.any_in_progress:
+        if self.slot_moves.any_in_progress or self.shard.is_busy:
             return 0
         if self.myself.is_replica and self.replica_migration.has_orphaned_master:
             return 0
@@ -387,6 +393,7 @@ class Machine:
             self.failures.update_cluster_state()
         if self.slot_moves.any_in_progress:
             self.slot_moves.review()
+        self.shard.review()
         if self._must_broadcast_pong:
             self._must_broadcast_pong = False
             self.gossip.broadcast_pong()
@@ -436,7 +443,12 @@ class Machine:
         state = self.state
         if self.myself.is_master:
             state.close_all_slots()
-        if master.shard != self.myself.shard:
+            if self.shard.is_active and self.myself.slot_count:
+                # A deposed master follows its successor before that has won all of its slots.
+                slots = slot_bits(self.myself.slots)
+                state.release(slots)
+                state.move(slots & slot_bits(master.claims or b""), master)
+        if not self.shard.is_sibling(master):
             self.driver.leave_shard()
         state.set_master(self.myself, master)
         state.stale_slots = 0  # the master's data will replace this node's
@@ -483,6 +495,8 @@ class Machine:
             state.current_epoch = 0
             self.myself.config_epoch = 0
             state.last_vote_epoch = 0
+            if self.shard.is_active:
+                self.driver.leave_shard()
             old = self.myself.name
             state.rename(self.myself, random_name(self.random))
             self.myself.shard = random_name(self.random)

@@ -67,12 +67,39 @@ class Ownership:
                     machine.log("notice", f"configEpoch updated after importing slot {slot}")
                 machine.schedule_pong_broadcast()
         elif was_mine and not myself.slot_count and machine.settings.allow_replica_migration:
-            machine.log(
-                "notice",
-                "Configuration change detected. Reconfiguring myself as a replica of "
-                f"{node.name} ({node.human_name})",
-            )
-            machine.replicate(node, now)
+            self._follow(node)
+
+    def _follow(self, master: ClusterNode) -> bool:
+        """Become a replica of a master that has taken the last slots. Return whether that is so."""
+        machine = self._machine
+        if not machine.shard.may_follow(master):
+            return False
+        machine.log(
+            "notice",
+            "Configuration change detected. Reconfiguring myself as a replica of "
+            f"{master.name} ({master.human_name})",
+        )
+        machine.replicate(master, machine.now)
+        return True
+
+    def hand_over(self, slots: int, owner: ClusterNode) -> None:
+        """Give up slots, as bits, and their keys, because another shard says that it owns them."""
+        myself = self._state.myself
+        self._state.stale_slots |= slots
+        self._reassign(slots, owner)
+        claimed = (slot_bits(owner.claims or b"") | slots).bit_count()
+        self._follow_slots(owner, myself, slots.bit_count(), claimed, slots)
+
+    def _reassign(self, slots: int, owner: ClusterNode) -> None:
+        machine = self._machine
+        state = self._state
+        state.move(slots, owner)
+        owner.gained_at = machine.now
+        for slot in list(state.migrating):
+            if slots & 1 << slot:
+                del state.migrating[slot]
+        machine.save()
+        machine.recheck_state()
 
     def take_slots(self, slots: int, source: ClusterNode | None) -> None:
         """Claim slots, as bits, in a new epoch, after their owner has granted the migration."""
@@ -83,7 +110,7 @@ class Ownership:
             source.transferred_at = machine.now
         self._state.move(slots, myself)
         myself.gained_at = machine.now
-        self._take_epoch()
+        self.take_epoch()
         machine.recheck_state()
         machine.schedule_pong_broadcast()
 
@@ -91,7 +118,10 @@ class Ownership:
         """Replace this replica's master without an election, in a new epoch."""
         self._machine.now = now
         self._machine.manual_failover.reset()
-        self.bump_epoch()
+        if self._machine.shard.is_active:
+            self.take_epoch()  # an epoch from its time as a master may equal its master's
+        else:
+            self.bump_epoch()
         self.take_over()
 
     def take_over(self) -> None:
@@ -104,12 +134,13 @@ class Ownership:
         state = self._state
         myself = state.myself
         old = myself.master
-        assert old is not None
         state.make_master(myself)
         machine.driver.promote()
-        for slot in iterate_slots(slot_bits(old.slots) & state.unclaimed):
-            state.unassign(slot)
-        state.move(slot_bits(old.slots), myself)
+        if old is not None:
+            state.release(slot_bits(old.slots) & state.unclaimed)
+            if machine.shard.is_sibling(old) or not machine.shard.is_active:
+                state.move(slot_bits(old.slots), myself)
+        machine.shard.restore()
         machine.failures.update_cluster_state()
         machine.save()
         machine.gossip.broadcast_pong()
@@ -162,16 +193,16 @@ class Ownership:
         myself = self._state.myself
         if myself.config_epoch and myself.config_epoch == self._state.max_epoch:
             return False
-        self._take_epoch()
+        self.take_epoch()
         return True
 
     def bump_epoch_past_next(self) -> None:
         """Take a new config epoch, skipping one that another node may have taken unnoticed."""
         self._state.current_epoch = self._state.max_epoch + 1
-        self._take_epoch()
+        self.take_epoch()
         self._machine.schedule_pong_broadcast()
 
-    def _take_epoch(self) -> None:
+    def take_epoch(self) -> None:
         """Take the epoch after the largest known one."""
         state = self._state
         state.current_epoch = state.max_epoch + 1
@@ -280,20 +311,15 @@ class Ownership:
             claims &= ~self._find_imports(claimant, claims)
         self._free_unclaimed(claimant, claims, is_new)
         gained = self._find_gains(claims & ~slot_bits(claimant.slots), claimant.config_epoch)
+        gained &= ~machine.shard.withhold(claimant, gained)
         lost = gained & slot_bits(mine.slots) if mine is not None else 0
         taken = lost.bit_count()
         dirty_slots = 0
         if mine is myself:
             dirty_slots = machine.driver.find_nonempty_slots(lost | gained & state.stale_slots)
         if gained:
-            state.move(gained, claimant)
+            self._reassign(gained, claimant)
             state.stale_slots |= dirty_slots
-            claimant.gained_at = machine.now
-            for slot in list(state.migrating):
-                if gained & 1 << slot:
-                    del state.migrating[slot]
-            machine.save()
-            machine.recheck_state()
         claimed = claims.bit_count()
         self._follow_slots(claimant, mine, taken, claimed, dirty_slots)
 
@@ -336,7 +362,7 @@ class Ownership:
             source.transferred_slots & slot_bits(myself.slots)
             and source.config_epoch >= myself.config_epoch
         ):
-            self._take_epoch()
+            self.take_epoch()
             self._machine.schedule_pong_broadcast()
             source.transferred_slots = 0
         if source.claims is not None:
@@ -393,17 +419,14 @@ class Ownership:
         settings = machine.settings
         moves = taken and mine is not None and mine.slot_count == 0
         if moves and (settings.allow_replica_migration or claimed == taken):
-            machine.log(
-                "notice",
-                "Configuration change detected. Reconfiguring myself as a replica of "
-                f"{claimant.name} ({claimant.human_name})",
-            )
-            machine.replicate(claimant, machine.now)
-            return
+            if self._follow(claimant):
+                return
         if dirty_slots:
             machine.driver.delete_keys(dirty_slots)
         master = myself.master
         if master is not None and master.master is not None and master.master is not myself:
+            if not machine.shard.may_follow(master.master):
+                return
             # The master has become a replica itself: replicate its master instead.
             machine.log(
                 "notice",

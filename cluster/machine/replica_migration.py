@@ -43,7 +43,7 @@ class ReplicaMigration:
             return
         if mine.working_replicas <= settings.migration_barrier:
             return
-        if self._candidate(max_replicas) is not machine.myself:
+        if self._candidate(max_replicas) is not machine.myself or not machine.shard.may_migrate:
             return
         if machine.now - target.orphaned_at > MIGRATION_DELAY_MS:
             machine.log("notice", f"Migrating to orphaned master {target.name}")

@@ -19,6 +19,11 @@ by both.
 
 A target's replicas, and its append-only file, get ESTABLISH and all commands as well. FINISH tells
 them the result. If the target fails, restarts or becomes a replica before that, the move fails.
+
+With synchronous replication (:mod:`.shard_slots`), the source commits its grant before it sends it,
+and the target commits that it has taken the slots before it claims them. Each names its shard, by
+``CAPA in-sync <shard>`` before REQUEST-FAILOVER and FAILOVER-GRANTED. If both do, only the answer
+of the target's shard ends the export.
 """
 
 from __future__ import annotations
@@ -55,6 +60,7 @@ FINAL: Final = (SUCCESS, FAILED, CANCELLED)
 RESTARTED: Final = "The {0} has restarted, and its replicas may have keys that it lacks"
 FAILING_OVER: Final = "A failover of the {0} has begun"
 CUT_OFF: Final = "The target was cut off from the cluster. Try again when its state is ok"
+NOT_CLAIMED: Final = "The target has not claimed the slots in time"
 FLUSHED: Final = "Data was flushed"
 LOST: Final = (
     "Connection lost to {0}. Check CLUSTER GETSLOTMIGRATIONS on the {0} node for more information."
@@ -63,6 +69,16 @@ LOST: Final = (
 GRANT_TIMEOUT_MS: Final = 5_000
 """How long a target waits for FAILOVER-GRANTED, and how long a source waits for the request."""
 ACK_INTERVAL_MS: Final = 1_000
+QUERY_DELAY_MS: Final = 1_000
+"""How long a source with synchronous replication waits for the target before it asks its shard."""
+MAX_GRANT_PAUSE_MS: Final = 3_000
+"""How long it postpones requests for granted slots. Then it refuses them."""
+IN_SYNC: Final = "in-sync"
+NOT_WRITABLE: Final = "The {0} cannot commit the change. See sync_state in its INFO"
+UNDECIDED: Final = (
+    "Waiting for the target's shard. If that is lost for good, CLUSTER SETSLOT <slot> STABLE keeps "
+    "the slots here"
+)
 
 
 class SlotMove:
@@ -90,6 +106,10 @@ class SlotMove:
         self.probed_at = 0  # when the source pinged the target after the grant; 0: not yet
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
+        # With synchronous replication:
+        self.peer_shard = ""  # the other side's shard; "": it takes no part
+        self.is_requested = False  # the target has sent REQUEST-FAILOVER
+        self.is_lost = False  # the connection has closed after the grant
 
     @property
     def has_ended(self) -> bool:
@@ -152,6 +172,9 @@ class MigrationDriver:
 
     def pause(self, slots: int) -> None:
         """Postpone all requests that may change keys of exactly these slots. 0: none."""
+
+    def withhold(self, granted: int, refused: int) -> None:
+        """Postpone all requests for the ``granted`` slots, but refuse those for ``refused``."""
 
     def is_empty(self, move: SlotMove) -> bool:
         """Return whether the slots are free of keys from when this node last owned them.
@@ -220,6 +243,27 @@ class SlotMoves:
         return any(move.is_export and move.state == GRANTED for move in self.all)
 
     @property
+    def granted(self) -> int:
+        """The slots, as bits, that another master may take or have taken."""
+        slots = 0
+        for move in self.all:
+            if move.is_export and move.state == GRANTED:
+                slots |= move.slots
+        return slots
+
+    def list_undecided(self) -> list[SlotMove]:
+        """Return the granted exports about which the target's shard has to be asked."""
+        now = self._machine.now
+        return [
+            move
+            for move in self.all
+            if move.is_export
+            and move.state == GRANTED
+            and move.peer_shard
+            and (move.is_lost or now - move.updated > QUERY_DELAY_MS)
+        ]
+
+    @property
     def exported(self) -> int:
         """The slots that are being exported, as bits."""
         slots = 0
@@ -276,7 +320,7 @@ class SlotMoves:
             raise MoveRefused("Source node is target node itself")
         if move.slots & ~slot_bits(owner.slots):
             raise MoveRefused("Target node does not agree about current slot ownership")
-        if move.slots & self.cleaning_slots:
+        if move.slots & (self.cleaning_slots | self.granted):
             raise TryAgain
         if move.slots & self.imported:
             raise MoveRefused(
@@ -306,6 +350,8 @@ class SlotMoves:
             return RESTARTED.format("target")
         if machine.manual_failover.has_successor:
             return FAILING_OVER.format("target")
+        if machine.shard.is_active and not machine.shard.driver.is_writable():
+            return NOT_WRITABLE.format("target")
         return ""
 
     def observe(self, name: str, ranges: list[tuple[int, int]], source: str, now: int) -> None:
@@ -325,6 +371,12 @@ class SlotMoves:
                 move.message = message
                 self._set_state(move, state if state in FINAL else FAILED)
                 self.driver.unhide_keys(move)
+
+    def forget_observed(self) -> None:
+        """End all observed imports, because a snapshot has replaced the data."""
+        for move in self.active():
+            if move.state == OBSERVED:
+                self._end_flushed_import(move)
 
     def _add(self, move: SlotMove) -> None:
         move.created = move.updated = move.last_received_at = self._machine.now
@@ -358,6 +410,7 @@ class SlotMoves:
         if move.has_ended or move.state == CLEANING:
             return
         if move.is_export and move.state == GRANTED:
+            move.is_lost = True
             # The target has decided by now, and writes stay paused until its claim arrives. Its own
             # link to this node may have failed, so ping it: the pong uses this node's link.
             target = self._state.find(move.target)
@@ -382,29 +435,59 @@ class SlotMoves:
                 self.pause_if_ready(move)
                 return
             if word == "REQUEST-FAILOVER" and move.state == PAUSED:
-                if self._machine.manual_failover.has_successor:
-                    # The replica would take these slots as well, and lose its writes to them.
-                    self.fail(move, FAILING_OVER.format("source"))
-                    return
-                target = self._state.find(move.target)
-                if target is not None:
-                    # If these slots have come from there, its claims to them are valid again.
-                    target.transferred_slots &= ~move.slots
-                self.driver.send_message(move, "FAILOVER-GRANTED")
-                self._set_state(move, GRANTED)
+                move.is_requested = True
+                self._grant(move)
                 return
         elif word == "SNAPSHOT-EOF" and move.state == RECEIVING:
             self._set_state(move, WAITING_FOR_PAUSED)
             self.driver.prepare(move)
             return
         elif word == "PAUSED" and move.state == WAITING_FOR_PAUSED:
-            self.driver.send_message(move, "REQUEST-FAILOVER")
+            self._send_with_shard(move, "REQUEST-FAILOVER")
             self._set_state(move, REQUESTED)
             return
         elif word == "FAILOVER-GRANTED" and move.state == REQUESTED:
             self._take_over(move)
             return
         self.fail(move, f"Received unexpected CLUSTER SYNCSLOTS {word}")
+
+    def _grant(self, move: SlotMove) -> None:
+        machine = self._machine
+        shard = machine.shard
+        if machine.manual_failover.has_successor:
+            # The replica would take these slots as well, and lose its writes to them.
+            self.fail(move, FAILING_OVER.format("source"))
+            return
+        if shard.is_frozen:
+            self.fail(move, NOT_WRITABLE.format("source"))
+            return
+        if not shard.is_serving:
+            move.peer_shard = ""
+        elif move.peer_shard and any(
+            other.is_export and other.state == GRANTED and other.peer_shard == move.peer_shard
+            for other in self.all
+        ):
+            return  # one at a time, so that the target has to remember only the last one
+        target = self._state.find(move.target)
+        if target is not None:
+            # If these slots have come from there, its claims to them are valid again.
+            target.transferred_slots &= ~move.slots
+        self._set_state(move, GRANTED)
+        if shard.is_serving:
+            self._apply_pauses()
+            shard.driver.confirm(lambda: self._send_grant(move), is_durable=True)
+        else:
+            self._send_grant(move)
+
+    def _send_grant(self, move: SlotMove) -> None:
+        if move.state == GRANTED:
+            self._send_with_shard(move, "FAILOVER-GRANTED")
+
+    def _send_with_shard(self, move: SlotMove, word: str) -> None:
+        shard = self._machine.shard
+        if shard.is_serving:
+            self.driver.send_message(move, "CAPA", IN_SYNC, shard.driver.shard_id())
+        self.driver.send_message(move, word)
 
     def prepared(self, move: SlotMove, now: int) -> None:
         """Let the source postpone writes to the slots, once this node is able to take them."""
@@ -423,18 +506,22 @@ class SlotMoves:
             self.driver.send_message(move, "PAUSED")
 
     def _apply_pauses(self) -> None:
-        slots = 0
+        is_active = self._machine.shard.is_active
+        slots = refused = 0
         for move in self.all:
             if move.is_export and move.state in (PAUSED, GRANTED):
                 slots |= move.slots
-        self.driver.pause(slots)
+                if move.message == UNDECIDED:
+                    refused |= move.slots
+        self.driver.withhold(self.granted if is_active else refused, refused)
+        self.driver.pause(slots & ~refused)
 
     def _take_over(self, move: SlotMove) -> None:
         """Take the slots. Nothing is announced before that is on disk."""
         if self.prevents_failover:
             return
         machine = self._machine
-        source = self._state.find(move.source)
+        shard = machine.shard
         if machine.now - move.updated > GRANT_TIMEOUT_MS:
             self.fail(move, "The source has granted the failover too late")
             return
@@ -442,7 +529,16 @@ class SlotMoves:
             self.fail(move, reason)
             return
         self._set_state(move, GRANTED)
-        machine.ownership.take_slots(move.slots, source)
+        if not shard.is_serving:
+            self._complete_import(move)
+            return
+        if move.peer_shard:
+            shard.taken[move.peer_shard] = move.name
+        shard.driver.confirm(lambda: self._complete_import(move), is_durable=True)
+
+    def _complete_import(self, move: SlotMove) -> None:
+        machine = self._machine
+        machine.ownership.take_slots(move.slots, self._state.find(move.source))
         machine.log(
             "notice",
             f"Slot migration {move.title} completed successfully. This node is now the owner of "
@@ -459,6 +555,8 @@ class SlotMoves:
         """End a move. The source keeps the slots, and the target deletes what it has received."""
         if move.has_ended or move.state == CLEANING:
             return
+        if move.state == GRANTED and not move.is_export:
+            return  # the log says that this shard has taken the slots
         move.message = message
         self.driver.disconnect(move)
         if move.is_export:
@@ -513,7 +611,7 @@ class SlotMoves:
         now = self._machine.now
         for move in self.active():
             state = move.state
-            if state == CLEANING:
+            if state == CLEANING or (state == GRANTED and not move.is_export):
                 continue
             if not move.is_export and not self.driver.is_intact(move):
                 self._end_flushed_import(move)
@@ -524,6 +622,11 @@ class SlotMoves:
                 self.pause_if_ready(move)
             elif state == PAUSED and now - move.updated > GRANT_TIMEOUT_MS:
                 self.fail(move, "Unpaused before migration completed")
+            elif state == GRANTED and move.peer_shard:
+                if now - move.updated > MAX_GRANT_PAUSE_MS and move.message != UNDECIDED:
+                    move.message = UNDECIDED
+                    self._machine.log("warning", f"Slot migration {move.title}: {UNDECIDED}")
+                    self._apply_pauses()
             elif state == GRANTED and now - move.updated > 2 * GRANT_TIMEOUT_MS:
                 self._resolve_grant(move)
             elif state != GRANTED and now - move.last_received_at > self.timeout:
@@ -550,35 +653,98 @@ class SlotMoves:
         majority of masters, which would have relayed a claim.
         """
         target = self._state.find(move.target)
+        if self._machine.shard.is_frozen:
+            return
         if target is None or (target.flags & (FAIL | PFAIL) and self._state.up):
-            self._keep_slots(move)
+            self.keep_slots(move, NOT_CLAIMED)
         elif not move.probed_at:
             if target.link is not None and target.link.open:
                 self._machine.gossip.ping(target.link, PING)
                 move.probed_at = self._machine.now
         elif not target.ping_sent:
-            self._keep_slots(move)
+            self.keep_slots(move, NOT_CLAIMED)
 
-    def _keep_slots(self, move: SlotMove) -> None:
+    def keep_slots(self, move: SlotMove, reason: str) -> None:
+        """End a granted export, and serve its slots again."""
+        if move.peer_shard:
+            self._state.move(move.slots, self._state.myself)  # a deposed target may claim them
+            self._machine.recheck_state()
         self._machine.log(
             "warning",
             f"The target of slot migration {move.title} has not claimed the slots in time. This "
             "node keeps them.",
         )
         self._machine.ownership.bump_epoch_past_next()
-        self.fail(move, "The target has not claimed the slots in time")
+        self.fail(move, reason)
+
+    def complete_export(self, move: SlotMove, owner: ClusterNode) -> None:
+        """End a granted export, because the shard of ``owner`` says that it has succeeded."""
+        if mine := move.slots & slot_bits(self._state.myself.slots):
+            self._machine.ownership.hand_over(mine, owner)
+        self._succeed(move)
+
+    def _succeed(self, move: SlotMove) -> None:
+        if self._state.myself.is_master:
+            # Even those without keys, which an old file may have.
+            self._state.stale_slots |= move.slots
+            self._machine.save()
+        move.message = ""
+        self._set_state(move, SUCCESS)
+        self._apply_pauses()
+        self.driver.disconnect(move)
+
+    def leave_to_successor(self) -> None:
+        """Stop deciding about moves, because this node is no longer its shard's recorded master."""
+        is_switched_off = not self._machine.shard.is_active
+        for move in self.active():
+            if move.state in (CLEANING, OBSERVED):
+                continue
+            if is_switched_off:
+                if move.state == GRANTED and not move.is_export:
+                    self._complete_import(move)
+                move.peer_shard = ""
+            elif not move.is_export:
+                self.driver.disconnect(move)
+                self._set_state(move, OBSERVED)
+            elif move.state != GRANTED:
+                self.fail(move, FAILING_OVER.format("source"))
+
+    def inherit(self, grants: list[SlotMove]) -> None:
+        """Make these the granted exports, which the log of a promoted node has left undecided."""
+        names = {move.name for move in grants}
+        for move in self.active():
+            if move.is_export and move.state == GRANTED and move.name not in names:
+                self.fail(move, FAILING_OVER.format("source"))
+        for move in grants:
+            for old in [old for old in self.all if old.name == move.name]:
+                self.driver.disconnect(old)
+                self.all.remove(old)
+            self._add(move)
+            move.state = GRANTED
+            move.is_lost = True
+        self._apply_pauses()
 
     def review(self) -> None:
         """End moves that a change of owners or roles has decided. Called after each event."""
         state = self._state
         myself = state.myself
+        shard = self._machine.shard
         for move in self.active():
             if move.state == CLEANING:
                 continue
             if move.state == OBSERVED:
-                if myself.is_master and not self.driver.is_loading():
+                if myself.is_master and not self.driver.is_loading() and not shard.is_frozen:
                     self._resolve_inherited_import(move)
                 continue
+            if move.state == GRANTED and (not move.is_export or move.peer_shard):
+                if myself.is_master or not move.is_export:
+                    continue  # the log decides, or the target's shard
+                self.fail(move, FAILING_OVER.format("source"))
+                continue
+            if move.state == PAUSED and move.is_requested and myself.is_master:
+                self._grant(move)
+                if move.state != PAUSED:
+                    continue
             if myself.is_replica and not move.is_export:
                 self.fail(move, "A failover occurred during slot import")
                 continue
@@ -589,14 +755,7 @@ class SlotMoves:
             if not move.is_export:
                 self.fail(move, "Slots are no longer owned by source node")
             elif move.state == GRANTED and not mine:
-                if myself.is_master:
-                    state.stale_slots |= (
-                        move.slots
-                    )  # even those without keys, which an old file may have
-                    self._machine.save()
-                self._set_state(move, SUCCESS)
-                self._apply_pauses()
-                self.driver.disconnect(move)
+                self._succeed(move)
             elif move.state != GRANTED or myself.is_replica:
                 self.fail(move, "Slots are no longer owned by myself")
 
@@ -612,6 +771,8 @@ class SlotMoves:
             return
         self._set_state(move, SUCCESS)
         self.driver.unhide_keys(move)
+        if machine.shard.is_serving:
+            self.driver.report_end(move)
         if lost:
             self._state.stale_slots |= lost
             machine.save()

@@ -456,6 +456,11 @@ class State:
             self.unassign(slot)
         return len(slots)
 
+    def release(self, bits: int) -> None:
+        """Unassign slots, as bits."""
+        for slot in iterate_slots(bits):
+            self.unassign(slot)
+
     def close_all_slots(self) -> None:
         """End all migrations and imports of slots."""
         self.migrating.clear()

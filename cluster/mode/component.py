@@ -34,6 +34,7 @@ from sentrio.cluster.mode.config_file import (
 from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.cluster.mode.saving import Saver
+from sentrio.cluster.mode.shard_log import ShardLog
 from sentrio.cluster.mode.slot_contents import SlotContents
 from sentrio.cluster.mode.slot_keys import HiddenSlots, SlotIndex
 from sentrio.node.client.address import Address
@@ -112,6 +113,7 @@ class ClusterMode(Component, ClusterDriver):
         self._next_tick_ns = 0
         self._slots_to_delete = 0  # lost slots, as bits, whose keys have still to be deleted
         self._deletion_requested = trio.Event()
+        self._expects_slots = False  # another master has offered some
         # Called with slots, as bits, whose owner has changed.
         self.on_slots_moved: list[Callable[[int], None]] = []
         settings = Settings()
@@ -123,7 +125,9 @@ class ClusterMode(Component, ClusterDriver):
         self.redirector = Redirector(self.engine, state)
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
         self.migration = SlotMigration(server, self, node.child, node.migration)
-        self.machine = Machine(state, settings, self, self.migration, self.engine.keyspace.random)
+        self.shard_log = ShardLog(server, self, node)
+        random = self.engine.keyspace.random
+        self.machine = Machine(state, settings, self, self.migration, random, self.shard_log)
         self.bus.serve(self.machine)
         self.saver = Saver(
             self.file, self.machine, self.bus, self._log, self.settle, server.hub.urgent
@@ -136,7 +140,7 @@ class ClusterMode(Component, ClusterDriver):
         server.shutdown_hooks.append(lambda _: self.saver.save_on_shutdown())
         server.loaded_hooks.append(self._check_data)
         self.sync.on_promotion.append(self._take_over)
-        self._describe_shard()
+        self.describe_shard()
         self._replication.restart.on_change.append(self._recheck_state)
         if state.myself.master is not None and state.myself.master.has_address:
             self.follow(state.myself.master)
@@ -199,7 +203,7 @@ class ClusterMode(Component, ClusterDriver):
         machine.settle(self.now())
         self.engine.suspension.defer_if_active(self.settle)  # some decisions wait for a script
         self.saver.hold_packets()
-        self._describe_shard()
+        self.describe_shard()
         if self.state.moved:
             self._leave_slots()
         if self._server.hub.idling and self.idle_time() < 1 / TICKS_PER_SECOND:
@@ -207,7 +211,8 @@ class ClusterMode(Component, ClusterDriver):
 
     # Synchronous replication.
 
-    def _describe_shard(self) -> None:
+    def describe_shard(self) -> None:
+        """Tell synchronous replication the shard's ID, and whether it needs a record."""
         machine = self.machine
         myself = machine.myself
         has_slots = bool(myself.slot_count or self.state.importing) or bool(
@@ -218,12 +223,24 @@ class ClusterMode(Component, ClusterDriver):
             not (replica.data_received or replica.suspect or replica.failed)
             for replica in myself.replicas
         )
+        has_slots = has_slots or self._expects_slots
         self.sync.join_shard(myself.shard, str(address), has_slots, may_be_replaced)
+
+    def prepare_import(self) -> bool:
+        """Return whether an import may begin. If not, postponed requests are resumed soon.
+
+        An empty master needs its first record, and then its replicas in the in-sync set.
+        """
+        if not self.sync.is_enabled or self.machine.myself.is_replica:
+            return True
+        self._expects_slots = True
+        self.describe_shard()
+        return not self.sync.availability.is_postponing
 
     def _take_over(self) -> None:
         """Replace the master, since the sentinels have recorded this node's promotion."""
         self.settle()  # an election may have been waiting for that
-        if self.machine.myself.master is not None:
+        if self.machine.myself.is_replica:
             self.machine.ownership.force_take_over(self.now())
             self.settle()
 
@@ -351,11 +368,14 @@ class ClusterMode(Component, ClusterDriver):
         myself = self.machine.myself
         if slot in self.hidden_slots or slot in self.state.importing:
             return False
+        if self.machine.shard.holds(slot):
+            return False
         return myself.is_master and self.state.owners[slot] is not myself
 
     def _check_data(self) -> None:
         """Check the loaded keys against slot ownership, then wait for replicas to reconnect."""
-        self.machine.ownership.verify_with_data(self.contents.used())
+        if not self.machine.shard.is_active:  # otherwise its promotion restores the slots
+            self.machine.ownership.verify_with_data(self.contents.used())
         self.machine.failures.await_replicas(self.now())
 
     def _refuse_unsafe_shutdown(self, request: ShutdownRequest) -> None:
@@ -395,7 +415,9 @@ class ClusterMode(Component, ClusterDriver):
 
     def leave_shard(self) -> None:
         self._replication.history.lacks_data = True
+        self._expects_slots = False
         self.sync.leave_shard()
+        self.machine.shard.table = None
 
     def may_take_over(self, is_planned: bool) -> bool:
         return self.sync.request_promotion(is_planned=is_planned)

@@ -14,6 +14,7 @@ from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
+from sentrio.cluster.mode.migration.sent_keys import SentKeys
 from sentrio.cluster.mode.node_view import NodeView
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE
@@ -65,6 +66,8 @@ def install_mode(
     return [
         cluster,
         migration,
+        cluster.shard_log,
+        SentKeys(cluster, node.migration),
         ClusterCommands(engine, cluster),
         queries,
         SlotCommands(engine, cluster, OtherDatabases(server, cluster, node.migration)),

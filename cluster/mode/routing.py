@@ -19,6 +19,7 @@ from sentrio.node.engine.command import MOVABLEKEYS, READONLY, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import note_refusal
+from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
@@ -232,6 +233,9 @@ class Redirector:
         if target is not None and missing:
             if present:
                 return TRY_AGAIN
+            if self._engine.marks_replies:
+                # A successor may still have the key, unless its deletion here is committed.
+                session.marks.next |= ACCESS_READ
             return self.redirect(session, b"ASK", slot, target)
         if asked:
             if missing and multi_key:

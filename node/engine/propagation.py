@@ -128,6 +128,14 @@ class Propagation(KeyspaceObserver):
             self._deletions.append((db.index, argv))
         self.settle_background()
 
+    def log_entry(self, argv: list[bytes]) -> None:
+        """Log a request that changes no key, after all changes so far, even within a command."""
+        if self._keyspace.pending or self._unit is not None:
+            self._deletions.append((0, argv))
+            self._keyspace.pending = True
+        else:
+            self._log.append_one(0, argv)
+
     def log_message(self, argv: list[bytes]) -> None:
         """Send a request to replicas although it changes no data (PUBLISH)."""
         if self._log.message_readers:

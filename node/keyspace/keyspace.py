@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
@@ -54,6 +55,7 @@ class Keyspace:
     __slots__ = (
         "databases",
         "libraries",
+        "dump_slot_table",
         "types",
         "limits",
         "packer",
@@ -124,6 +126,8 @@ class Keyspace:
         # The source texts of function libraries, which are persisted and replicated with the data.
         # The list is never changed, but replaced.
         self.libraries: list[bytes] = []
+        # In a cluster: returns the shard's slot table, which is saved with the data, or b"".
+        self.dump_slot_table: Callable[[], bytes] | None = None
         self.trash = Trash()
         self.statistics = KeyspaceStatistics()
         self.random = random.Random(seed)

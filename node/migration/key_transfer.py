@@ -80,6 +80,8 @@ class KeyTransfer:
         "keys",
         "target_db",
         "credentials",
+        "client_name",
+        "is_uncertain",
         "error",
         "valkey",
         "moved",
@@ -119,6 +121,8 @@ class KeyTransfer:
         self.target_db = target_db
         # The arguments of AUTH, empty for none.
         self.credentials = credentials
+        self.client_name = b""  # for CLIENT SETNAME, if any
+        self.is_uncertain = False  # the target may have keys that it has not confirmed
         # The constant beginning and end of a RESTORE request.
         words = 5 if replace else 4
         name = b"RESTORE-ASKING" if asking else b"RESTORE"
@@ -145,6 +149,8 @@ class KeyTransfer:
         self._preamble: list[bytes] = []  # AUTH and SELECT, until they are sent
         if self.credentials:
             self._preamble.append(encode_request([b"AUTH", *self.credentials]))
+        if self.client_name:
+            self._preamble.append(encode_request([b"CLIENT", b"SETNAME", self.client_name]))
         if selected != self.target_db:
             self._preamble.append(encode_request([b"SELECT", b"%d" % self.target_db]))
         self._preamble_left = len(self._preamble)  # unanswered
@@ -323,6 +329,8 @@ class KeyTransfer:
         self._received += 1
         self.in_flight -= size
         self.answered = True
+        if line.startswith(b"-UNCONFIRMED") or (self._denied and not failed):
+            self.is_uncertain = True
         if not failed:
             if not self._denied:
                 self.moved.append(sent)

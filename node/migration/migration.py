@@ -22,6 +22,9 @@ connection to the target, such a migration completes within the command itself: 
 and the server waits for the reply for at most one turn of the hub. If there is no reply by then, a
 task continues.
 
+With synchronous replication, keys are sent only once their values are committed, and not deleted by
+a master that has been deposed meanwhile.
+
 In a transaction nothing can be postponed. There MIGRATE blocks the server, for at most its timeout
 in each step. (``migrateCommand`` in Redis's cluster.c.)
 """
@@ -33,7 +36,7 @@ import os
 import select
 import traceback
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -49,10 +52,12 @@ from sentrio.node.keyspace.database import CLIENTS_PAUSED, REPLICA_ROLE, Databas
 from sentrio.node.migration.key_transfer import KeyTransfer, find_existing
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError, Status
 from sentrio.node.replication.replica_restrictions import READ_ONLY
+from sentrio.node.replication.sync.confirmation import await_commit
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
+    from sentrio.node.replication.sync.component import SyncReplication
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("generic")
@@ -65,6 +70,13 @@ CONNECT_FAILED: Final = Error(b"IOERR error or timeout connecting to the client"
 WRITE_FAILED: Final = Error(b"IOERR error or timeout writing to target instance")
 READ_FAILED: Final = Error(b"IOERR error or timeout reading to target instance")
 INTERNAL_ERROR: Final = Error(b"ERR internal error in 'migrate', see the server's log")
+NOT_COMMITTED: Final = Error(
+    b"TRYAGAIN The keys stay here, because this master cannot commit. See sync_state in INFO."
+)
+CANNOT_COMMIT: Final = (
+    b"ERR With sync-replication, keys of a migrating slot cannot be moved by a transaction or a "
+    b"script. Send MIGRATE by itself."
+)
 
 DEFAULT_TIMEOUT_MS: Final = 1000  # milliseconds, if the given timeout is not positive
 # Unacknowledged bytes beyond which the task waits for replies before it sends more.
@@ -72,6 +84,9 @@ MAX_IN_FLIGHT_BYTES: Final = 1 << 20
 # Bytes written at a time. The timeout applies to each such write.
 WRITE_CHUNK_BYTES: Final = 64 * 1024
 READ_CHUNK_BYTES: Final = 64 * 1024
+
+# The least time to wait for the commit, which may include the removal of a silent replica.
+MIN_COMMIT_TIMEOUT_SECONDS: Final = 3.0
 
 # How long the server may block while it waits for the target's reply, in milliseconds.
 INLINE_TIMEOUT_MS: Final = 2
@@ -90,6 +105,19 @@ MAX_IDLE_CONNECTIONS: Final = 64
 GLOBAL_COMMANDS: Final = frozenset((b"flushall", b"flushdb", b"swapdb", b"shutdown"))
 # The options that log in to the target, with the number of their arguments.
 AUTH_OPTIONS: Final = {b"auth": 1, b"auth2": 2}
+
+
+class TransferLog(Protocol):
+    """Records in the replicated log which keys may have a copy at a target."""
+
+    def is_logged(self, transfer: KeyTransfer) -> bool:
+        """Return whether a transfer needs :meth:`begin`, and a commit, before it sends any key."""
+
+    def begin(self, transfer: KeyTransfer) -> None:
+        """Note that keys are about to be sent, and will be deleted here."""
+
+    def end(self, transfer: KeyTransfer) -> None:
+        """Note that a transfer has ended, and the keys that have moved are deleted."""
 
 
 class TargetError(Exception):
@@ -264,6 +292,7 @@ class MigrateJob:
         "connection",
         "unsent",
         "attempts_left",
+        "in_sync",
     )
 
     def __init__(
@@ -277,6 +306,7 @@ class MigrateJob:
         self.connection: TargetConnection | None = None
         self.unsent: list[bytes] = []
         self.attempts_left = 2
+        self.in_sync: object = None  # the in-sync set of the master that has begun it, if any
         if wait is not None:
             wait.unblockable = False
             wait.on_end = self.forget_client
@@ -292,8 +322,10 @@ class Migration(Component):
     ``asking``: the target is a cluster node that imports the slot (RESTORE-ASKING).
     """
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, sync: SyncReplication) -> None:
         super().__init__(server.engine)
+        self.transfer_logs: list[TransferLog] = []
+        self._sync = sync
         self._network = server.tls.to_nodes
         self._hub = server.hub
         self._log = server.log
@@ -370,10 +402,12 @@ class Migration(Component):
             return NO_KEY
         transfer = self._make_transfer(ctx.db, names, options)
         if ctx.deny_blocking or self._nursery is None:
+            if not options.copy and any(log.is_logged(transfer) for log in self.transfer_logs):
+                raise ReplyError(CANNOT_COMMIT)
             return self._finish_inline(
                 ctx, options, transfer, self._transfer_blocking(options, transfer)
             )
-        connection = self._take_idle(options)
+        connection = self._take_idle(options) if self._sync.in_sync is None else None
         unsent: list[bytes] = []
         outcome = UNANSWERED
         if connection is not None:
@@ -429,6 +463,7 @@ class Migration(Component):
             self.engine.guards.add(STAGE_MIGRATION, self.guard)
             self._hub.urgent.add(self)
         self._jobs[job] = None
+        job.in_sync = self._sync.in_sync
         for name in job.transfer.keys:
             self._migrating_keys[name] = None
         assert self._nursery is not None
@@ -473,10 +508,14 @@ class Migration(Component):
         reply = job.reply
         if not job.options.copy and inhibitors & REPLICA_ROLE:
             reply = READ_ONLY
+        elif self._is_deposed(job):
+            reply = NOT_COMMITTED
         else:
             moved = [] if job.options.copy else job.transfer.remove_moved()
             if moved:
                 engine.propagation.log_background(job.transfer.db, [b"DEL", *moved])
+        for log in self.transfer_logs:
+            log.end(job.transfer)
         del self._jobs[job]
         for name in job.transfer.keys:
             self._migrating_keys.pop(name, None)
@@ -488,6 +527,10 @@ class Migration(Component):
         if job.on_end is not None:
             job.on_end(reply)
         engine.blocking.resume_postponed()
+
+    def _is_deposed(self, job: MigrateJob) -> bool:
+        sync = self._sync
+        return job.in_sync is not None and sync.is_enabled and job.in_sync is not sync.in_sync
 
     def tick(self, now_ns: int) -> None:
         jobs = self._paused_jobs
@@ -530,6 +573,12 @@ class Migration(Component):
         """
         options = job.options
         transfer = job.transfer
+        if job.in_sync is not None:
+            if not await self._commit(job):
+                return NOT_COMMITTED
+            job.connection = self._take_idle(options)
+            if job.connection is not None:
+                transfer.begin(job.connection.selected, job.connection.valkey)
         reply = READ_FAILED
         while job.attempts_left:
             connection = job.connection
@@ -544,6 +593,7 @@ class Migration(Component):
                 await self._exchange(connection, job)
             except TargetError as error:
                 await trio.aclose_forcefully(connection.stream)
+                transfer.is_uncertain = True
                 job.attempts_left -= 1
                 job.unsent = []
                 reply = error.reply
@@ -555,6 +605,17 @@ class Migration(Component):
             else:
                 return self._end_exchange(connection, transfer)
         return reply if transfer.error is None else _target_error(transfer.error)
+
+    async def _commit(self, job: MigrateJob) -> bool:
+        """Wait until the keys' values are committed, and that they are being sent."""
+        await wait_for_script(self.engine)
+        if self._is_deposed(job):
+            return False
+        for log in () if job.options.copy else self.transfer_logs:
+            log.begin(job.transfer)
+        with trio.move_on_after(max(job.options.timeout, MIN_COMMIT_TIMEOUT_SECONDS)):
+            return await await_commit(self._sync)
+        return False
 
     def _end_exchange(self, connection: TargetConnection, transfer: KeyTransfer) -> Reply:
         """Cache the connection after all requests have been answered. Return the client's reply."""

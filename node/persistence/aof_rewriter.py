@@ -11,6 +11,8 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.dataset import (
     AUTOSYNC_BYTES,
     PROGRESS_INTERVAL_KEYS,
+    SLOT_TABLE,
+    dump_slot_table,
     find_version,
     make_aux_fields,
     write_dataset,
@@ -43,6 +45,8 @@ def write_commands(
     written = reported = 0
     if timestamp is not None:
         writer.request(encode_timestamp(timestamp))
+    if table := dump_slot_table(keyspace):
+        writer.request(encode_request([b"ECHO", b"%b:%b" % (SLOT_TABLE, table)]))
     for text in keyspace.libraries:
         writer.request(encode_request([b"FUNCTION", b"LOAD", text]))
     for db in keyspace.databases:

@@ -130,6 +130,11 @@ class ClusterCommands(ClusterFamily):
         cluster.saver.save_before_reply(flush)
         return OK
 
+    def _slots_changed(self, ctx: Session, flush: bool = True) -> Status:
+        """Like :meth:`_changed`. With synchronous replication, OK also waits for the commit."""
+        self._mode.shard_log.record_change(ctx)
+        return self._changed(flush)
+
     # Clients.
 
     @GROUP.command(
@@ -197,7 +202,7 @@ class ClusterCommands(ClusterFamily):
     )
     def add_slots(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. An error changes nothing."""
-        return self._assign(_parse_slots(argv[2:]), True)
+        return self._assign(ctx, _parse_slots(argv[2:]), True)
 
     @GROUP.command(
         "cluster|delslots",
@@ -210,7 +215,7 @@ class ClusterCommands(ClusterFamily):
     )
     def delete_slots(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. An error changes nothing."""
-        return self._assign(_parse_slots(argv[2:]), False)
+        return self._assign(ctx, _parse_slots(argv[2:]), False)
 
     @GROUP.command(
         "cluster|addslotsrange",
@@ -226,7 +231,7 @@ class ClusterCommands(ClusterFamily):
     )
     def add_ranges(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. An error changes nothing."""
-        return self._assign(_parse_ranges(argv), True)
+        return self._assign(ctx, _parse_ranges(argv), True)
 
     @GROUP.command(
         "cluster|delslotsrange",
@@ -242,9 +247,10 @@ class ClusterCommands(ClusterFamily):
     )
     def delete_ranges(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. An error changes nothing."""
-        return self._assign(_parse_ranges(argv), False)
+        return self._assign(ctx, _parse_ranges(argv), False)
 
-    def _assign(self, slots: list[int], add: bool) -> Reply:
+    def _assign(self, ctx: Session, slots: list[int], add: bool) -> Reply:
+        self._mode.shard_log.check_master()
         state = self._mode.state
         outdated = state.stale_slots
         seen: set[int] = set()
@@ -264,7 +270,7 @@ class ClusterCommands(ClusterFamily):
             state.importing.pop(slot, None)
             state.assign(slot, state.myself)
         # Not flushed, as with SETSLOT: repairing a cluster takes a command for each slot.
-        return self._changed(flush=state.stale_slots != outdated)
+        return self._slots_changed(ctx, flush=state.stale_slots != outdated)
 
     @GROUP.command(
         "cluster|flushslots",
@@ -279,8 +285,9 @@ class ClusterCommands(ClusterFamily):
         state = self._mode.state
         if self.engine.keyspace.count:
             raise ReplyError(b"ERR DB must be empty to perform CLUSTER FLUSHSLOTS.")
+        self._mode.shard_log.check_master()
         state.unassign_all(state.myself)
-        return self._changed()
+        return self._slots_changed(ctx)
 
     @GROUP.command(
         "cluster|setslot",
@@ -307,6 +314,11 @@ class ClusterCommands(ClusterFamily):
         slot = parse_slot(argv[2])
         action = argv[3].lower()
         moves = self._mode.machine.slot_moves
+        self._mode.shard_log.check_master()
+        for move in moves.list_undecided() if action == b"stable" else ():
+            if move.slots >> slot & 1:
+                moves.keep_slots(move, "An operator has ended the wait for the target's shard")
+                return self._slots_changed(ctx)
         if moves.exported:
             raise ReplyError(b"ERR Slot export in progress.")
         if moves.imported:
@@ -332,7 +344,7 @@ class ClusterCommands(ClusterFamily):
         # yet, and gossip or the operator's tool restores it. Changes to the epoch, the role or the
         # set of stale slots are synced before the reply.
         is_new = (state.current_epoch, state.stale_slots) != (epoch, outdated)
-        return self._changed(flush=is_new or state.myself.is_replica)
+        return self._slots_changed(ctx, flush=is_new or state.myself.is_replica)
 
     def _begin_migration(self, slot: int, name: bytes) -> None:
         state = self._mode.state
@@ -554,6 +566,7 @@ class ClusterCommands(ClusterFamily):
         machine.reset(word == b"hard", cluster.now())
         if was_replica:
             self._delete_data(ctx)
+        cluster.machine.shard.record()
         return self._changed()
 
     def _delete_data(self, ctx: Session) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slot_moves import (
+    IN_SYNC,
     SUCCESS,
     MoveRefused,
     SlotMove,
@@ -108,6 +109,7 @@ class SlotMoveCommands(ClusterFamily):
         moves = self._mode.machine.slot_moves
         if state.myself.is_replica:
             raise ReplyError(b"ERR Slot migration can only be used on primary nodes.")
+        self._mode.shard_log.check_master()
         owners = set()
         for slot in iterate_slots(slots):
             owner = state.owners[slot]
@@ -180,7 +182,7 @@ class SlotMoveCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def synchronize(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Process a message. Only ESTABLISH has a reply."""
+        """Process a message. Only ESTABLISH and OWNERSHIP have a reply."""
         cluster = self._mode
         migration = self._migration
         assert migration is not None
@@ -189,11 +191,16 @@ class SlotMoveCommands(ClusterFamily):
             return self._observe(ctx, word, argv)
         if word == b"ESTABLISH":
             return self._establish(ctx, argv)
+        move = migration.find_move(ctx)
+        words = [argument.decode("latin-1") for argument in argv[3:]]
+        if word == b"OWNERSHIP" and move is None:
+            return cluster.shard_log.answer(ctx, words)
         if word == b"CAPA":
+            if move is not None and len(words) == 2 and words[0] == IN_SYNC and words[1].isalnum():
+                move.peer_shard = words[1]
             return NO_REPLY
         if word == b"FINISH" and len(argv) == FINISH_LENGTH:
             raise ReplyError(b"ERR No such slot migration job")
-        move = migration.find_move(ctx)
         if word not in MESSAGES:
             if move is None:
                 raise ReplyError(SYNTAX_ERROR)
@@ -220,6 +227,8 @@ class SlotMoveCommands(ClusterFamily):
         assert migration is not None
         name, source, ranges = _read_request(argv)
         try:
+            if not cluster.prepare_import():
+                raise TryAgain
             move = cluster.machine.slot_moves.establish(name, ranges, source, cluster.now())
         except TryAgain:
             assert ctx.running is not None

@@ -74,6 +74,7 @@ class SlotCommands(ClusterFamily):
             raise ReplyError(b"ERR Invalid slot")
         if slot in cluster.hidden_slots:
             return 0
+        cluster.shard_log.confirm_keys(ctx, slot)
         return slot_index(ctx.db).count(slot)
 
     @GROUP.command(
@@ -100,6 +101,7 @@ class SlotCommands(ClusterFamily):
             raise ReplyError(b"ERR Invalid slot or number of keys")
         if slot in cluster.hidden_slots:
             return []
+        cluster.shard_log.confirm_keys(ctx, slot)
         keys = slot_index(ctx.db).keys(slot, limit)
         is_last = not keys and limit and not ctx.db.index and not ctx.deny_blocking
         if is_last and self._others is not None and self._others.move(ctx, slot):

@@ -17,6 +17,7 @@ from sentrio.cluster.machine.slot_moves import FLUSHED, MigrationDriver, SlotMov
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.migration.grant_guard import GrantGuard
 from sentrio.cluster.mode.migration.import_requests import ImportRequests
 from sentrio.cluster.mode.migration.slot_log import SlotLog
 from sentrio.cluster.mode.migration.slot_pause import SlotPause
@@ -91,6 +92,7 @@ class SlotMigration(Component, MigrationDriver):
         self._child = child
         self._migrate = migrate
         self._pause = SlotPause(self.engine, cluster.redirector)
+        self._grants = GrantGuard(self.engine, cluster.redirector)
         self._dialer = MigrationDialer(server, cluster)
         self.requests = ImportRequests(self.engine, self._dialer)
         self._nursery: trio.Nursery | None = None
@@ -361,6 +363,9 @@ class SlotMigration(Component, MigrationDriver):
     def pause(self, slots: int) -> None:
         self._pause.set(slots)
         self._update_priority()
+
+    def withhold(self, granted: int, refused: int) -> None:
+        self._grants.set(granted, refused)
 
     def copied_on_write(self, move: SlotMove) -> int:
         """Return how many bytes of memory the move's child has copied."""

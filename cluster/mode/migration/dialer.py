@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 CONNECT_SECONDS: Final = 5.0
-MAX_REPLY_BYTES: Final = 64 * 1024
+MAX_REPLY_BYTES: Final = 256 * 1024  # enough for a list of every other slot
 
 
 class Rejected(Exception):
@@ -44,6 +44,17 @@ class MigrationDialer:
 
         ``role`` is what the node is called in errors: the target or the source. Raises Rejected.
         """
+        return (await self._send(node, request, role, must_agree=True))[0]
+
+    async def call(self, node: ClusterNode, request: bytes, role: str) -> Reply:
+        """Return the reply to a request on a new connection, even an error. Raises Rejected."""
+        stream, reply = await self._send(node, request, role, must_agree=False)
+        await trio.aclose_forcefully(stream)
+        return reply
+
+    async def _send(
+        self, node: ClusterNode, request: bytes, role: str, *, must_agree: bool
+    ) -> tuple[trio.abc.Stream, Reply]:
         try:
             with trio.fail_after(CONNECT_SECONDS):
                 stream = await self._tls.to_masters.connect(
@@ -54,7 +65,9 @@ class MigrationDialer:
                 try:
                     await self._log_in(stream)
                     await _check_identity(stream, node, role)
-                    raise_if_error(await _exchange(stream, request))
+                    reply = await _exchange(stream, request, 1 if must_agree else MAX_REPLY_BYTES)
+                    if must_agree:
+                        raise_if_error(reply)
                 except BaseException:
                     await trio.aclose_forcefully(stream)
                     raise
@@ -67,7 +80,7 @@ class MigrationDialer:
             raise Rejected(f"Unable to connect to the {role}: {reason}") from None
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise Rejected(LOST.format(role)) from None
-        return stream
+        return stream, reply
 
     async def _log_in(self, stream: trio.abc.Stream) -> None:
         login = find_login(self._config)
@@ -90,8 +103,8 @@ async def _check_identity(stream: trio.abc.Stream, node: ClusterNode, role: str)
         raise Rejected(f"The node at the address of the {role} is {name}, not {node.name}")
 
 
-async def _exchange(stream: trio.abc.Stream, request: bytes) -> Reply:
-    """Send a request and return its reply. What follows the reply stays in the stream."""
+async def _exchange(stream: trio.abc.Stream, request: bytes, chunk_bytes: int = 1) -> Reply:
+    """Send a request and return its reply. By default, what follows it stays in the stream."""
     await stream.send_all(request)
     reader = ReplyReader(max_bytes=MAX_REPLY_BYTES, decode=True)
-    return await read_reply(stream, reader, chunk_bytes=1)
+    return await read_reply(stream, reader, chunk_bytes=chunk_bytes)

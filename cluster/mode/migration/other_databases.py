@@ -14,13 +14,24 @@ from sentrio.cluster.mode.migration.dialer import find_login
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 if TYPE_CHECKING:
+    from sentrio.cluster.machine.state import ClusterNode
     from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.config import Config
     from sentrio.node.engine.session import Session
     from sentrio.node.migration.migration import Migration
     from sentrio.node.server.server import Server
 
 TIMEOUT_MS: Final = 60_000  # as redis-cli has it
 ENDED: Final = Error(b"ERR the slot is no longer migrating")
+
+
+def make_migrate(config: Config, target: ClusterNode, db: int, timeout_ms: int) -> list[bytes]:
+    """Return a MIGRATE to another node, with this node's credentials but without KEYS."""
+    port = target.client_port(config.boolean("tls-cluster"))
+    words = [b"MIGRATE", target.ip.encode(), b"%d" % port, b"", b"%d" % db, b"%d" % timeout_ms]
+    if login := find_login(config):
+        words += [b"AUTH2" if len(login) == 2 else b"AUTH", *login]
+    return words
 
 
 class OtherDatabases:
@@ -48,14 +59,10 @@ class OtherDatabases:
         target = self._cluster.state.migrating.get(slot)
         if target is None:
             return False
-        port = target.client_port(self._config.boolean("tls-cluster"))
-        login = find_login(self._config)
-        options = [b"AUTH2" if len(login) == 2 else b"AUTH", *login] if login else []
         for db, keys in self._cluster.contents.batches([slot]):
             if any(map(self._migration.is_key_migrating, keys)):
                 return True  # a client is moving them
-            words = [b"MIGRATE", target.ip.encode(), b"%d" % port, b"", b"%d" % db.index]
-            words += [b"%d" % TIMEOUT_MS, *options, b"KEYS", *keys]
+            words = [*make_migrate(self._config, target, db.index, TIMEOUT_MS), b"KEYS", *keys]
             if self._migration.move(db, words, partial(self._end, session, slot)):
                 self._moving.add(slot)
                 return True

@@ -18,7 +18,10 @@ UNREADABLE: Final = "unreadable"
 FATAL: Final = "fatal"
 
 _TARGET_ERROR_PREFIX: Final = "ERR Target instance replied with error: "
-_TRANSIENT_CODES: Final = {"IOERR", "TRYAGAIN", "LOADING", "CLUSTERDOWN", "BUSY", "MASTERDOWN"}
+_TRANSIENT_CODES: Final = {
+    *("IOERR", "TRYAGAIN", "LOADING", "CLUSTERDOWN", "BUSY", "MASTERDOWN"),
+    *("UNCONFIRMED", "NOSYNCREPLICAS"),
+}
 _MOVED_CODES: Final = {"MOVED", "ASK", "READONLY"}
 _UNREADABLE_TEXTS: Final = ("ERR DUMP payload version", "ERR Bad data format")
 _MOVED_TEXTS: Final = (

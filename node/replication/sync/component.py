@@ -86,6 +86,9 @@ class SyncReplication(Component):
         self.availability = Availability(self.engine, role)
         # Called when a replica's promotion has been recorded. One of them makes it a master.
         self.on_promotion: list[Callable[[], None]] = []
+        self.on_take_over: list[Callable[[], None]] = []  # called before a new master serves
+        # In a cluster: each returns whether the shard needs this member, which must not leave it.
+        self.bindings: list[Callable[[], bool]] = []
         self.on_event: list[Callable[[], None]] = []  # called after each event of the machine
         self._server = server
         self._config = server.config
@@ -363,6 +366,12 @@ class SyncReplication(Component):
             self._apply_settings(machine)
             machine.tick(self.now())
 
+    def poll_soon(self) -> None:
+        """Ask the sentinels for the record, because another node may have been promoted."""
+        if self.machine is not None:
+            self.machine.request_poll()
+            self._timer.cancel()
+
     def _receive(self, sentinel: str, response: VoteResponse) -> None:
         if self.machine is not None and not self._has_stopped:
             self.engine.refresh()
@@ -404,6 +413,8 @@ class SyncReplication(Component):
         self._stalled_at = 0
         self._taken_over_at = self.now()
         machine.take_over(self.now())
+        for notify in self.on_take_over:
+            notify()
 
     def _stop_serving(self) -> None:
         if self.is_enabled:

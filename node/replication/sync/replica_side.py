@@ -67,6 +67,9 @@ class SyncReplicaSide:
         machine = sync.active_machine
         if machine is None:
             return record is None
+        is_foreign = record is None or record.shard != machine.shard
+        if is_foreign and any(is_bound() for is_bound in sync.bindings):
+            return False  # its master has gone to another shard, or gossip is wrong
         with sync.event():
             if record is not None and record.shard != machine.shard:
                 if self._role.clustered:

@@ -35,10 +35,12 @@ from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.confirmer import Confirmer
 
 if TYPE_CHECKING:
+    import trio
+
     from sentrio.node.replication.role import Role
 
 # Replies to blocked commands that say nothing about the data, but send the client elsewhere.
-REDIRECTIONS: Final = (b"-MOVED ", b"-ASK ", b"-REDIRECT ", b"-CLUSTERDOWN ", b"-UNBLOCKED ")
+REDIRECTIONS: Final = (b"-MOVED ", b"-REDIRECT ", b"-CLUSTERDOWN ", b"-UNBLOCKED ")
 NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
 
 
@@ -66,6 +68,7 @@ class ReplyQueue(Confirmer):
         "is_enabled",
         "unconfirmed",
         "held",
+        "waiters",
         "_engine",
         "_boottime",
         "_role",
@@ -78,6 +81,7 @@ class ReplyQueue(Confirmer):
         self.is_enabled = False  # sync-replication. If not, all replies count as confirmed.
         self.unconfirmed = 0  # replies that have been replaced by UNCONFIRMED
         self.held: deque[HeldReplies] = deque()
+        self.waiters: list[trio.Event] = []  # set and removed when the commit point may have moved
         self._engine = engine
         self._boottime = engine.clock.boottime
         self._role = role
@@ -157,6 +161,8 @@ class ReplyQueue(Confirmer):
     def release(self) -> None:
         """Send the replies that are committed."""
         commit = self.commit
+        while self.waiters:
+            self.waiters.pop().set()
         if commit is None or not self.held:
             return
         for replica in self._feed.online:

@@ -125,6 +125,7 @@ class SyncMachine:
         self.deadline = now
         self.in_sync: InSyncSet | None = None  # set while this node is the shard's master
         self.request: PromotionRequest | None = None
+        self.replaced: Record | None = None  # the record before this node's last promotion
         self.has_promotion_failed = False  # the last request has timed out
         self.is_linked = False  # it receives the stream of the record's master
         self.follows_async = False  # its last master does not take part in the protocol
@@ -290,6 +291,10 @@ class SyncMachine:
         self._save()
         self._polled_at = now - REPLICA_POLL_MS
         self._advance()
+
+    def request_poll(self) -> None:
+        """Have the next event send a request to the sentinels."""
+        self._polled_at = self._now - REPLICA_POLL_MS
 
     def shut_down(self) -> None:
         """Record a clean shutdown. The node's files are complete, and it executes nothing more."""
@@ -483,6 +488,7 @@ class SyncMachine:
     def _begin(self, record: Record, old: Record | None) -> None:
         self.in_sync = InSyncSet(record, self._granted_until, self._driver.written(), self._now)
         self._runs = (self.run,)
+        self.replaced = old
         self._has_taken_over = self.follows_async = False
         self._driver.log(
             "notice",

@@ -1,0 +1,113 @@
+"""The slot table: what a shard's replicated log says about its slots.
+
+Under synchronous replication the table is a part of the data, so each node that may be promoted has
+it. The master logs *entries*: a whole table, or the changes since the last entry. Both are JSON.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from typing import Final
+
+from sentrio.node.protocol.slots import find_ranges, parse_range
+
+SLOT_SETS: Final = ("owned", "stale")
+MAPS: Final = ("migrating", "importing", "grants", "taken", "sent", "fences")
+
+
+@dataclass(slots=True)
+class SlotTable:
+    """One shard's slots. Sets of slots are integers, in which bit n stands for slot n.
+
+    owned       the shard's slots, including those that it has granted with an unknown outcome
+    stale       see ``State.stale_slots``
+    migrating   by slot, the ID of the node to which it moves key by key
+    importing   by slot, the ID of the node from which it does
+    grants      by the name of an atomic move: its target, the target's shard, and the slots
+    taken       by a source's shard, the name of the last move from there that this shard completed
+    sent        as keys, "database key" for each key of which MIGRATE may have left a copy
+    fences      by a source's shard, the greatest fencing token that its MIGRATE has presented
+
+    >>> old, new = SlotTable("s", owned=0b0111), SlotTable("s", owned=0b1110, migrating={"1": "n"})
+    >>> new.encode_changes(old)
+    b'{"+owned":"3-3","-owned":"0-0","migrating":{"1":"n"}}'
+    >>> apply_entry(old, new.encode_changes(old)) == new == apply_entry(None, new.encode())
+    True
+    """
+
+    shard: str
+    owned: int = 0
+    stale: int = 0
+    migrating: dict[str, str] = field(default_factory=dict)
+    importing: dict[str, str] = field(default_factory=dict)
+    grants: dict[str, str] = field(default_factory=dict)
+    taken: dict[str, str] = field(default_factory=dict)
+    sent: dict[str, str] = field(default_factory=dict)
+    fences: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def has_slots(self) -> bool:
+        """Whether the shard may have the only copy of any keys."""
+        return bool(self.owned or self.importing)
+
+    def encode(self) -> bytes:
+        """Return an entry with the whole table."""
+        return _dump({"shard": self.shard, **self._list_changes(SlotTable(self.shard))})
+
+    def encode_changes(self, old: SlotTable) -> bytes:
+        """Return an entry that turns ``old`` into this table."""
+        return _dump(self._list_changes(old))
+
+    def _list_changes(self, old: SlotTable) -> dict[str, object]:
+        changes: dict[str, object] = {}
+        for name in SLOT_SETS:
+            had, has = getattr(old, name), getattr(self, name)
+            changes[f"+{name}"] = format_slots(has & ~had)
+            changes[f"-{name}"] = format_slots(had & ~has)
+        for name in MAPS:
+            before, after = getattr(old, name), getattr(self, name)
+            removed = {key: None for key in before if key not in after}
+            changes[name] = removed | {k: v for k, v in after.items() if before.get(k) != v}
+        return {name: change for name, change in changes.items() if change}
+
+
+def apply_entry(table: SlotTable | None, entry: bytes) -> SlotTable | None:
+    """Return the table after an entry, which may change ``table`` in place. Raises ValueError."""
+    try:
+        changes = json.loads(entry)
+        if "shard" in changes:
+            table = SlotTable(changes["shard"])
+        if table is None:
+            return None
+        for name in SLOT_SETS:
+            slots = getattr(table, name) | parse_slots(changes.get(f"+{name}", ""))
+            setattr(table, name, slots & ~parse_slots(changes.get(f"-{name}", "")))
+        for name in MAPS:
+            values = getattr(table, name)
+            for key, value in changes.get(name, {}).items():
+                if value is None:
+                    values.pop(key, None)
+                else:
+                    values[key] = value
+    except (TypeError, AttributeError) as error:
+        raise ValueError(str(error)) from None
+    return table
+
+
+def format_slots(slots: int) -> str:
+    """Return a set of slots as ``0-5,7-7``."""
+    return ",".join([f"{first}-{last}" for first, last in find_ranges(slots)])
+
+
+def parse_slots(text: str) -> int:
+    """Return the set of slots that :func:`format_slots` has described. Raises ValueError."""
+    slots = 0
+    for part in text.split(",") if text else ():
+        first, last = parse_range(part)
+        slots |= (1 << last + 1) - (1 << first)
+    return slots
+
+
+def _dump(changes: dict[str, object]) -> bytes:
+    return json.dumps(changes, separators=(",", ":")).encode()

@@ -1,0 +1,260 @@
+"""Connects the slot table (:mod:`sentrio.cluster.machine.shard_slots`) with the replicated log.
+
+An entry is logged as ``ECHO sentrio-slots:<entry>``, which Redis and Valkey execute without effect,
+from a master as well as from an append-only file. Snapshots have the table as an auxiliary field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.shard_slots import (
+    Membership,
+    OwnershipAnswer,
+    ShardDriver,
+    ShardSlots,
+    Succession,
+)
+from sentrio.cluster.machine.slot_table import apply_entry, format_slots, parse_slots
+from sentrio.cluster.mode.migration.component import encode_message
+from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
+from sentrio.node.persistence.dataset import SLOT_TABLE
+from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.replication.sync.availability import SyncState
+from sentrio.node.replication.sync.confirmation import await_commit
+from sentrio.node.server.waiting import wait_for_script
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.state import ClusterNode
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.composition import NodeComponents
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+ENTRY_PREFIX: Final = SLOT_TABLE + b":"
+NOT_RECORDED: Final = (
+    b"TRYAGAIN This node is not the recorded master of its shard. See sync_state in INFO."
+)
+
+
+class ShardLog(Component, ShardDriver):
+    """The driver of :class:`ShardSlots`."""
+
+    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
+        super().__init__(server.engine)
+        self._server = server
+        self._cluster = cluster
+        self._sync = sync = node.replication.sync
+        self._dialer = MigrationDialer(server, cluster)
+        self._nursery: trio.Nursery | None = None
+        node.loading.on_file.append(self._load)
+        self.engine.keyspace.dump_slot_table = self._dump
+        sync.on_take_over.append(self._begin)
+        sync.on_event.append(self._check_role)
+        sync.bindings.append(lambda: self._shard.is_bound)
+
+    @property
+    def _shard(self) -> ShardSlots:
+        return self._cluster.machine.shard
+
+    def installed(self) -> None:
+        command = self.engine.table.commands[b"echo"]
+        echo = command.handler
+
+        def replay(ctx: Session, argv: list[bytes]) -> Reply:
+            if ctx.is_replaying and argv[1].startswith(ENTRY_PREFIX):
+                self._apply(argv[1].removeprefix(ENTRY_PREFIX))
+                ctx.propagate(*argv)
+            return echo(ctx, argv)
+
+        command.handler = replay
+
+    async def run(self) -> None:
+        try:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                await trio.sleep_forever()
+        finally:
+            self._nursery = None
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS
+
+    # The table.
+
+    def _apply(self, entry: bytes) -> None:
+        try:
+            self._shard.table = apply_entry(self._shard.table, entry)
+        except ValueError as error:
+            self._shard.table = None
+            self._server.log.warning(f"The slot table is malformed, and is ignored: {error}")
+
+    def _load(self, aux: dict[bytes, bytes]) -> None:
+        self._shard.table = None
+        if self._sync.is_enabled:
+            self._cluster.machine.slot_moves.forget_observed()
+        if SLOT_TABLE in aux and not self._shard.is_serving:
+            self._apply(aux[SLOT_TABLE])
+        self._shard.record()
+
+    def _dump(self) -> bytes:
+        table = self._shard.table
+        return b"" if table is None else table.encode()
+
+    def _begin(self) -> None:
+        cluster = self._cluster
+        cluster.machine.now = cluster.now()
+        if self._shard.is_serving:
+            self._shard.end()
+        self._shard.begin()
+        cluster.settle()
+
+    def _check_role(self) -> None:
+        if self._shard.is_serving and self._sync.in_sync is None:
+            self._shard.end()
+            self._server.end_idling()
+            if not self._sync.is_enabled:
+                self._shard.table = None
+
+    # Commands.
+
+    def check_master(self) -> None:
+        """Raise ReplyError if the shard has an in-sync set, and this master is not its master."""
+        if self._cluster.machine.myself.is_master and self._shard.is_frozen:
+            raise ReplyError(NOT_RECORDED)
+
+    def record_change(self, session: Session) -> None:
+        """Log a command's change of the slots, and hold its reply until that is committed."""
+        self._cluster.describe_shard()
+        if self._shard.is_serving:
+            self._shard.record()
+            session.marks.next |= ACCESS_WRITE
+
+    def confirm_keys(self, session: Session, slot: int) -> None:
+        """Hold a reply about a migrating slot's keys like a read. Raises ReplyError.
+
+        Tools reassign the slot when they find it empty, which must therefore be committed.
+        """
+        if slot in self._cluster.state.migrating:
+            self.check_master()
+            if self._shard.is_serving:
+                session.marks.next |= ACCESS_READ
+
+    def answer(self, session: Session, names: list[str]) -> Reply:
+        """Return the reply to CLUSTER SYNCSLOTS OWNERSHIP. Raises ReplyError."""
+        if not self._sync.is_enabled:
+            return []
+        if not self._shard.is_serving:
+            raise ReplyError(NOT_RECORDED)
+        answer = self._shard.answer(names)
+        session.marks.next |= ACCESS_READ
+        words = (answer.shard, str(answer.epoch), format_slots(answer.slots), *answer.taken)
+        return [word.encode() for word in words]
+
+    # The driver.
+
+    def membership(self) -> Membership:
+        sync = self._sync
+        machine = sync.machine
+        if not sync.is_enabled:
+            return Membership.NONE
+        if machine is None:
+            return Membership.MEMBER  # its state file has not been read yet
+        if machine.in_sync is not None:
+            return Membership.MASTER
+        if machine.record is None or not machine.has_members:
+            return Membership.NONE
+        is_listed = machine.record.find_node(machine.state.node) is not None
+        return Membership.MEMBER if is_listed else Membership.OUTSIDE
+
+    def shard_id(self) -> str:
+        machine = self._sync.machine
+        if not self._sync.is_enabled or machine is None or machine.record is None:
+            return ""
+        return machine.record.shard
+
+    def succession(self) -> Succession:
+        machine = self._sync.machine
+        assert machine is not None
+        assert machine.record is not None
+        old = machine.replaced
+        if old is None or not old.members:
+            return Succession.FIRST
+        return Succession.COMPLETE if old.loss == machine.record.loss else Succession.LOSSY
+
+    def append(self, entry: bytes) -> None:
+        self.engine.propagation.log_entry([b"ECHO", ENTRY_PREFIX + entry])
+
+    def confirm(self, then: Callable[[], None], *, is_durable: bool = False) -> None:
+        if self._nursery is not None:
+            self._nursery.start_soon(self._confirm, self._sync.in_sync, then, is_durable)
+
+    async def _confirm(self, in_sync: object, then: Callable[[], None], is_durable: bool) -> None:
+        sync = self._sync
+        await wait_for_script(self.engine)
+        self._shard.record()
+        if is_durable and sync.machine is not None and sync.machine.settings.has_aof:
+            sync.sync_aof()
+        if await await_commit(sync):
+            await wait_for_script(self.engine)
+            if sync.in_sync is in_sync:
+                self._run_event(then)
+
+    def _run_event(self, event: Callable[[], None]) -> None:
+        self.engine.refresh()
+        self._cluster.machine.now = self._cluster.now()
+        event()
+        self._cluster.settle()
+
+    def query(
+        self, node: ClusterNode, names: list[str], then: Callable[[OwnershipAnswer | None], None]
+    ) -> None:
+        if self._nursery is not None:
+            self._nursery.start_soon(self._query, node, names, then)
+
+    async def _query(
+        self, node: ClusterNode, names: list[str], then: Callable[[OwnershipAnswer | None], None]
+    ) -> None:
+        answer: OwnershipAnswer | None = None
+        try:
+            reply = await self._dialer.call(node, encode_message(["OWNERSHIP", *names]), "claimant")
+            answer = _parse_answer(reply)
+        except (Rejected, ValueError) as error:
+            self._server.log.verbose(f"Node {node.name} has not named its slots: {error}")
+        await wait_for_script(self.engine)
+        self._run_event(lambda: then(answer))
+
+    def is_writable(self) -> bool:
+        return self._sync.machine is not None and self._sync.machine.is_writable
+
+    def is_stalled(self) -> bool:
+        return self._sync.availability.state is SyncState.STALLED
+
+    def poll_record(self) -> None:
+        self._sync.poll_soon()
+
+    def is_redundant(self) -> bool:
+        machine = self._sync.machine
+        if machine is None or machine.record is None:
+            return False
+        return machine.is_linked and len(machine.record.members) > 2
+
+
+def _parse_answer(reply: object) -> OwnershipAnswer:
+    """Parse the reply to CLUSTER SYNCSLOTS OWNERSHIP. Raises ValueError."""
+    if isinstance(reply, ErrorReply):
+        if reply.text.startswith("ERR"):
+            return OwnershipAnswer("")  # Redis, Valkey, or an older version
+        raise ValueError(reply.text)
+    if not isinstance(reply, Sequence) or not all(isinstance(word, str) for word in reply):
+        raise ValueError("the reply is malformed")
+    if not reply:
+        return OwnershipAnswer("")
+    shard, epoch, slots, *taken = reply
+    return OwnershipAnswer(shard, int(epoch), parse_slots(slots), tuple(taken))

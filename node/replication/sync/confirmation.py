@@ -1,0 +1,32 @@
+"""Lets a task wait for the commit point, as replies do (:mod:`.replies`)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+if TYPE_CHECKING:
+    from sentrio.node.replication.sync.component import SyncReplication
+
+PROBE_INTERVAL_SECONDS: Final = 0.1
+
+
+async def await_commit(sync: SyncReplication) -> bool:
+    """Return True once all changes so far are committed, or False once the node is not the master.
+
+    True also means that the node was still its shard's master at the time of the call. There is no
+    timeout.
+    """
+    in_sync = sync.in_sync
+    replies = sync.replies
+    offset, time = sync.written(), sync.now()
+    while in_sync is not None and sync.in_sync is in_sync:
+        replies.probe()
+        if in_sync.commit.covers(offset, time):
+            return True
+        if not replies.waiters:
+            replies.waiters.append(trio.Event())
+        with trio.move_on_after(PROBE_INTERVAL_SECONDS):
+            await replies.waiters[0].wait()
+    return False
