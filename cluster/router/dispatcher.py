@@ -2,7 +2,7 @@
 
 Redirections never reach a client. A request is resent if it certainly was not executed: after
 MOVED, ASK and TRYAGAIN, or if the connection broke before it was sent. A request that may have been
-executed is resent only if it is read-only.
+executed is resent only if it is read-only. That includes UNCONFIRMED, which a write's client gets.
 
 **Scripts** can return any error, including a fake redirection. So their errors are matched against
 the server's exact texts, and redirects are followed only to known addresses, because a new
@@ -89,8 +89,9 @@ CUSTOM_ERROR_COMMANDS: Final = frozenset(
 )
 # The servers' texts for NOT_EXECUTED errors, to tell them from script errors with the same code.
 SERVER_ERROR_PATTERN: Final = re.compile(
-    rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on)"
-    rb"|CLUSTERDOWN (The cluster is down|Hash slot not served)"
+    rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on"
+    rb"|The key's migration)|UNCONFIRMED The request was executed"
+    rb"|CLUSTERDOWN (The cluster is down|Hash slot not served|This master cannot|The slot may have)"
     rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"
 )
 

@@ -24,6 +24,7 @@ from sentrio.cluster.router.splitting import Merge, Splitting, take_first
 from sentrio.cluster.router.upstream import (
     DISCARDED,
     NOT_EXECUTED,
+    UNCONFIRMED,
     Callback,
     RequestGroup,
     UpstreamNode,
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.transaction import QueuedCommand
 
-UNCONFIRMED: Final = b"-UNCONFIRMED "  # the subtransaction was executed, and may take effect
 # Errors that EXEC passes on without saying that the transaction was discarded.
 PASSTHROUGH_ERRORS: Final = (b"-EXECABORT", UNCERTAIN, UNCONFIRMED, DISCARDED, *NOT_EXECUTED)
 # Commands that depend on connection state, and so cannot run on a shared connection.

@@ -41,6 +41,8 @@ NOT_EXECUTED: Final = (
     *(b"-READONLY You can't write against", b"-READONLY Can not run script with write flag"),
     *(b"-ERR WAIT cannot be used with replica", b"-ERR WAITAOF cannot be used with replica"),
 )
+# The request was executed, but may be rolled back. Reads get it if they share a batch with a write.
+UNCONFIRMED: Final = b"-UNCONFIRMED "
 # Stands for a reply that was not kept, because no client will get it.
 DISCARDED: Final = b"-ERR The reply exceeds the client's limit\r\n"
 
@@ -577,7 +579,10 @@ class Upstream:
                 kind = wire[0]
             at += 1
             self._answered = at
-            if kind == ERROR and wire.startswith(NOT_EXECUTED):
+            if kind == ERROR and (
+                wire.startswith(NOT_EXECUTED)
+                or (request.is_retryable and wire.startswith(UNCONFIRMED))
+            ):
                 self.is_stopped = True
                 if dispatcher.is_repeatable(request, wire):
                     self.refused.append((request, wire))
