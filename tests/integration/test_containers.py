@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import Cluster, free_port, scale_timeout, wait_until
+from sentrio.testing import Cluster, SentinelProcess, free_port, scale_timeout, wait_until
 from tests.containers import CONTAINER, ContainerNode, Programs, read_compose
 from tests.installation import ROOT
 from tests.scraping import find, http_get, scrape
@@ -153,6 +153,46 @@ def test_growing_that_was_interrupted_is_completed(containers: Containers) -> No
     assert containers.nodes[3].myself().slots
     containers.check()
     assert "Nothing to do" in containers.form(0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("containers", [3], indirect=True)
+def test_synchronous_replication(containers: Containers) -> None:
+    """The cluster forms before its sentinel runs, grows, and continues at other addresses."""
+    first = containers.nodes[0]
+    sentinel = SentinelProcess(statements=[f"monitor-cluster shop {first.host} {first.port} 1"])
+    words = ["--sync-replication", "yes", "--sync-sentinels", sentinel.endpoint]
+
+    def start() -> None:
+        for node in containers.nodes:
+            node.directives += [] if node.pid else words
+        containers.start()
+
+    def are_ready() -> bool:
+        return all(is_ready(node.metrics_port) for node in containers.nodes)
+
+    start()
+    containers.form(0)
+    assert http_get(first.metrics_port, "/readyz") == (503, "not ready: sync_state is starting\n")
+    assert http_get(first.metrics_port, "/healthz")[0] == 200
+    with sentinel:
+        wait_until(are_ready, "nodes that serve")
+        containers.write()
+        containers.add()
+        start()
+        containers.form(0)
+        assert containers.nodes[3].myself().slots
+        sentinel.terminate()
+        for number, node in enumerate(containers.nodes):
+            node.call("CONFIG", "REWRITE")
+            node.terminate()
+            node.host = f"127.0.1.{number + 1}"
+        start()
+        containers.form(0)
+        sentinel.start()
+        wait_until(are_ready, "nodes that serve again")
+        containers.check()
+        assert not any("sync_last_loss" in node.info() for node in containers.nodes)
 
 
 def test_forming_with_tls(tmp_path: Path) -> None:

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from sentrio.testing import SENTRIO, Cluster, Sentinels, ServerProcess, wait_until
+from sentrio.testing import NODE, SENTRIO, Cluster, Sentinels, ServerProcess, wait_until
+from tests.conftest import require_oracle
 from tests.suites import long
 
 
@@ -53,6 +54,34 @@ def test_check_and_top_follow_a_shard_that_loses_a_member_for_good(tmp_path: Pat
         cluster.wait_until_whole()
         assert check() == (True, "disk", {"sole-member", "sync-loss"})
         assert master.call("GET", "order:1") == "paid"
+
+
+@pytest.mark.long
+def test_sentinels_that_have_lost_their_files_become_voters_again() -> None:
+    with Sentinels(replicas=1) as shop:
+        master = shop.master
+        master.call("SET", "order:1", "paid")
+        for sentinel in shop.sentinels:
+            sentinel.kill()
+            lines = sentinel.file.read_text().splitlines(keepends=True)
+            sentinel.file.write_text("".join(line for line in lines if " sync-vote" not in line))
+        for sentinel in shop.sentinels:
+            sentinel.start()
+        wait_until(lambda: master.info()["sync_sentinels_ok"] == "0", "the loss of the voters")
+        assert master.call("GET", "order:1") == "paid"
+        master.call("FAILOVER", "ACCEPT-LOSS")
+        shop.wait_until_whole()
+        with master.killed():
+            assert shop.client().get("order:1") == b"paid"
+
+
+@pytest.mark.long
+def test_check_names_a_replica_of_redis() -> None:
+    with Cluster.of([NODE, require_oracle()], sync_replication=True) as cluster:
+        master = cluster.form(1, {1: 0}).monitor().masters[0]
+        found = read_json("cluster", "check", master.endpoint)
+        assert found["shards"][0]["guarantee"] == "disk"
+        assert {"asynchronous", "sole-member"} <= {each["kind"] for each in found["findings"]}
 
 
 @pytest.mark.parametrize("source", ["snapshot", long("log")])

@@ -77,7 +77,7 @@ def edit_config(group: Group, node: ServerProcess) -> None:
 
 @pytest.mark.parametrize(
     ("kind", "restarts"),
-    [(Sentinels, True), (Cluster, False), long(Sentinels, False), long(Cluster, True)],
+    [(Sentinels, True), long(Cluster, False), long(Sentinels, False), long(Cluster, True)],
 )
 def test_one_process_at_a_time(kind: type[Group], restarts: bool) -> None:
     """With ``restarts``, as in an upgrade: each process starts from its asynchronous files."""

@@ -150,6 +150,8 @@ def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
         masters = {node["id"] for node in told["nodes"] if node["role"] == "master"}
         assert names == masters
         assert told["ok"]
+        guarantees = sorted(shard["guarantee"] for shard in told["shards"])
+        assert guarantees == ["disk", "replicas", "replicas"]
         shown = tool("info", f"{port + 1}", "--sentinel", f"{port + 20001}", "--json")
         assert shown["sentinel"]["other_sentinels"] == SENTINELS - 1
         assert first.end() == 0
@@ -448,6 +450,12 @@ def test_ports_for_metrics_are_checked(command: str, tmp_path: Path) -> None:
     with up(command, port, tmp_path / "one", "--metrics-port", str(port + 1)) as run:
         assert run.process.wait(scale_timeout(LIMIT)) == 2
         assert f"the cluster itself needs port {port + 1}" in run.output
+
+
+def test_sync_replication_without_sentinels(tmp_path: Path) -> None:
+    done = sentrio("up", "--dir", str(tmp_path), "--sentinels", "0", "--sync-replication", "yes")
+    assert done.returncode == 2
+    assert "--sync-replication needs sentinels" in done.stderr
 
 
 def test_too_few_masters_without_sentinels(command: str, tmp_path: Path) -> None:

@@ -11,13 +11,17 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import (
+    NODE,
+    SENTINEL,
     SENTRIO,
     RouterProcess,
+    SentinelProcess,
     ServerProcess,
     free_port_range,
     scale_timeout,
     wait_until,
 )
+from sentrio.testing.access import Access
 from tests.clusters import OURS, make_cluster
 from tests.sentinels import NAME, QUICK, start_monitored
 from tests.servers import node_command
@@ -73,6 +77,19 @@ def test_replicas_and_sentinels(kind: str) -> None:
         for server in (new, *guarded.sentinels):
             with log_in(server) as client:
                 assert read_denials(client) == []
+
+
+def test_nodes_at_their_sentinels() -> None:
+    """A master has itself recorded, and nothing that it has asked was denied."""
+    rights = ("--user", "node", *RIGHTS["node"], "--requirepass", PASSWORD)
+    sentinel = SentinelProcess(SENTINEL, (), *rights)
+    sentinel.access = Access(PASSWORD)
+    with sentinel:
+        words = ["--sync-replication", "yes", "--sync-sentinels", sentinel.endpoint]
+        words += ["--sync-sentinel-user", "node", "--sync-sentinel-pass", PASSWORD]
+        with ServerProcess(NODE, "--appendonly", "yes", *words) as master:
+            wait_until(lambda: master.info()["sync_state"] == "serving", "the first record")
+        assert sentinel.call("ACL", "LOG") == []
 
 
 def run(*words: str) -> str:

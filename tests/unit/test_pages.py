@@ -129,4 +129,5 @@ def test_directives_and_metrics_exist(path: Path) -> None:
 NO_DIRECTIVES = {
     *("redis-cli", "redis-server", "redis-check-rdb", "redis-check-aof", "docker-compose"),
     *("sentrio-container", "add-node", "redis-sentinel", "externally-managed-environment"),
+    "read-only",  # a value of sync_state
 }
