@@ -53,9 +53,10 @@ class Acceptor:
 
     def list_reports(self, shard: str, now: int) -> tuple[Report, ...]:
         """Return the reports of a shard's running nodes."""
-        self._reports = {
-            run: entry
-            for run, entry in self._reports.items()
-            if now - entry[2] < REPORT_VALIDITY_MS
-        }
-        return tuple(report for name, report, _ in self._reports.values() if name == shard)
+        reports = []
+        for name, report, at in list(self._reports.values()):
+            if now - at >= REPORT_VALIDITY_MS:
+                del self._reports[report.run]
+            elif name == shard:
+                reports.append(report)
+        return tuple(reports)

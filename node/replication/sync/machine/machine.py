@@ -126,7 +126,7 @@ class SyncMachine:
         self.in_sync: InSyncSet | None = None  # set while this node is the shard's master
         self.request: PromotionRequest | None = None
         self.replaced: Record | None = None  # the record before this node's last promotion
-        self.has_promotion_failed = False  # the last request has timed out
+        self.has_promotion_failed = False  # the last request has timed out, or was refused
         self.is_linked = False  # it receives the stream of the record's master
         self.follows_async = False  # its last master does not take part in the protocol
         self.resumed_at = now  # since when the process has run without a stall
@@ -407,6 +407,7 @@ class SyncMachine:
     def diverge(self, now: int) -> None:
         """Note that the data differ from the master's, because one of its commands has failed."""
         self._forfeit()
+        self._save()
         self.deadline = now
 
     def _fence(self) -> None:
@@ -521,7 +522,7 @@ class SyncMachine:
             timeout = self.settings.replica_timeout
             in_sync.review(self._driver.written(), timeout, self.resumed_at, now)
             self._update_commit(in_sync)
-        if self.request is not None and proposer.own is None and now >= self.request.deadline:
+        if self.request is not None and proposer.own is None and self._is_futile(self.request):
             self.request = None
             self.has_promotion_failed = True
             self._driver.log("warning", f"The promotion has failed: {self.explain_failure(now)}")
@@ -540,6 +541,10 @@ class SyncMachine:
         for time in (proposer.retry_at, 0 if in_sync is None else in_sync.open_at):
             if time > now:
                 self.deadline = min(self.deadline or time, time)
+
+    def _is_futile(self, request: PromotionRequest) -> bool:
+        """Return whether a request has timed out, or the node has learned that it is no member."""
+        return self._now >= request.deadline or not (request.accepts_loss or self.may_be_promoted)
 
     def explain_failure(self, now: int) -> str:
         """Return why this node is not promoted, and what would help."""

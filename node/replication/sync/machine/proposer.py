@@ -103,13 +103,18 @@ class Proposer:
         return (self.base is None or self.is_forced) and 0 < len(agreeing) == len(self.sentinels)
 
     def _list_responses(self, since: int | None = None) -> list[VoteResponse]:
-        found = [self._responses[each] for each in self.sentinels if each in self._responses]
-        return [response for response, at in found if since is None or at >= since]
+        return [
+            response
+            for sentinel, (response, at) in self._responses.items()
+            if sentinel in self.sentinels and (since is None or at >= since)
+        ]
 
     # What the responses show.
 
     def list_voters(self) -> tuple[str, ...]:
         """Return the IDs of the configured sentinels, or () unless all have answered."""
+        if len(self._responses) < len(self.sentinels):
+            return ()
         voters = sorted({response.voter for response in self._list_responses()})
         return tuple(voters) if len(voters) == len(self.sentinels) else ()
 

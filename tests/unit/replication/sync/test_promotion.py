@@ -26,7 +26,7 @@ def test_a_former_member_is_not_promoted_although_it_takes_itself_for_one() -> N
     shard["a"].kill()
     shard["b"].promote()
     shard.transport.heal()
-    assert shard.run(6) == []
+    assert shard.run(0.5) == []
     assert shard["b"].machine.has_promotion_failed
     assert "Promote or restart a, or use FAILOVER ACCEPT-LOSS" in shard["b"].log_lines[-1]
 

@@ -103,7 +103,8 @@ def test_changing_to_appendfsync_always_syncs_the_earlier_writes() -> None:
 def test_a_replica_that_had_not_learned_of_its_membership_reports_a_loss() -> None:
     shard = Scenario.start_in_sync("a")
     shard.add_node("b", EVERY_SECOND, "a")
-    shard.run(0.04)
+    while not (shard["b"].machine.is_linked and shard["b"].has_aof):
+        shard.run(0.001)
     shard["b"].disk.fails_saves = True  # its file keeps the record with one member
     assert shard.run(0.1) == ["record a,b"]
     shard.write("a")
