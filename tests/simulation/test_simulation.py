@@ -54,7 +54,7 @@ SEEDS = {
     "moves": 1,
     "replication": 12,
     "sentinel": 2,
-    "sync": 25,
+    "sync": 15,
 }
 FIRST_SEEDS = {"everything-sync": 22}  # a small deployment
 MAX_SEEDS = 150

@@ -63,13 +63,14 @@ class Timeline:
 
     def advance(self, now: float) -> None:
         """Advance to ``now``, and run all actions planned until then, each at its time."""
-        while self.next_time <= now:
-            when, _, planned = heapq.heappop(self._heap)
-            self.now = max(self.now, when)
-            action = planned.action
-            planned.action = None
-            assert action is not None
-            action()
+        heap = self._heap
+        while heap and heap[0][0] <= now:
+            when, _, planned = heapq.heappop(heap)
+            action, planned.action = planned.action, None
+            if action is not None:
+                if when > self.now:
+                    self.now = when
+                action()
         self.now = max(self.now, now)
 
 

@@ -13,7 +13,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from sentrio.node.replication.sync.machine.record import Member
+from sentrio.node.replication.sync.machine.record import Member, Record
 from tests.simulation.in_sync.checker import Request
 from tests.simulation.in_sync.server import SHARD, SimulatedServer
 from tests.simulation.in_sync.shard import Shard
@@ -58,20 +58,22 @@ class SyncWorld(MachineWorld):
         self.checker = checker = shard.checker
         self._policies = draw.choice(POLICIES)
         self._rates = EXCESSIVE_RATES if draw.random() < 0.15 else TOLERATED_RATES
-        self._planned_share = draw.choice((0.0, 0.5, 0.9))  # of the promotions
+        self._planned_share = draw.choice((0.0, 0.5, 0.9, 0.9))  # of the promotions
+        self._promotion_delay = draw.choice((0.03, 0.06, 0.12))  # after a record, on average
         self._names = count(1)
-        self._is_faulty = True
+        self._is_faulty = False
         self._probed_epoch = 0
         self._has_lost_voters = False
         self._backups: list[tuple[SimulatedServer, Disk]] = []  # and whose folder it was
         checker.allows_loss = self._policies != (ALWAYS,)
         checker.has_positions = NO_AOF not in self._policies
         checker.allows_stale_reads = self._rates is EXCESSIVE_RATES
-        shard.replica_timeout = draw.choice((100, 300, 1_000))
+        shard.replica_timeout = draw.choice((150, 400, 1_000, 1_000))
         shard.min_replicas = int(draw.random() < 0.1)
-        shard.backlog_size = draw.choice((2, 1_000))
-        shard.transport.jitter_seconds = draw.choice((0.001, 0.005, 0.03))
+        shard.backlog_size = draw.choice((2, 1_000, 1_000))
+        shard.transport.jitter_seconds = draw.choice((0.001,) * 4 + (0.005,) * 3 + (0.03,))
         shard.transport.disorder = draw.choice((0.0, 0.0, 0.02, 0.1))
+        shard.on_record.append(self._plan_promotion)
         shard.on_promotion.append(self._announce)
         shard.on_reply.append(self._probe_former_masters)
 
@@ -80,14 +82,15 @@ class SyncWorld(MachineWorld):
         for _ in range(draw.choice((MIN_VOTERS,) * 7 + (MAX_VOTERS,))):
             self._add_voter()
         first = self._add_node("")
-        for _ in range(draw.choice((1, 1, 2, 2, 2, 3))):
+        for _ in range(draw.choice((1, 1, 1, 2, 2, 2, 3))):
             self._add_node(first.name)
         self._send_requests()
         self._detect_failures()
         self.run_until(draw.choice((0.0, 0.5, 0.5)))
         if draw.random() < 0.03:
             self._seed_replica_from_copy()
-        self._inject_faults(self._choose_deeds(), draw.choice((0.07, 0.1, 0.2)), FAULT_SECONDS)
+        self._is_faulty = True
+        self._inject_faults(self._choose_deeds(), draw.choice((0.15, 0.3, 0.5)), FAULT_SECONDS)
         self._end_faults()
         self._await_recovery()
         if draw.random() < 0.05:
@@ -129,8 +132,8 @@ class SyncWorld(MachineWorld):
         chosen = [deed for deed in optional if self.draw.random() < 0.5]
         chosen += [deed for deed in rare if self.draw.random() < 0.25]
         if self._faults:
-            chosen = [(name, 15, act) for name, _, act in optional + rare if name in self._faults]
-        return [("promote", 30, self._promote_wrongly), *chosen]
+            chosen = [(name, 5, act) for name, _, act in optional + rare if name in self._faults]
+        return [("promote", 5, self._promote_wrongly), *chosen]
 
     # The deployment.
 
@@ -159,7 +162,7 @@ class SyncWorld(MachineWorld):
         return self.shard.add_voter(f"s{next(self._names)}")
 
     def _draw_duration(self) -> float:
-        return self.draw.expovariate(1 / self.draw.choice((0.03, 0.3, 0.8)))
+        return self.draw.expovariate(1 / self.draw.choice((0.02, 0.02, 0.1, 0.1, 0.7)))
 
     def _undo_later(self, action: Callable[[], None]) -> None:
         self.timeline.after(self._draw_duration(), action)
@@ -221,6 +224,16 @@ class SyncWorld(MachineWorld):
             else:
                 self._help()
 
+    def _plan_promotion(self, record: Record) -> None:
+        """Replace the master again soon, so that promotions meet changes of the members."""
+
+        def promote() -> None:
+            if self._is_faulty and self.checker.record is record:
+                self.trace.note("world", f"promote {self._promote_wrongly()}")
+
+        if len(record.members) > 1:
+            self._later(self._promotion_delay, promote)
+
     def _promote_wrongly(self) -> str | None:
         """Ask one or two nodes to promote themselves, while the master has a fresh lease."""
         running = self._list_running()
@@ -230,7 +243,7 @@ class SyncWorld(MachineWorld):
         if not replicas:
             return None
         for server in running:
-            server.execute(is_write=False)
+            server.execute(is_write=self.draw.random() < 0.5)
         chosen = self.draw.sample(replicas, min(len(replicas), self.draw.choice((1, 1, 1, 2))))
         for server in chosen:
             promote = partial(server.promote, is_planned=self.draw.random() < self._planned_share)
