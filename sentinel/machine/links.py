@@ -14,8 +14,6 @@ because a refused connection shows that it is dead (:mod:`.failure`).
 
 from __future__ import annotations
 
-import errno
-import os
 from typing import TYPE_CHECKING, Final
 
 from sentrio.sentinel.machine.state import (
@@ -35,7 +33,7 @@ ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-millis
 MIN_RECONNECT_INTERVAL_MS: Final = 100  # between these attempts
 MIN_CONNECT_TIMEOUT_MS: Final = 2_000
 MIN_PROBE_INTERVAL_MS: Final = 5  # between two attempts to find out whether a master is dead
-REFUSALS: Final = (os.strerror(errno.ECONNREFUSED), os.strerror(errno.ECONNRESET))
+REFUSALS: Final = ("Connection refused", "Connection reset")  # ECONNREFUSED and ECONNRESET
 HELLO_CHANNEL: Final = b"__sentinel__:hello"
 
 
