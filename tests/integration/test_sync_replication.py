@@ -233,6 +233,21 @@ def test_a_planned_failover_keeps_both_members_and_dismisses_clients(group: Sent
         assert client.read_rest() == b""
 
 
+def test_an_unused_connection_to_a_master_does_not_read_from_it_as_a_replica(
+    group: Sentinels,
+) -> None:
+    """A pool opens connections in advance, and checks the role only then."""
+    old = group.master
+    with Client(old) as pooled:
+        assert pooled("PING") == Simple(b"PONG")
+        group.failover()
+        wait_for(old, "sync_member", "1")
+        assert old.call("GET", "key") is None
+        reply = pooled("GET", "key")
+        assert isinstance(reply, Error)
+        assert reply.text.startswith(b"READONLY This server cannot act as the master")
+
+
 def test_sync_replication_needs_sentinels(node: ServerProcess) -> None:
     reply = ask(node, "CONFIG", "SET", "sync-replication", "yes")
     assert isinstance(reply, Error)

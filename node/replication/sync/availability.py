@@ -4,7 +4,8 @@ A master that is not, or no longer, its shard's master postpones them at first: 
 usually promoted, or learns where to send the client. After ``MAX_POSTPONEMENT_MS`` it refuses them.
 
 A former master must not look like a master to the clients that it had. Outside a cluster it closes
-their connections, and refuses reads until it has the new master's data.
+their connections, and refuses reads until it has the new master's data. On connections that were
+opened before then, it refuses them for good.
 """
 
 from __future__ import annotations
@@ -86,11 +87,19 @@ class Availability:
             session.marks.was_used = False
             is_busy = session.running or session.blocked or session.out or session.query_size
             promises = session.promises
-            if is_busy or (promises is not None and promises.batches):
-                self._former_clients.add(session.id)
-            elif session.wake is not None:
+            is_owed = is_busy or (promises is not None and promises.batches)
+            if not is_owed and session.wake is not None:
                 session.closing = True
                 session.wake()
+
+    def note_resynced(self) -> None:
+        """Serve reads to new connections, since the node has its master's data.
+
+        The existing ones may have been opened to a master, even if they have not been used yet.
+        """
+        if self.is_outdated:
+            self.is_outdated = False
+            self._former_clients = set(self._engine.sessions)
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse a request for data, as the state demands."""

@@ -462,8 +462,8 @@ class SyncReplication(Component):
             is_postponing = False
             reason = STALLED if state == SyncState.STALLED else ""
         self.availability.update(state, reason, is_postponing)
-        if machine.is_linked or machine.follows_async:
-            self.availability.is_outdated &= not self._control.is_connected
+        if (machine.is_linked or machine.follows_async) and self._control.is_connected:
+            self.availability.note_resynced()
 
     def _find_state(self, machine: SyncMachine) -> SyncState:
         if not self.is_enabled:
