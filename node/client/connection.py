@@ -61,6 +61,11 @@ class AsyncConnection:
         self._stream: trio.abc.Stream | None = None
         self._reader = ReplyReader()
 
+    @property
+    def is_open(self) -> bool:
+        """Whether the next request can be sent without connecting first."""
+        return self._stream is not None
+
     async def connect(self) -> None:
         """Open the connection without sending a request.
 

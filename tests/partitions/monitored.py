@@ -16,6 +16,7 @@ from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import parse_pairs, raise_if_error
+from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 from sentrio.testing.group import SERVICE
@@ -33,6 +34,17 @@ class SentinelClient(MasterClient):
         async with trio.open_nursery() as nursery:
             for sentinel in self._sentinels:
                 nursery.start_soon(self._ask, sentinel, start)
+
+    async def _connect(self, connection: AsyncConnection) -> None:
+        """Check the role on a new connection, as Sentinel's protocol for clients demands.
+
+        Otherwise an outdated address would lead to a replica, whose reads promise nothing.
+        """
+        if not connection.is_open:
+            (role,) = await connection.pipeline([["ROLE"]])
+            if isinstance(role, ErrorReply) or role[0] != b"master":
+                connection.close()
+                raise Unreachable(f"{connection.address} is not a master")
 
     async def _ask(self, sentinel: Address, start: float) -> None:
         requests = [["SENTINEL", name, SERVICE] for name in ("MASTER", "GET-MASTER-ADDR-BY-NAME")]

@@ -102,7 +102,8 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
             "the last one, so one that recovers sooner gets further in the schedule. A system's "
             f"clients send up to {settings.rate:g} requests per second, and never repeat one. Half "
             "of them keep asking for the current master. The others stay with a master until it "
-            "fails them. Outages are those of the first half, which partitions leave with the "
+            "fails them. With sentinels, all check the role of a server when they connect. "
+            "Outages are those of the first half, which partitions leave with the "
             f"majority, measured by a write every {settings.probe_interval:g} s. A write that is "
             "lost later counts as a success there."
         ),

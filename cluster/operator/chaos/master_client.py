@@ -12,6 +12,7 @@ from sentrio.cluster.operator.chaos.history import MasterChange
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
+from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 MAX_REDIRECTS: Final = 5
@@ -87,12 +88,16 @@ class MasterClient(abc.ABC):
                 self._owners[shard] = address
         raise NotExecuted("too many redirections")
 
+    async def _connect(self, connection: AsyncConnection) -> None:
+        """Open a connection unless it is open. Raises Unreachable."""
+        await connection.connect()
+
     async def _send(
         self, address: Address, requests: Sequence[Request], extra_timeout: float
     ) -> list[Reply]:
         async with self._pool.connected(address) as connection:
             try:
-                await connection.connect()
+                await self._connect(connection)
             except Unreachable as error:
                 self._refresh_requested.set()
                 raise NotExecuted(str(error)) from None
