@@ -24,9 +24,6 @@ from tests.servers import node_command
 
 NODES = 6
 LIMIT = 170
-# Writes that asynchronous replication may lose at each failover: those of the last milliseconds, or
-# those to a stopped master that continues and does not know yet that it has been replaced.
-LOSSES = 40
 # Draws one fault of each kind. The full disk, the kill and the partition are faults of masters.
 SEED = 2171
 FAULTS = 6
@@ -114,8 +111,8 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         kinds += [PARTITION, SLOW, FULL]
     words = ["--seed", str(SEED), "--faults", str(FAULTS), "--kinds", ",".join(kinds)]
     words += ["--pause", "0.5", "--length", "1.5", "3"]
-    words += ["--allow-lost", str(LOSSES), "--allow-stale", str(LOSSES)]
-    with up(" ".join(node_command()), port, folder, before=before) as cluster:
+    quickly = ("--down-after", "1000")  # so that these short faults cause failovers
+    with up(" ".join(node_command()), port, folder, *quickly, before=before) as cluster:
         cluster.wait_for("3 sentinels monitor the cluster")
         inside = []
         if not run.obstacle:
@@ -159,6 +156,8 @@ def test_faults_are_survived_and_told_of(run: Run) -> None:
     report = run.report
     assert report["ok"]
     assert report["whole"]
+    assert report["synchronous"]
+    assert report["linearizable"]
     # The schedule is that of the dry run.
     names = ("number", "kind", "places", "start", "length")
     assert [[fault[name] for name in names] for fault in report["faults"]] == [

@@ -161,9 +161,9 @@ def test_guarded_cluster_of_up(tmp_path: Path) -> None:
         address = running["nodes"][0]["address"]
         options = command[4:]
         assert "All 16384 slots are covered" in sentrio("cluster", "check", address, *options)
-        # The seed's fault is a kill of the master. Its last writes may be lost.
+        # The seed's fault is a kill of the master.
         chaos = ("--kinds", "kill", "--faults", "1", "--seed", "2", "--length", "10", "12")
-        report = json.loads(sentrio("chaos", "--json", "--allow-lost", "40", *chaos))
+        report = json.loads(sentrio("chaos", "--json", *chaos))
         assert [fault["kind"] for fault in report["faults"]] == ["kill"]
         assert len(report["failovers"]) == 1
     finally:
