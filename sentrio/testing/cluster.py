@@ -15,7 +15,7 @@ from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 from sentrio.testing.cluster_node import ClusterNode
 from sentrio.testing.errors import NotWhole
 from sentrio.testing.group import ServerGroup, list_available
-from sentrio.testing.in_sync import STATUS_REQUESTS, SyncStatus, check_in_sync
+from sentrio.testing.in_sync import SyncStatus, check_in_sync
 from sentrio.testing.programs import SENTINEL, Command, Directives, format_directives
 from sentrio.testing.sentinel_process import SentinelProcess, parse_shards
 from sentrio.testing.target import FaultTarget
@@ -225,13 +225,13 @@ class Cluster(ServerGroup[ClusterNode]):
     def _check_whole(
         self, nodes: Sequence[ClusterNode], sentinels: Sequence[SentinelProcess]
     ) -> None:
-        requests = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), *STATUS_REQUESTS)
+        requests = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO", "replication"))
         replies = self._ask(nodes, *requests)
         views = {node: parse_view(raise_if_error(found[0])) for node, found in replies.items()}
         self._last_view = next(iter(views.values()), None)
         masters = _check_views(views)
-        statuses = {node: SyncStatus(node, *found[2:]) for node, found in replies.items()}
-        for node, (_, state, *_) in replies.items():
+        statuses = {node: SyncStatus(node, found[2]) for node, found in replies.items()}
+        for node, (_, state, _) in replies.items():
             if parse_info(raise_if_error(state))["cluster_state"] != "ok":
                 raise NotWhole(f"{node.name} reports that the cluster is down")
             if statuses[node].fields.get("master_link_status", "up") != "up":

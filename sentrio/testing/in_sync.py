@@ -3,36 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
-from sentrio.node.client.codec import Reply, parse_pairs, raise_if_error
+from sentrio.node.client.codec import Reply, raise_if_error
 from sentrio.node.client.info import parse_info
 from sentrio.testing.errors import NotWhole
 from sentrio.testing.process import ServerProcess
 
-STATUS_REQUESTS: Final = (
-    ("INFO", "replication"),
-    ("CONFIG", "GET", "sync-eligible", "replica-priority"),
-)
-"""What :class:`SyncStatus` is made from."""
-
 
 class SyncStatus:
-    """What a node says about its part, in its replies to ``STATUS_REQUESTS``."""
+    """What a node says about its part, in its reply to INFO replication."""
 
-    def __init__(self, node: ServerProcess, info: Reply, settings: Reply) -> None:
+    def __init__(self, node: ServerProcess, info: Reply) -> None:
         self.node = node
         self.fields = parse_info(raise_if_error(info))
         self.takes_part = "sync_epoch" in self.fields
-        self._settings = settings
 
     @property
     def is_eligible(self) -> bool:
         """Whether the node belongs in the set. One that is slow or cannot write may leave it."""
-        if not self.takes_part or self.node.outages:
-            return False
-        settings = parse_pairs(self._settings)
-        return settings["sync-eligible"] == "yes" and settings["replica-priority"] != "0"
+        return self.fields.get("sync_eligible") == "1" and not self.node.outages
 
 
 def make_directives(

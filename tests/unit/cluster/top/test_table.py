@@ -56,6 +56,7 @@ def test_guarantees_and_warnings_fit_a_narrow_terminal() -> None:
     ):
         lines = draw(change(survey, port, guarantee=guarantee, is_in_sync=is_in_sync), 78)
         assert next(line for line in lines if f":{port} " in line).rstrip().endswith(shown)
+    lines = draw(survey, 78)
     assert lines[0].endswith("1 warning")
     assert max(map(len, lines)) <= 78
     assert " ".join(lines[-2:]) == survey.warnings[0].strip()
