@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -47,7 +48,7 @@ class SyncClient(Client):
 
     async def read(self, tag: bytes) -> None:
         """Read a journal. A client that does nothing else stays with a deposed master longest."""
-        await self._attempt(self._read, tag)
+        await self._attempt(partial(self._read, command="EVAL_RO"), tag)  # EVAL may be paused
 
     async def listen_to_events(self, tag: bytes) -> None:
         """Note the keyspace events of a master's own writes, until the connection fails."""
@@ -57,8 +58,8 @@ class SyncClient(Client):
     def _describe(self, link: Link, request: str) -> str:
         return f"{request} (sent to {link.host} over {link.name})"
 
-    async def _read(self, link: Link, tag: bytes) -> None:
-        """Read a journal in one of several ways.
+    async def _read(self, link: Link, tag: bytes, command: str = "EVAL") -> None:
+        """Read a journal in one of several ways. ``command`` runs a script.
 
         Only in a cluster do replicas redirect reads. Elsewhere a new connection first asks for the
         role. From then on, the server must close the connection rather than answer as a replica.
@@ -75,7 +76,7 @@ class SyncClient(Client):
             [length],
             [last],
             [("MULTI",), length, last, ("EXEC",)],
-            [(self._draw.choice(["EVAL", "EVAL_RO"]), READ_SCRIPT, 1, journal)],
+            [(command, READ_SCRIPT, 1, journal)],
         ]
         pipeline = self._draw.choice(pipelines)
         sent_at = trio.current_time()

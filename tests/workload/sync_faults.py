@@ -120,7 +120,15 @@ async def _force_failover(round: Round) -> None:
 
 
 async def _isolate_master(round: Round) -> None:
-    """Leave the master alone with its clients, until it has been replaced."""
+    """Leave the master alone with its clients, until it has been replaced.
+
+    Often it pauses writes. Its reads then wait for no write, and depend on the lease alone.
+    """
+    deployment = round.deployment
+    if round.draw.random() < 0.5:
+        milliseconds = MAX_FAILOVER_TIMEOUTS * deployment.timeout_ms
+        await deployment.call(round.master, "CLIENT", "PAUSE", milliseconds, "WRITE")
+        await round.wait(0.1)
     repair = await _isolate(round.aim_at(round.master))
     await round.wait(MAX_FAILOVER_TIMEOUTS)
     repair()
@@ -382,7 +390,7 @@ OPERATIONS: Final[dict[str, Fault]] = faults.OPERATIONS | {
     "switch on": _switch_on,
 }
 FAULTS: Final = DISRUPTIONS | OPERATIONS
-WEIGHTS: Final = {"series": 4, "long series": 0, "overlap": 5}
+WEIGHTS: Final = {"series": 4, "long series": 0, "overlap": 5, "isolate master": 2}
 """How much more often than others these disruptions are drawn."""
 MAY_LEAVE_UNCONFIRMED: Final = frozenset({*DISRUPTIONS, "disconnect", "switch on"})
 
