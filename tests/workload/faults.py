@@ -67,6 +67,7 @@ class Round:
         """Return this round with another victim. Both note what happens in the same places."""
         other = copy.copy(self)
         other.victim = victim
+        other.shard = next(shard for shard in self.deployment.shards if victim in shard)
         return other
 
     async def run(self, faults: Mapping[str, Fault]) -> None:
@@ -352,6 +353,7 @@ async def _reshard(round: Round) -> None:
     assert isinstance(cluster, Cluster)
     tag = round.draw.choice(TAGS)
     (target,) = (shard for shard in cluster.shards if shard is not cluster.homes[tag])
+    round.moves.append((tag, target))
     await move_slot(cluster, key_slot(tag), target, key_by_key=round.draw.random() < 0.8)
 
 

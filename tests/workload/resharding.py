@@ -9,7 +9,7 @@ from contextlib import closing
 from rich.console import Console
 
 from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
-from sentrio.cluster.operator.deployment.errors import ToolError, find_failure
+from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.fixing import fix
 from sentrio.cluster.operator.tool.move_options import MoveOptions
@@ -39,7 +39,7 @@ async def _try(command: Awaitable[object], display: Display) -> str:
         await command
     except Exception as raised:
         error = find_failure(raised)
-        if not isinstance(error, ToolError | ErrorReply):
+        if not isinstance(error, (*EXPECTED_ERRORS, ErrorReply)):
             raise
         display.bad(str(error))
         return str(error)

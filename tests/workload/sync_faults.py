@@ -13,16 +13,28 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.client.topology import parse_view
 from tests.workload import faults
-from tests.workload.deployment import Cluster, NotYet, extend_config
+from tests.workload.deployment import (
+    ENDS_OF_MOVES,
+    TAGS,
+    Cluster,
+    NotYet,
+    Shard,
+    extend_config,
+    read_fields,
+)
 from tests.workload.faults import Fault, Round, add_operations, kill, remove_files
 from tests.workload.platform import CONFIG_FILE, Broken, Process
+from tests.workload.resharding import move_slot
 from tests.workload.sync_deployment import SyncDeployment
 
 POLL_SECONDS: Final = 0.1
 MAX_FAILOVER_TIMEOUTS: Final = 3
 """For how many of the platform's timeouts a series attacks a master that is not replaced."""
 MAX_SHARD_SIZE: Final = 4
+INTERRUPTED_MOVES: Final = 4
 
 Repair = Callable[[], object]
 Attack = Callable[[Round], Awaitable[Repair]]
@@ -135,23 +147,63 @@ async def _isolate_master(round: Round) -> None:
 
 
 async def _run_series(quick_count: int, round: Round) -> None:
-    """Attack one master after another, each as soon as a replica is in sync with it.
-
-    Only two fall silent: after each, the sentinels wait twice as long.
-    """
-    deployment = _get_deployment(round)
-    attacks = round.draw.choices(QUICK_ATTACKS, k=quick_count) + round.draw.choices(SILENCES, k=2)
+    """Attack one master after another, each as soon as a replica is in sync with it."""
+    attacks = round.draw.choices(QUICK_ATTACKS, k=quick_count)
+    attacks += round.draw.choices(SILENCES, k=2 + quick_count // 20)
     round.draw.shuffle(attacks)
     for attack in attacks:
         await trio.sleep(round.draw.uniform(0.5, 2) * POLL_SECONDS)
-        master = await deployment.insist(partial(deployment.find_serving_master, round.shard, 1))
-        round.platform.note("fault", f"{attack.__name__.strip('_')}: {master.name}")
-        aimed = round.aim_at(master)
-        with contextlib.suppress(NotYet):
-            repair = await attack(aimed)
-            await _wait_for_successor(aimed)
-            await round.wait(0, 0, 0.2)  # clients may now reach two masters
-            repair()
+        await _replace_master(attack, round.aim_at(await _wait_for_master(round, round.shard)))
+
+
+async def _interrupt_moves(round: Round) -> None:
+    """Move a slot back and forth. Each time, attack the source or the target meanwhile."""
+    cluster, draw = round.deployment, round.draw
+    assert isinstance(cluster, Cluster)
+    tag = draw.choice(TAGS)
+    slot = key_slot(tag)
+    shards = sorted(cluster.shards, key=lambda shard: shard is not cluster.homes[tag])
+    for _ in range(INTERRUPTED_MOVES):
+        masters = [await _wait_for_master(round, shard) for shard in shards]
+        round.moves.append((tag, shards[1]))
+        async with trio.open_nursery() as nursery:
+            is_by_key = draw.random() < 0.5
+            nursery.start_soon(partial(move_slot, cluster, slot, shards[1], key_by_key=is_by_key))
+            with trio.move_on_after(MAX_FAILOVER_TIMEOUTS * round.platform.timeout):
+                await _wait_for_move(cluster, masters[0])
+            await round.wait(0, 0.005, 0.02, 0.06)
+            attack = draw.choice([*QUICK_ATTACKS, draw.choice(SILENCES)])
+            await _replace_master(attack, round.aim_at(draw.choice(masters)))
+        shards.reverse()
+
+
+async def _wait_for_move(cluster: Cluster, source: Process) -> None:
+    """Return when a master has begun to move a slot."""
+    with contextlib.suppress(NotYet):
+        while True:
+            requests = ("CLUSTER", "NODES"), ("CLUSTER", "GETSLOTMIGRATIONS")
+            text, moves = await cluster.ask(source, *requests)
+            states = {read_fields(move)["state"] for move in moves}
+            if parse_view(text).own.migrating or states.difference(ENDS_OF_MOVES):
+                return
+            await trio.sleep(POLL_SECONDS / 10)
+
+
+async def _wait_for_master(round: Round, shard: Shard) -> Process:
+    """Return a shard's master, once a replica is in sync with it."""
+    deployment = _get_deployment(round)
+    master: Process = await deployment.insist(partial(deployment.find_serving_master, shard, 1))
+    return master
+
+
+async def _replace_master(attack: Attack, round: Round) -> None:
+    """Attack the victim, which is a master, until another node has replaced it."""
+    round.platform.note("fault", f"{attack.__name__.strip('_')}: {round.victim.name}")
+    with contextlib.suppress(NotYet):
+        repair = await attack(round)
+        await _wait_for_successor(round)
+        await round.wait(0, 0, 0.2)  # clients may now reach two masters
+        repair()
 
 
 async def _wait_for_successor(round: Round) -> None:
@@ -371,6 +423,7 @@ async def _switch_on(round: Round) -> None:
 DISRUPTIONS: Final[dict[str, Fault]] = faults.DISRUPTIONS | {
     "series": partial(_run_series, 3),
     "long series": partial(_run_series, 40),
+    "interrupt moves": _interrupt_moves,
     "overlap": _overlap,
     "isolate master": _isolate_master,
     "one-way partition": partial(_attack, _cut_one_way),
@@ -390,7 +443,13 @@ OPERATIONS: Final[dict[str, Fault]] = faults.OPERATIONS | {
     "switch on": _switch_on,
 }
 FAULTS: Final = DISRUPTIONS | OPERATIONS
-WEIGHTS: Final = {"series": 4, "long series": 0, "overlap": 5, "isolate master": 2}
+WEIGHTS: Final = {
+    "series": 4,
+    "long series": 0,
+    "overlap": 5,
+    "isolate master": 2,
+    "interrupt moves": 4,
+}
 """How much more often than others these disruptions are drawn."""
 MAY_LEAVE_UNCONFIRMED: Final = frozenset({*DISRUPTIONS, "disconnect", "switch on"})
 
@@ -401,7 +460,9 @@ _NEW_MASTERS: Final = {*DISRUPTIONS, "fail over"}
 CONFLICTS: Final[dict[str, set[str]]] = {
     **dict.fromkeys(_OF_SENTINELS, _OF_SENTINELS | _OF_ALL),
     "interrupt service": {*_NEW_MASTERS, "move whole", "reshard", "switch on"},
-    "reshard": {*DISRUPTIONS, "move whole", "switch on"} - {"restart"},
+    # The tool needs all nodes that the cluster knows, and one move at a time.
+    "reshard": {"move whole", "switch on", "remove replica", "lose last member", "long series"},
+    "interrupt moves": {"move whole", "reshard"},
     # The operator names a master to the new node, and reaches all nodes where they are.
     "add replica": {*_OF_ALL, "black out", "remove replica", "replace", "change sentinels"}
     | {"swap addresses", "reuse address", "lose last member"},
@@ -415,7 +476,7 @@ CONFLICTS: Final[dict[str, set[str]]] = {
 
 def find_impossible(deployment: SyncDeployment) -> set[str]:
     """Return the faults that a deployment cannot have."""
-    return set() if isinstance(deployment, Cluster) else set(faults.NEED_CLUSTER)
+    return set() if isinstance(deployment, Cluster) else {*faults.NEED_CLUSTER, "interrupt moves"}
 
 
 def draw_faults(deployment: SyncDeployment, first: str = "") -> list[str]:
