@@ -575,7 +575,7 @@ class SyncMachine:
         if self._proposer.ballot is not None or self.is_fenced or self._has_new_duplicate:
             return FAST_POLL_MS
         if not self.settings.is_enabled:
-            return FAST_POLL_MS if self._is_named() else 0
+            return FAST_POLL_MS if self._is_named() or self._must_announce() else 0
         if self.in_sync is not None:
             return MASTER_POLL_MS if self.in_sync.is_settled else FAST_POLL_MS
         if self._driver.is_master():
@@ -585,6 +585,11 @@ class SyncMachine:
         if self.is_linked or self.follows_async or not self.has_members:
             return REPLICA_POLL_MS
         return FAST_POLL_MS
+
+    def _must_announce(self) -> bool:
+        """Return whether this node has just emptied the record, and no sentinel knows that yet."""
+        is_recent = self._now - self._master_changed_at < PROMOTION_TIMEOUT_MS
+        return is_recent and not self.has_members and not self._proposer.count_voters(0)
 
     def _is_named(self) -> bool:
         """Return whether the record names this node as the master, in any of its runs."""

@@ -172,6 +172,8 @@ def test_switching_off_empties_the_record_and_any_master_may_begin_again() -> No
     shard.checker.allows_switching_off = True
     shard.switch("a", is_enabled=False)
     assert shard.run(1) == ["record without members"]
+    records = [voter.saved["cache"].record for voter in shard.voters.values()]
+    assert all(record is not None and not record.members for record in records)
     shard.switch("a", is_enabled=True)
     assert shard.run(1) == ["record a", "record a,b"]
 
