@@ -126,6 +126,7 @@ class Redirector:
         transaction = session.transaction
         if transaction is None or transaction.has_failed:
             return None
+        transaction.is_asking = asking
         requests = [(queued.command, queued.argv) for queued in transaction.queue]
         flags = command.flags | transaction.flags
         refusal = self._route(session, TRANSACTION, flags, requests, asking)

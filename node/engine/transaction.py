@@ -23,13 +23,14 @@ class QueuedCommand:
 class Transaction:
     """An open transaction. It exists from MULTI until EXEC begins or it is discarded."""
 
-    __slots__ = ("queue", "flags", "memory", "has_failed")
+    __slots__ = ("queue", "flags", "memory", "has_failed", "is_asking")
 
     def __init__(self) -> None:
         self.queue: list[QueuedCommand] = []
         self.flags = 0  # the flags of all commands that were added, combined
         self.memory = 0  # bytes of their arguments
         self.has_failed = False  # a command could not be queued, so EXEC must fail
+        self.is_asking = False  # it follows ASKING, which also holds for its scripts' commands
 
     def add(self, command: Command, argv: list[bytes]) -> None:
         """Queue a client's request."""

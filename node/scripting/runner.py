@@ -185,7 +185,8 @@ class Runner:
             return self._fail(caller, refusal, False)
         read_only = read_only or bool(script.flags and script.flags & NO_WRITES)
         run = ScriptRun(script, argv, caller, read_only, self.engine.is_full)
-        caller.asking = False
+        if not caller.in_exec:
+            caller.asking = False
         return self.engine.suspension.run(
             caller, argv, partial(self._execute, run, keys, arguments)
         )

@@ -134,6 +134,7 @@ class Transactions(Component):
         if dirty:
             return NULL_ARRAY
         if transaction.flags & SKIP_MONITOR:  # it has scripts, which may take long
+            ctx.asking = transaction.is_asking
             return self.engine.suspension.run(ctx, argv, lambda: self._run_scripts(ctx, queue))
         return self._run(ctx, queue)
 
@@ -195,6 +196,7 @@ class Transactions(Component):
     def _run_scripts(self, ctx: Session, queue: list[QueuedCommand]) -> Reply:
         """Like :meth:`_run`, for a transaction with scripts, which may be suspended."""
         replies = self._run(ctx, queue)
+        ctx.asking = False
         # After a suspension, the reply bypasses the engine's check for large replies.
         if ctx.blocked is not None and replies is not OVERSIZED:
             self.engine.meter.report_transaction(ctx, queue, replies)

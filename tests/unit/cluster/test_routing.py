@@ -137,6 +137,16 @@ def test_a_slot_on_its_way_out(node: LocalNode, client: LocalClient) -> None:
     assert client("GET", tagged[0]) == moved(MINE)
 
 
+def test_asking_holds_for_all_scripts_of_a_transaction(client: LocalClient) -> None:
+    assert client("CLUSTER", "SETSLOT", key_slot(THEIRS.encode()), "IMPORTING", OTHER) == OK
+    client("ASKING")
+    client("MULTI")
+    for _ in range(2):
+        assert client("EVAL", "return redis.call('INCR', KEYS[1])", 1, THEIRS) == QUEUED
+    assert client("EXEC") == [1, 2]
+    assert client("GET", THEIRS) == moved(THEIRS)
+
+
 def test_a_slot_on_its_way_in(node: LocalNode, client: LocalClient) -> None:
     slot = key_slot(THEIRS.encode())
     first, second = f"{{{THEIRS}}}1", f"{{{THEIRS}}}2"
