@@ -41,6 +41,9 @@ MAX_DESYNC_MS: Final = 1_000  # the random part of the delay after a vote for an
 JITTER_MS: Final = 20  # the random part of the time of a turn
 RETRY_BACKOFF_MS: Final = 200  # bounds the pause after a lost election; doubles with each
 MAX_BACKOFF_DOUBLINGS: Final = 8
+# With an in-sync set:
+FIRST_TURN_FACTOR: Final = 3  # the first sentinel may be saving its votes for other shards
+MEMBER_BACKOFF_DIVISOR: Final = 8  # shortens the pause after a lost election
 MEMBER_RETRY_MS: Final = 1_000  # before the same member is tried again, or another leader's
 
 # Why the last attempt ended. Each allows another one before twice the failover-timeout, under the
@@ -208,10 +211,13 @@ class LeaderElection:
         ids.sort()
         is_fixed = not master.failover_start and has_in_sync_set(master)
         rotation = 0 if is_fixed else self._state.current_epoch
+        turn = self._timings.election_turn * (FIRST_TURN_FACTOR if is_fixed else 1)
         rank = (ids.index(self._state.my_id) + rotation) % len(ids)
-        delay = rank * self._timings.election_turn + (random.randrange(JITTER_MS) if rank else 0)
+        delay = rank * turn + (random.randrange(JITTER_MS) if rank else 0)
         if master.abort_reason == NOT_ELECTED:
             max_backoff = RETRY_BACKOFF_MS << min(master.lost_elections, MAX_BACKOFF_DOUBLINGS)
+            if has_in_sync_set(master):
+                max_backoff //= MEMBER_BACKOFF_DIVISOR
             delay += random.randrange(max_backoff)
         return delay
 

@@ -122,6 +122,8 @@ class FailoverLeader:
         if master.leader == self._machine.state.my_id:
             # Otherwise it has voted for another sentinel meanwhile, and `vote` has set the reason.
             master.abort_reason = reason
+        if has_in_sync_set(master):
+            self._machine.wake()  # the next attempt may be due at once
 
     def _wait_start(self, master: Master) -> None:
         machine = self._machine

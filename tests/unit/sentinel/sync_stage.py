@@ -82,7 +82,7 @@ class SyncStage(Stage):
             self.infos[port] = text.replace("master_link_status:up", "master_link_status:down")
         self.kill(self.master.address.port)
 
-    def win_election(self, limit: int = 300) -> None:
+    def win_election(self, limit: int = 700) -> None:
         """Let another sentinel report the master down, and all vote for this one."""
         self.run(10)
         if "+try-failover" not in self.names_of_events():

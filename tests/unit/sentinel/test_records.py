@@ -135,7 +135,7 @@ def test_a_member_takes_a_killed_masters_slots_without_waiting() -> None:
     stage.run(10)
     assert master.has(S_DOWN)
     stage.agree()
-    stage.run_until("+try-failover", 300)
+    stage.run_until("+try-failover", 700)
     stage.agree(1)
     assert [stage.count_sent(each, "CLUSTER FAILOVER TAKEOVER") for each in "bc"] == [1, 0]
     stage.run(50)

@@ -320,6 +320,21 @@ def test_a_voter_takes_over_from_a_leader_that_does_not_finish(is_dead: bool, li
     assert stage.take_commands(1001) == PROMOTION
 
 
+def test_the_first_sentinel_gets_a_long_turn_and_a_split_vote_is_repeated_soon() -> None:
+    stage = SyncStage(1001)
+    stage.crash_master()
+    stage.run(10)
+    stage.agree()
+    stage.run(590)  # two sentinels are ahead of this one
+    assert "+try-failover" not in stage.names_of_events()
+    stage.run_until("+try-failover", 50)
+    stage.events.clear()
+    for port in (2000, 2001):
+        stage.verdict(port, 1, run_id(port), 1)
+    assert "-failover-abort-not-elected" in stage.names_of_events()
+    stage.run_until("+try-failover", 50)
+
+
 def test_no_failover_begins_just_after_a_promotion_has_been_recorded() -> None:
     stage = SyncStage(1001, 1002)
     stage.crash_master()
@@ -328,4 +343,4 @@ def test_no_failover_begins_just_after_a_promotion_has_been_recorded() -> None:
     stage.agree()
     stage.run(900)
     assert "+try-failover" not in stage.names_of_events()
-    stage.run_until("+try-failover", 400)
+    stage.run_until("+try-failover", 800)
