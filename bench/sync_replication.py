@@ -40,9 +40,8 @@ def examine_sync_replication(
         waiting.form()
         for setting in (ALL_CLIENTS, PIPELINE, ONE_CLIENT):
             tell(f"synchronous replication, {setting.name}")
-            duels.append(
-                _compare_writes(*_measure_modes(group, SET, setting, rounds, seconds), setting)
-            )
+            on, off = _measure_modes(group, SET, setting, rounds, seconds)
+            duels.append(_compare_writes(on, off, setting))
             on, off = _measure_modes(group, GET, setting, rounds, seconds)
             name = f"processor time of GET with it and without, {setting.name}"
             duels.append(Duel(name, "µs", on.cpu, off.cpu, MAX_READ_COST))

@@ -138,9 +138,9 @@ def test_a_silent_replica_leaves_the_set_and_returns(group: Sentinels) -> None:
     assert ask(replica, "GET", "k") == b"v"
 
 
-@pytest.mark.parametrize("setting", [("min-sync-replicas", 1), ("appendonly", "no")])
+@pytest.mark.parametrize("setting", [("min-sync-replicas", "1"), ("appendonly", "no")])
 def test_a_write_without_enough_copies_is_not_acknowledged(
-    group: Sentinels, setting: tuple[str, Argument]
+    group: Sentinels, setting: tuple[str, str]
 ) -> None:
     master, (replica,) = group.master, group.replicas
     master.call("SET", "old", "v")
@@ -289,3 +289,5 @@ def test_after_a_crash_of_all_members_the_shard_waits_for_all(policy: str) -> No
         group.wait_until_whole()
         assert ask(group.master, "INCR", "k") == 2
         assert bool(field(group.master, "sync_last_loss")) == (policy == "everysec")
+        group.master.call("CONFIG", "RESETSTAT")
+        wait_for(group.replicas[0], "sync_last_loss", "")

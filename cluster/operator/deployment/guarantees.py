@@ -179,7 +179,8 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
     if report.last_loss:
         found[LOSS] = (
             f"The shard of {name} has recovered, but {report.last_loss}. Check the writes of that "
-            "time. With `appendfsync always`, a power cut loses none."
+            "time, then dismiss this with CONFIG RESETSTAT on the master. With `appendfsync "
+            "always`, a power cut loses none."
         )
     return found
 

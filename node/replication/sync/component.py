@@ -546,6 +546,9 @@ class SyncReplication(Component):
 
     def reset_statistics(self) -> None:
         self.replies.unconfirmed = 0
+        if machine := self.active_machine:
+            with self.event():
+                machine.dismiss_loss(self.now())
 
     def _collect(self) -> Fields:
         if not self.is_enabled:

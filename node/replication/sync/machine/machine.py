@@ -137,6 +137,7 @@ class SyncMachine:
         self._log_epoch = state.find_epoch(loaded[0])
         self._duplicates: tuple[str, ...] = ()
         self._has_new_duplicate = False  # which the sentinels have not been sent
+        self._dismissed_loss = ""
         self._has_taken_over = False
         self._master_epoch = 0  # that of the master to which a connection is open; 0: none
         self._granted_until = now + GRANT_MS  # the previous process may have granted a lease
@@ -295,6 +296,13 @@ class SyncMachine:
     def request_poll(self) -> None:
         """Have the next event send a request to the sentinels."""
         self._polled_at = self._now - REPLICA_POLL_MS
+
+    def dismiss_loss(self, now: int) -> None:
+        """On the master: remove the report of the last loss from the record."""
+        self._enter(now)
+        if self.in_sync is not None:
+            self._dismissed_loss = self.in_sync.record.loss
+            self._advance()
 
     def shut_down(self) -> None:
         """Record a clean shutdown. The node's files are complete, and it executes nothing more."""
@@ -666,9 +674,10 @@ class SyncMachine:
         record = in_sync.record
         members = in_sync.list_wanted()
         voters = self._plan_voters()
-        if members == record.members and voters == record.voters:
+        loss = "" if record.loss == self._dismissed_loss else record.loss
+        if (members, voters, loss) == (record.members, record.voters, record.loss):
             return None
-        return replace(record, epoch=record.epoch + 1, members=members, voters=voters)
+        return replace(record, epoch=record.epoch + 1, members=members, voters=voters, loss=loss)
 
     def _plan_voters(self) -> tuple[str, ...]:
         """Return the configured sentinels once all have answered, and else the current voters."""

@@ -29,7 +29,7 @@ class Record:
     members        the in-sync set, beginning with the master. Empty once synchronous replication
                    has been switched off: any master may then begin again.
     voters         the IDs of the sentinels of which a majority decides on the next record
-    loss           which writes the last recovery may have lost; "" if none ever did
+    loss           which writes the last recovery may have lost; "" if none, or if dismissed
     """
 
     shard: str
