@@ -319,6 +319,9 @@ class RouterGuard:
             upstream = client.pool.upstreams.get(myself)
             if client.pool.holds or (upstream is not None and upstream.is_busy):
                 return False
+        engine = client.session.engine
+        if len(engine.guards.ordered) > 1 and engine.config.boolean("sync-replication"):
+            return False  # a later guard may refuse it, and only forwarded requests are repeated
         return self.fallback is None or self.fallback(client.session, command, argv) is None
 
     def find_slot(self, command: Command, argv: list[bytes]) -> int:
