@@ -483,8 +483,8 @@ class Machine:
         """
         self.now = now
         state = self.state
-        if self.myself.is_replica:
-            self._leave_shard()
+        if self.myself.is_replica or self.shard.is_active:
+            self._leave_shard()  # the record of its in-sync set stays with the old cluster
         state.close_all_slots()
         state.stale_slots = 0
         self.manual_failover.reset()
@@ -495,8 +495,6 @@ class Machine:
             state.current_epoch = 0
             self.myself.config_epoch = 0
             state.last_vote_epoch = 0
-            if self.shard.is_active:
-                self.driver.leave_shard()
             old = self.myself.name
             state.rename(self.myself, random_name(self.random))
             self.myself.shard = random_name(self.random)

@@ -28,6 +28,7 @@ from sentrio.cluster.machine.state import (
     NOFAILOVER,
     PFAIL,
     ClusterNode,
+    random_name,
     slot_bits,
 )
 from sentrio.node.protocol.slots import find_ranges
@@ -111,6 +112,10 @@ class ShardDriver:
         """Return whether this master can keep new data on enough nodes or disks."""
         raise NotImplementedError
 
+    def has_aof(self) -> bool:
+        """Return whether this node has an append-only file, so that a crash loses little."""
+        raise NotImplementedError
+
     def is_stalled(self) -> bool:
         """Return whether this master has been unable to commit for seconds."""
         raise NotImplementedError
@@ -170,7 +175,8 @@ class ShardSlots:
             return False
         if self._machine.slot_moves.driver.is_loading():
             return True
-        return self.table is not None and self.table.has_slots
+        table = self.table
+        return table is not None and table.has_slots and table.shard == self.driver.shard_id()
 
     @property
     def is_busy(self) -> bool:
@@ -188,6 +194,7 @@ class ShardSlots:
         self.restore()
         self.is_serving = True
         self._is_confirming = False
+        self._rival_epoch = -1
         self._gains += 1
         self.table = None
         self.record()
@@ -251,30 +258,61 @@ class ShardSlots:
         if table is None or table.shard != myself.shard or succession is Succession.FIRST:
             table = SlotTable(myself.shard)
         is_complete = table is self.table and succession is Succession.COMPLETE
-        granted = 0
-        for text in table.grants.values():
-            granted |= parse_slots(text.split()[2])
+        grants = [self._read_grant(name, text) for name, text in table.grants.items()]
         had = slot_bits(myself.slots)
         if is_complete:
             state.release(had & ~table.owned)
             state.close_all_slots()
             state.stale_slots = table.stale
-            state.move(table.owned & ~(granted & self._find_foreign()), myself)
+            state.move(table.owned & ~(_join(grants) & self._find_foreign()), myself)
         else:
-            # nodes.conf is synced before a change is announced, so it may be newer than the log.
-            for node in state.masters():
-                if node is not myself and self.is_sibling(node):
-                    state.move(slot_bits(node.slots) & table.owned & ~state.unclaimed, myself)
-            state.stale_slots |= table.stale & ~slot_bits(myself.slots)
-        self._restore_moves(table, table.owned if is_complete else slot_bits(myself.slots))
+            grants = self._reconcile(table, grants)
+        self._restore_open_slots(table)
+        machine.slot_moves.inherit(grants)
         if slot_bits(myself.slots) & ~had:
             myself.gained_at = machine.now
             machine.ownership.bump_epoch()
         if not is_complete and succession is not Succession.FIRST:
-            machine.ownership.verify_with_data(machine.driver.find_nonempty_slots(-1))
+            machine.ownership.verify_with_data(
+                machine.driver.find_nonempty_slots(-1) & ~_join(grants)
+            )
         machine.save()
         machine.recheck_state()
         machine.schedule_pong_broadcast()
+
+    def _read_grant(self, name: str, text: str) -> SlotMove:
+        target, shard, slots = text.split()
+        return self._make_grant(name, parse_slots(slots), target, "" if shard == NO_PEER else shard)
+
+    def _make_grant(self, name: str, slots: int, target: str, shard: str) -> SlotMove:
+        move = SlotMove(name, True, find_ranges(slots), self._state.myself.name, target)
+        move.peer_shard = shard
+        return move
+
+    def _reconcile(self, table: SlotTable, grants: list[SlotMove]) -> list[SlotMove]:
+        """Combine the view with a table that may be older or newer. Return the undecided grants.
+
+        Slots of the table that the view assigns to another shard count as granted to that shard.
+        So it is asked, and a loss here does not take slots away from it.
+        """
+        state = self._state
+        myself = state.myself
+        # A grant from before the first record is in no table.
+        running = [move for move in self._machine.slot_moves.all if move.state == GRANTED]
+        grants += [move for move in running if move.is_export and move.name not in table.grants]
+        for node in state.masters():
+            slots = slot_bits(node.slots) & table.owned & ~_join(grants)
+            if node is myself or not slots:
+                continue
+            if self.is_sibling(node):
+                state.move(slots & ~state.unclaimed, myself)
+            elif node.flags & NOFAILOVER:
+                name = random_name(self._machine.random)
+                grants.append(self._make_grant(name, slots, node.name, node.shard))
+        if self.driver.has_aof():
+            state.release(slot_bits(myself.slots) & table.stale)
+        state.stale_slots |= table.stale & ~slot_bits(myself.slots)
+        return grants
 
     def _find_foreign(self) -> int:
         """Return the slots that this node assigns to other shards."""
@@ -284,23 +322,15 @@ class ShardSlots:
                 slots |= slot_bits(node.slots)
         return slots
 
-    def _restore_moves(self, table: SlotTable, owned: int) -> None:
+    def _restore_open_slots(self, table: SlotTable) -> None:
         state = self._state
         self.taken, self.sent, self.fences = dict(table.taken), dict(table.sent), dict(table.fences)
         for slot, name in table.migrating.items():
-            if owned >> int(slot) & 1:
+            if state.owners[int(slot)] is state.myself:
                 state.migrating[int(slot)] = self._find_peer(name)
         for slot, name in table.importing.items():
-            if not owned >> int(slot) & 1:
+            if state.owners[int(slot)] is not state.myself:
                 state.importing[int(slot)] = self._find_peer(name)
-        grants: list[SlotMove] = []
-        for name, text in table.grants.items():
-            target, shard, slots = text.split()
-            if parse_slots(slots) & owned:
-                ranges = find_ranges(parse_slots(slots))
-                grants.append(SlotMove(name, True, ranges, state.myself.name, target))
-                grants[-1].peer_shard = "" if shard == NO_PEER else shard
-        self._machine.slot_moves.inherit(grants)
 
     def _find_peer(self, name: str) -> ClusterNode:
         """Return the other node of an open slot. If gossip has not named it yet, it is added."""
@@ -455,7 +485,12 @@ class ShardSlots:
             if rival.config_epoch > self._rival_epoch:
                 self._rival_epoch = rival.config_epoch
                 self.driver.poll_record()
-        must_leave = self._check_next_master() and not self.is_bound
+        # Other nodes unassign a demoted master's slots, so the new owner's claim must come first.
+        owner = self._next_master if self._check_next_master() else None
+        is_announced = owner is not None and not slot_bits(owner.slots) & ~slot_bits(
+            owner.claims or b""
+        )
+        must_leave = is_announced and not self.is_bound
         if not self._is_confirming and (
             must_leave or self._rival_epoch >= machine.myself.config_epoch
         ):
@@ -482,6 +517,8 @@ class ShardSlots:
                 machine.log("notice", f"The shard has a new master. Replicating {newest.name}")
                 machine.replicate(newest, machine.now)
                 return
+        if head.master is not None and not self.is_sibling(head.master):
+            self._next_master = head.master
         if self._check_next_master() and not self.is_bound:
             self._join_next_master()
 
@@ -539,3 +576,11 @@ class ShardSlots:
                         state.move(1 << slot, new)
                 machine.save()
                 machine.recheck_state()
+
+
+def _join(moves: list[SlotMove]) -> int:
+    """Return the slots of these moves, as bits."""
+    slots = 0
+    for move in moves:
+        slots |= move.slots
+    return slots

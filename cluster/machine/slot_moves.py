@@ -555,8 +555,8 @@ class SlotMoves:
         """End a move. The source keeps the slots, and the target deletes what it has received."""
         if move.has_ended or move.state == CLEANING:
             return
-        if move.state == GRANTED and not move.is_export:
-            return  # the log says that this shard has taken the slots
+        if move.state == GRANTED and (not move.is_export or move.peer_shard):
+            return  # the log of the target's shard decides
         move.message = message
         self.driver.disconnect(move)
         if move.is_export:
@@ -675,6 +675,11 @@ class SlotMoves:
             "node keeps them.",
         )
         self._machine.ownership.bump_epoch_past_next()
+        self._abandon(move, reason)
+
+    def _abandon(self, move: SlotMove, reason: str) -> None:
+        """Fail a granted export, which :meth:`fail` leaves to the target's shard."""
+        move.peer_shard = ""
         self.fail(move, reason)
 
     def complete_export(self, move: SlotMove, owner: ClusterNode) -> None:
@@ -714,7 +719,7 @@ class SlotMoves:
         names = {move.name for move in grants}
         for move in self.active():
             if move.is_export and move.state == GRANTED and move.name not in names:
-                self.fail(move, FAILING_OVER.format("source"))
+                self._abandon(move, FAILING_OVER.format("source"))
         for move in grants:
             for old in [old for old in self.all if old.name == move.name]:
                 self.driver.disconnect(old)
@@ -733,13 +738,14 @@ class SlotMoves:
             if move.state == CLEANING:
                 continue
             if move.state == OBSERVED:
-                if myself.is_master and not self.driver.is_loading() and not shard.is_frozen:
+                is_undecided = shard.is_frozen or move.slots & self.granted
+                if myself.is_master and not self.driver.is_loading() and not is_undecided:
                     self._resolve_inherited_import(move)
                 continue
             if move.state == GRANTED and (not move.is_export or move.peer_shard):
                 if myself.is_master or not move.is_export:
                     continue  # the log decides, or the target's shard
-                self.fail(move, FAILING_OVER.format("source"))
+                self._abandon(move, FAILING_OVER.format("source"))
                 continue
             if move.state == PAUSED and move.is_requested and myself.is_master:
                 self._grant(move)

@@ -113,7 +113,6 @@ class ClusterMode(Component, ClusterDriver):
         self._next_tick_ns = 0
         self._slots_to_delete = 0  # lost slots, as bits, whose keys have still to be deleted
         self._deletion_requested = trio.Event()
-        self._expects_slots = False  # another master has offered some
         # Called with slots, as bits, whose owner has changed.
         self.on_slots_moved: list[Callable[[int], None]] = []
         settings = Settings()
@@ -223,19 +222,8 @@ class ClusterMode(Component, ClusterDriver):
             not (replica.data_received or replica.suspect or replica.failed)
             for replica in myself.replicas
         )
-        has_slots = has_slots or self._expects_slots
+        has_slots = has_slots or self.shard_log.first_import_at != 0
         self.sync.join_shard(myself.shard, str(address), has_slots, may_be_replaced)
-
-    def prepare_import(self) -> bool:
-        """Return whether an import may begin. If not, postponed requests are resumed soon.
-
-        An empty master needs its first record, and then its replicas in the in-sync set.
-        """
-        if not self.sync.is_enabled or self.machine.myself.is_replica:
-            return True
-        self._expects_slots = True
-        self.describe_shard()
-        return not self.sync.availability.is_postponing
 
     def _take_over(self) -> None:
         """Replace the master, since the sentinels have recorded this node's promotion."""
@@ -415,7 +403,7 @@ class ClusterMode(Component, ClusterDriver):
 
     def leave_shard(self) -> None:
         self._replication.history.lacks_data = True
-        self._expects_slots = False
+        self.shard_log.first_import_at = 0
         self.sync.leave_shard()
         self.machine.shard.table = None
 
@@ -423,6 +411,8 @@ class ClusterMode(Component, ClusterDriver):
         return self.sync.request_promotion(is_planned=is_planned)
 
     def promote(self) -> None:
+        if self.sync.is_enabled and not self._replication.is_replica:
+            self._replication.history.lacks_data = False  # a master that is reset has left, too
         self._replication.become_master()
 
     def is_following(self, master: ClusterNode) -> bool:

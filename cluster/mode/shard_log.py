@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 ENTRY_PREFIX: Final = SLOT_TABLE + b":"
+MAX_PREPARATION_MS: Final = 1_500  # for a first import; less than its source or a tool waits
 NOT_RECORDED: Final = (
     b"TRYAGAIN This node is not the recorded master of its shard. See sync_state in INFO."
 )
@@ -48,6 +49,8 @@ class ShardLog(Component, ShardDriver):
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
         super().__init__(server.engine)
+        self.first_import_at = 0  # when this master, without a record, was asked to import; or 0
+        self._is_import_postponed = False
         self._server = server
         self._cluster = cluster
         self._sync = sync = node.replication.sync
@@ -84,7 +87,12 @@ class ShardLog(Component, ShardDriver):
             self._nursery = None
 
     def idle_time(self) -> float:
-        return MAX_IDLE_SECONDS
+        return 0.0 if self._is_import_postponed else MAX_IDLE_SECONDS
+
+    def tick(self, now_ns: int) -> None:
+        if self._is_import_postponed and self._is_ready():
+            self._is_import_postponed = False
+            self.engine.blocking.resume_postponed()
 
     # The table.
 
@@ -123,6 +131,30 @@ class ShardLog(Component, ShardDriver):
                 self._shard.table = None
 
     # Commands.
+
+    def prepare_import(self) -> bool:
+        """Return whether an import may begin. If not, postponed requests are resumed soon.
+
+        An empty master first gets its record, and gives its replicas time to join the in-sync set.
+        """
+        cluster = self._cluster
+        if not self._sync.is_enabled or cluster.machine.myself.is_replica:
+            return True
+        if not self._shard.is_active and not self.first_import_at:
+            self.first_import_at = cluster.now()
+            cluster.describe_shard()
+        is_ready = self._is_ready()
+        if not is_ready:
+            self._is_import_postponed = True
+            self._server.end_idling()
+        return is_ready
+
+    def _is_ready(self) -> bool:
+        if self._cluster.now() - self.first_import_at > MAX_PREPARATION_MS:
+            return True
+        in_sync = self._sync.in_sync
+        has_replicas = self._cluster.machine.myself.working_replicas > 0
+        return in_sync is not None and (len(in_sync.record.members) > 1 or not has_replicas)
 
     def check_master(self) -> None:
         """Raise ReplyError if the shard has an in-sync set, and this master is not its master."""
@@ -199,7 +231,7 @@ class ShardLog(Component, ShardDriver):
         sync = self._sync
         await wait_for_script(self.engine)
         self._shard.record()
-        if is_durable and sync.machine is not None and sync.machine.settings.has_aof:
+        if is_durable and self.has_aof():
             sync.sync_aof()
         if await await_commit(sync):
             await wait_for_script(self.engine)
@@ -232,6 +264,9 @@ class ShardLog(Component, ShardDriver):
 
     def is_writable(self) -> bool:
         return self._sync.machine is not None and self._sync.machine.is_writable
+
+    def has_aof(self) -> bool:
+        return self._sync.machine is not None and self._sync.machine.settings.has_aof
 
     def is_stalled(self) -> bool:
         return self._sync.availability.state is SyncState.STALLED

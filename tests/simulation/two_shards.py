@@ -24,6 +24,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.replication.sync.machine.record import Record
 from tests.simulation.clockwork import run
 from tests.simulation.everything import Node, Simulation
 from tests.simulation.timeline import Timeline
@@ -43,6 +44,20 @@ def get_machine(node: Process) -> Machine:
     """Return the cluster machine of a node that is running."""
     assert isinstance(node, Node)
     return next(each for each in node.engine.components if isinstance(each, ClusterMode)).machine
+
+
+def is_recorded(node: Process) -> bool:
+    """Return whether a node considers itself the recorded master of its shard."""
+    return isinstance(node, Node) and node.ready and node.replication.sync.in_sync is not None
+
+
+def get_record(node: Process) -> Record:
+    """Return the newest record that a node knows."""
+    assert isinstance(node, Node)
+    machine = node.replication.sync.machine
+    assert machine is not None
+    assert machine.record is not None
+    return machine.record
 
 
 class TwoShards(Cluster):
@@ -96,6 +111,12 @@ class TwoShards(Cluster):
     async def settle(self) -> None:
         """Wait until all nodes agree, no slots move, and all replicas are in sync."""
         await self.insist(self._check_settled)
+
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
+        """Wait until a condition is true. Raises TooSlowError."""
+        with trio.fail_after(30):
+            while not condition():  # noqa: ASYNC110 the servers have no events for tests
+                await trio.sleep(0.02)
 
     async def _check_settled(self) -> None:
         for node in self.nodes:

@@ -361,7 +361,7 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"TRYAGAIN " + RESTARTED.format("source").encode())
 
     def _begin_import(self, slot: int, name: bytes, cannot_block: bool) -> bool:
-        """Import a slot, or return False while outdated keys of it are still being deleted."""
+        """Import a slot, or return False if that must wait, as for the deletion of old keys."""
         cluster = self._mode
         state = cluster.state
         if state.owners[slot] is state.myself:
@@ -369,6 +369,8 @@ class ClusterCommands(ClusterFamily):
         node = self._find(name, b"ERR I don't know about node %b")
         if node.is_replica:
             raise ReplyError(b"ERR Target node is not a master")
+        if not cannot_block and not cluster.shard_log.prepare_import():
+            return False
         if state.stale_slots >> slot & 1:
             if not cannot_block and cluster.count_keys(slot) > BATCH_KEYS:
                 cluster.delete_keys(1 << slot)
@@ -566,7 +568,6 @@ class ClusterCommands(ClusterFamily):
         machine.reset(word == b"hard", cluster.now())
         if was_replica:
             self._delete_data(ctx)
-        cluster.machine.shard.record()
         return self._changed()
 
     def _delete_data(self, ctx: Session) -> None:

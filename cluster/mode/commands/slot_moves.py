@@ -227,7 +227,7 @@ class SlotMoveCommands(ClusterFamily):
         assert migration is not None
         name, source, ranges = _read_request(argv)
         try:
-            if not cluster.prepare_import():
+            if not cluster.shard_log.prepare_import():
                 raise TryAgain
             move = cluster.machine.slot_moves.establish(name, ranges, source, cluster.now())
         except TryAgain:
