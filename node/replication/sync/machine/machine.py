@@ -311,7 +311,8 @@ class SyncMachine:
         history, offset = self._driver.position()
         self.state.shutdown = CleanShutdown(history, offset, runs)
         if self.in_sync is not None and self.in_sync.commit.needs_disk:
-            self.state.min_offset = offset
+            # Not `offset`: the last sync may have failed.
+            self.state.min_offset = max(self.state.min_offset, self.in_sync.commit.offset)
         self._save()
 
     # Changes of the role.

@@ -152,6 +152,16 @@ def test_the_only_member_notices_that_its_log_is_too_short() -> None:
     assert "were synced up to 1" in shard["a"].log_lines[0]
 
 
+def test_the_only_member_returns_after_a_shutdown_on_a_failing_disk() -> None:
+    shard = start_with_write("a")
+    shard["a"].disk.fails_syncs = True
+    shard.write("a")
+    shard["a"].shut_down()
+    shard["a"].disk.fails_syncs = False
+    shard.restart("a")
+    assert shard.run(1) == ["record a"]
+
+
 @pytest.mark.parametrize("original", ["a", "b"])
 def test_a_replica_on_a_copy_of_a_members_files_takes_a_new_id(original: str) -> None:
     shard = start_with_write("ab")
