@@ -81,7 +81,7 @@ class Checker:
             self.seen = []
             self._first_epoch = record.epoch
             self._unchecked_loss = None
-        elif record.loss != old.loss:
+        elif record.loss not in ("", old.loss):
             if "operator" not in record.loss and self.list_running(old):
                 raise Broken(f"recovery in epoch {record.epoch}, although a member is running")
             self._first_epoch = record.epoch

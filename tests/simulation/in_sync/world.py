@@ -128,6 +128,7 @@ class SyncWorld(MachineWorld):
             ("diverge", 1, self._diverge),
             ("switch off", 0.5, self._switch_off),
             ("accept loss", 0.5, self._accept_loss),
+            ("dismiss loss", 1, self._dismiss_loss),
         ]
         chosen = [deed for deed in optional if self.draw.random() < 0.5]
         chosen += [deed for deed in rare if self.draw.random() < 0.25]
@@ -487,6 +488,14 @@ class SyncWorld(MachineWorld):
             return None
         server.accept_loss()
         return server.name
+
+    def _dismiss_loss(self) -> str | None:
+        master = self._find_master()
+        if master is None:
+            return None
+        master.machine.dismiss_loss(master.now())
+        master.settle()
+        return master.name
 
     def _help(self) -> None:
         """Accept a loss, if the shard cannot go on without that."""
