@@ -278,6 +278,8 @@ class Engine:
             if self.guards.is_active or not passes_acl_fast_path(session, command, argv):
                 refusal = admit(session, command, argv)
                 if refusal is not None:
+                    if self.keyspace.pending and not self.suspension.is_active:
+                        self.propagation.settle_background()  # a guard has found an expired key
                     self.reply(session, refusal)
                     return
                 if session.gate & ~GATE_RESTRICTED:

@@ -13,7 +13,7 @@ from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.routing import EACH, FIRST, NO_KEYS, PAIRS, SPECIFIED, find_kind
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.client_addresses import parse_addresses
-from tests.inprocess import LocalClient, LocalServer
+from tests.inprocess import FakeClock, LocalClient, LocalServer, follow_log, read_log
 from tests.wire import NULL_BULK, OK, QUEUED, Error, Reply, render
 
 OTHER = "b" * 40
@@ -135,6 +135,19 @@ def test_a_slot_on_its_way_out(node: LocalNode, client: LocalClient) -> None:
     assert client("CLUSTER", "SETSLOT", slot, "NODE", OTHER) == OK
     assert not node.state.migrating
     assert client("GET", tagged[0]) == moved(MINE)
+
+
+def test_a_key_that_expires_in_a_redirection_is_logged(
+    node: LocalNode, client: LocalClient
+) -> None:
+    client("SET", MINE, "here", "PX", 1)
+    assert client("CLUSTER", "SETSLOT", key_slot(MINE.encode()), "MIGRATING", OTHER) == OK
+    log = follow_log(node)
+    assert isinstance(node.clock, FakeClock)
+    node.clock.sleep(0.01)
+    node.engine.refresh()
+    assert client("GET", MINE) == Error(b"ASK %d 10.0.0.2:7002" % key_slot(MINE.encode()))
+    assert [b"DEL", MINE.encode()] in read_log(log)
 
 
 def test_asking_holds_for_all_scripts_of_a_transaction(client: LocalClient) -> None:
