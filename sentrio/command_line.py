@@ -50,7 +50,7 @@ class _Programs(CliGroup):
         "chaos": (
             "sentrio.cluster.operator.chaos.command",
             "chaos",
-            "Inject faults into a running cluster, and count the writes that its clients lose.",
+            "Inject faults into a running cluster, and check that its clients lose nothing.",
         ),
         "cluster": (
             "sentrio.cluster.operator.tool.commands",
