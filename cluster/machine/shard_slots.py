@@ -329,8 +329,11 @@ class ShardSlots:
             if state.owners[int(slot)] is state.myself:
                 state.migrating[int(slot)] = self._find_peer(name)
         for slot, name in table.importing.items():
-            if state.owners[int(slot)] is not state.myself:
+            owner = state.owners[int(slot)]
+            if owner is not state.myself:
                 state.importing[int(slot)] = self._find_peer(name)
+                if owner is not None and self.is_sibling(owner):
+                    state.unassign(int(slot))  # its claim was never committed
 
     def _find_peer(self, name: str) -> ClusterNode:
         """Return the other node of an open slot. If gossip has not named it yet, it is added."""
@@ -571,9 +574,15 @@ class ShardSlots:
                     continue
                 for slot in [slot for slot, node in slots.items() if node is old]:
                     slots[slot] = new
-                    # Claims do not change a slot that is being imported.
-                    if slots is state.importing and state.owners[slot] in (old, None):
-                        state.move(1 << slot, new)
+                machine.save()
+        # Claims do not change a slot that is being imported, so a failover of either shard may have
+        # left it unassigned, or with a former master.
+        for slot, source in state.importing.items():
+            owner = state.owners[slot]
+            if owner is source or not source.is_master or not source.claims_slot(slot):
+                continue
+            if owner is None or owner.shard == source.shard:
+                state.move(1 << slot, source)
                 machine.save()
                 machine.recheck_state()
 
