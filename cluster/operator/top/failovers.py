@@ -31,7 +31,7 @@ class NodeObservation:
 class DetectedFailover:
     """A replica has taken the place of its master.
 
-    ``seconds`` is None if the master was reachable and the start time is unknown.
+    ``seconds`` is None if the start time is unknown: the master was reachable, or never has been.
     """
 
     old: Address
@@ -91,7 +91,9 @@ class FailoverDetector:
             self.successors[old] = new
         start = since if since is not None else requested
         seconds = None if start is None else max(0.0, end - start)
-        return DetectedFailover(old, new, seconds, is_planned=since is None)
+        # A master that has never answered had failed before the view began.
+        is_planned = failed is not None and since is None
+        return DetectedFailover(old, new, seconds, is_planned)
 
 
 def find_orphans(

@@ -70,6 +70,12 @@ def test_duration_of_a_planned_failover_by_another_program_is_not_known() -> Non
     assert detector.observe(see(new=PROMOTED), 11.6) == [DetectedFailover(OLD, NEW, None, True)]
 
 
+def test_replacing_a_master_that_has_never_answered_is_not_planned() -> None:
+    detector = FailoverDetector()
+    detector.observe({NEW: FOLLOWING}, 9.0)
+    assert detector.observe({NEW: PROMOTED}, 11.6) == [DetectedFailover(OLD, NEW, None, False)]
+
+
 def test_master_at_the_first_sight_is_not_a_failover() -> None:
     assert FailoverDetector().observe(see(SILENT, PROMOTED), 12.0) == []
 
