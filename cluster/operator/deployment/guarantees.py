@@ -164,17 +164,13 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
             "cannot be replaced if it fails. Start or add a replica."
         )
     if report.state in ACTING_STATES and report.voters_ok < report.voters:
-        found[VOTERS] = (
-            f"Only {report.voters_ok} of the {report.voters} sentinels that store the in-sync set "
-            f"of {name} answer it. Without a majority, no failed node can be replaced. Start the "
-            "others, or correct sync-sentinels: only Sentrio's sentinels count."
-        )
+        found[VOTERS] = _explain_voters(name, report)
     if report.state in ACTING_STATES and report.async_replicas:
         found[MIXED] = (
             f"{name} has replicas that take no part in synchronous replication "
             f"({report.async_replicas}). Writes may be lost if another program, such as Redis's "
             "sentinel, promotes one. Give them `sync-replication yes`, or else `replica-priority "
-            "0` and `cluster-replica-no-failover yes`."
+            "0`, and in a cluster `cluster-replica-no-failover yes`."
         )
     if report.last_loss:
         found[LOSS] = (
@@ -183,6 +179,21 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
             "always`, a power cut loses none."
         )
     return found
+
+
+def _explain_voters(name: str, report: SyncReport) -> str:
+    """Return what it means that some of a master's voters do not answer, and what would help."""
+    text = (
+        f"Only {report.voters_ok} of the {report.voters} sentinels that store the in-sync set of "
+        f"{name} answer it."
+    )
+    remedy = "Start the others, or correct sync-sentinels: only Sentrio's sentinels count."
+    if 2 * report.voters_ok > report.voters:
+        return f"{text} That is still a majority. {remedy}"
+    return (
+        f"{text} That is no majority, so no failed node can be replaced. {remedy} If they have "
+        "lost their config files, send this master FAILOVER ACCEPT-LOSS."
+    )
 
 
 def _explain_refusal(report: SyncReport) -> str:

@@ -25,6 +25,8 @@ def report(**changes: str) -> SyncReport:
     [
         (report(guarantee="disk"), "disk", "sole-member", "add a replica"),
         (report(sentinels_ok="2"), "replicas", "sync-voters", "correct sync-sentinels"),
+        (report(sentinels_ok="2"), "replicas", "sync-voters", "still a majority"),
+        (report(sentinels_ok="1"), "replicas", "sync-voters", "ACCEPT-LOSS"),
         (report(async_replicas="1"), "replicas", "asynchronous", "replica-priority 0"),
         (report(last_loss="writes may be lost"), "replicas", "sync-loss", "appendfsync always"),
         (report(state="stalled"), "no-writes", "sync-unavailable", "Start that replica"),
