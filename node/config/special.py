@@ -263,6 +263,8 @@ class ServerAddresses(Directive):
         """Return the addresses, or an empty tuple for one empty argument."""
         addresses: list[str] = []
         for word in " ".join(words).split():
+            if "," in word:
+                raise ConfigError("addresses must be separated by spaces, not commas")
             try:
                 address = parse_address(word)
             except ValueError:

@@ -255,6 +255,7 @@ def test_sync_replication_needs_sentinels(node: ServerProcess) -> None:
     assert ask(node, "SET", "k", "v") == OK
     assert "sync_state" not in node.info("replication")
     assert code(ask(node, "CONFIG", "SET", "sync-sentinels", "no-port")) == b"ERR"
+    assert code(ask(node, "CONFIG", "SET", "sync-sentinels", "a:26379,b:26379")) == b"ERR"
     assert code(ask(node, "FAILOVER", "ACCEPT-LOSS")) == b"ERR"
 
 

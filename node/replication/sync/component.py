@@ -109,6 +109,7 @@ class SyncReplication(Component):
         self._was_writable = False
         self._stalled_at = 0  # when replies timed out; 0: the commit point has advanced since
         self._state_since = 0
+        self._logged_reason = ""  # why this master refuses requests, as last logged
         self._taken_over_at = 0
         # Requests that are executed again once a promotion has succeeded, with their arguments.
         self._awaiting_promotion: dict[Wait, list[bytes]] = {}
@@ -451,10 +452,14 @@ class SyncReplication(Component):
         old = self.availability.state
         if state != old and not (state in unconfirmed and old in unconfirmed):
             self._state_since = now
+            self._logged_reason = ""
         is_postponing = now - self._state_since < MAX_POSTPONEMENT_MS
         reason = ""
         if state in unconfirmed:
             reason = machine.explain_failure(now)
+            if not is_postponing and reason != self._logged_reason:
+                self._logged_reason = reason
+                self._server.log.warning(f"This master refuses requests: {reason}")
         elif state == SyncState.READ_ONLY:
             # The replicas of a new master need a moment to join.
             is_postponing = now - self._taken_over_at < machine.settings.replica_timeout

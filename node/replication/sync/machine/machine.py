@@ -510,8 +510,12 @@ class SyncMachine:
 
     def _continue(self, in_sync: InSyncSet, record: Record) -> None:
         if record.master_epoch == in_sync.record.master_epoch:
+            has_new_voters = record.voters != in_sync.record.voters
             in_sync.adopt(record)
-            self._driver.log("notice", f"In sync since epoch {record.epoch}: {record.describe()}")
+            text = f"In sync since epoch {record.epoch}: {record.describe()}"
+            if has_new_voters:
+                text += f". The sentinels that store the set have changed: {len(record.voters)} now"
+            self._driver.log("notice", text)
         else:
             self.in_sync = None
             self._driver.log(
@@ -560,16 +564,25 @@ class SyncMachine:
         record = self.record
         voters = len(self.settings.sentinels if record is None else record.voters)
         needed = voters if record is None else voters // 2 + 1
-        if record is not None and self.has_members and not self.is_member:
-            awaited = ",".join(member.name for member in self.list_awaited()) or record.describe()
+        members = () if record is None else record.members
+        others = [member for member in members if member.node != self.state.node]
+        if others and not self.is_member:
+            missing = [member for member in self.list_awaited() if member in others]
+            awaited = ",".join(member.name for member in missing or others)
+            is_listed = len(others) < len(members)
+            fault = (
+                "has restarted or replaced its data since it joined" if is_listed else "is not in"
+            )
             return (
-                f"this node is not in the in-sync set of {self.shard}, and may lack acknowledged "
-                f"writes. Promote or restart {awaited}, or use FAILOVER ACCEPT-LOSS."
+                f"this node {fault} the in-sync set of {self.shard}, and may lack acknowledged "
+                f"writes. Start or promote {awaited}. If that is impossible, use FAILOVER "
+                "ACCEPT-LOSS."
             )
         if self.count_voters(now) < needed:
             return (
                 f"{self.count_voters(now)} of the {voters} sentinels that store the in-sync set of "
-                f"{self.shard} answer, and {needed} must. Check sync-sentinels."
+                f"{self.shard} answer, and {needed} must. Check sync-sentinels and "
+                "sync-sentinel-pass."
             )
         if not self.has_members:
             return f"the sentinels do not monitor this node as the master {self.shard} yet."

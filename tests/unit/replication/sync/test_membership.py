@@ -145,6 +145,7 @@ def test_sentinels_are_replaced_one_at_a_time() -> None:
         voter.lose_disk()
         assert shard.run(3.5) == ["record a,b"]
     assert set(shard.checker.records[-1].voters) == {each.id for each in shard.voters.values()}
+    assert "The sentinels that store the set have changed" in shard["a"].log_lines[-1]
 
 
 def test_a_new_sentinel_votes_once_all_have_answered() -> None:

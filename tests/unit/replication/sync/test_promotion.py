@@ -28,7 +28,8 @@ def test_a_former_member_is_not_promoted_although_it_takes_itself_for_one() -> N
     shard.transport.heal()
     assert shard.run(0.5) == []
     assert shard["b"].machine.has_promotion_failed
-    assert "Promote or restart a, or use FAILOVER ACCEPT-LOSS" in shard["b"].log_lines[-1]
+    remedy = "Start or promote a. If that is impossible, use FAILOVER ACCEPT-LOSS."
+    assert remedy in shard["b"].log_lines[-1]
 
 
 def test_a_deposed_master_acknowledges_nothing() -> None:

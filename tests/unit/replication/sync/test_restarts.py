@@ -67,6 +67,16 @@ def test_after_a_power_cut_the_longest_log_is_promoted_once_all_are_back() -> No
     assert shard.run(1) == ["record c", UNCLEAN.format(1, 3)]
 
 
+def test_a_member_that_has_crashed_explains_what_it_waits_for() -> None:
+    shard = start_with_write("ab")
+    shard.cut_power("ab")
+    shard.restart("a")
+    assert shard.run(2) == []
+    reason = shard["a"].machine.explain_failure(shard["a"].now())
+    assert reason.startswith("this node has restarted")
+    assert "Start or promote b." in reason
+
+
 def test_a_power_cut_loses_nothing_with_appendfsync_always() -> None:
     shard = start_with_write("ab", ALWAYS)
     shard.cut_power("ab")
@@ -78,6 +88,7 @@ def test_a_power_cut_of_the_only_member_loses_nothing() -> None:
     shard = start_with_write("a")
     shard.cut_power("a")
     shard.restart("a")
+    assert "ACCEPT-LOSS" not in shard["a"].machine.explain_failure(shard["a"].now())
     assert shard.run(6) == ["record a"]
 
 
