@@ -257,8 +257,11 @@ class Session:
 
     @property
     def no_pending_replies(self) -> bool:
-        """True if no reply is waiting for another server or a confirmation (:mod:`.promises`)."""
-        return self.promises is None or not self.promises.count
+        """True if no reply is waiting for another server or a confirmation (:mod:`.promises`).
+
+        One that has just got it still counts, until it has been moved to ``out``.
+        """
+        return self.promises is None or not (self.promises.count or self.promises.batches)
 
     def propagate(self, *argv: bytes) -> None:
         """Log ``argv`` in place of the running command.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import socket
 from pathlib import Path
 from statistics import median
@@ -14,6 +15,7 @@ import trio.lowlevel
 
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.guards import STAGE_ACL
+from sentrio.node.engine.promises import SUPPRESSED, Promises
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_REPLICA, Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.connection import Connection
@@ -342,3 +344,25 @@ async def test_nothing_reaches_a_client_that_has_the_descriptor_of_another(tmp_p
                     end.close()
                 if not is_taken:
                     os.close(fd)
+
+
+async def test_a_reply_that_is_released_just_before_the_input_ends_is_sent(tmp_path: Path) -> None:
+    with trio.fail_after(scale_timeout(30)):
+        async with (
+            serving(tmp_path / "log") as (server, port),
+            await trio.open_tcp_stream("127.0.0.1", port) as stream,
+        ):
+            await stream.send_all(b"PING\r\n")
+            assert await receive(stream, 7) == b"+PONG\r\n"
+            (connection,) = server.hub.connections.values()
+            session = connection.session
+            session.out.append(b":1\r\n")
+            promises = session.promises = Promises(session)
+            batch = promises.hold()
+            promises.settle()
+
+            stream.socket.shutdown(socket.SHUT_WR)
+            select.select([connection.sock], [], [], scale_timeout(10))
+            batch.fulfill(SUPPRESSED, b"")
+            server.hub.read_now(connection)
+            assert await receive(stream, 4) == b":1\r\n"
